@@ -1,4 +1,4 @@
-"""Functions of earlier releases that have no successor with the same arguments. `zenmesh._renamed` leads here."""
+"""Old functions that have no successor with the same arguments. `zenmesh._renamed` maps old names to them."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ MAX_LONG_TEXT = {"block": MAX_BLOCK_DIGITS}
 
 
 class Operations:
-    """Executes commands at a node. Today: `node.handle(Command(…))`."""
+    """Executes commands at a node. New code calls `node.handle(Command(…))` instead."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -45,7 +45,7 @@ class Operations:
 
 
 class User(Protocol):
-    """The methods by which `Tasks` hears of leases. Today notices call them."""
+    """The old callbacks that told `Tasks` about changes of leases. The node now calls them through notices."""
 
     def may_begin(self, now: Instant, out: Outbox) -> None: ...
     def granted(self, loan: BorrowedLease, want: Requirements, now: Instant, out: Outbox) -> None: ...
@@ -96,7 +96,7 @@ def consensus(context: Context, deciding: ReplicaDriver, handover: Wait | None) 
 
 
 def warnings(context: Context) -> list[str]:
-    """Only those about old rules, forks and clocks. None of them depends on the time."""
+    """Return the warnings of `status` about old rules, forks and clocks. None of them depends on the time."""
     chain, now = context.chain, context.started
     rules = [old_rules(context)] if chain.governed and not chain.standing.bounds_invitations else []
     return [*rules, *Handshake(context).warnings(now), *Clock(context).warnings(now)]

@@ -9,7 +9,7 @@ VERSION = "0.1.0"  # as in pyproject.toml
 
 
 def commit() -> str | None:
-    """The commit of this code, with "-dirty" if it has changes. A wheel has it in a file, and a checkout asks git."""
+    """Return this code's git commit, with "-dirty" if it has changes. A wheel stores it in `commit.txt`."""
     package = Path(__file__).parent
     if (package / "commit.txt").exists():
         return (package / "commit.txt").read_text().strip()

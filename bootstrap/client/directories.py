@@ -1,4 +1,4 @@
-"""`zenmesh.files` for programs that hold a `mesh.api.client.Client`. What is left out goes to the log."""
+"""Uploads and downloads directories through a `mesh.api.client.Client`. Omitted files are logged."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _log = logging.getLogger(__name__)
 
 
 def upload(client: Client, path: Path, progress: Progress | None = None) -> bytes:
-    """Send a directory to the node, and return its root. Raises DirectoryError, CallFailed and NotRunning."""
+    """Send a directory to the node, and return its root hash. Raises DirectoryError, CallFailed and NotRunning."""
     return files.send_directory(path, files.NodeChunks(client.call_raw, progress), _log.warning)
 
 

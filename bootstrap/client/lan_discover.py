@@ -20,7 +20,7 @@ from wire.rng import Rng
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Found:
-    """A node on the LAN. `federation` is its id in hex, empty outside of any; other programs have `zenmesh` False."""
+    """A libp2p peer on the LAN. `federation` is a hex id, or empty. `zenmesh` is False for other programs."""
 
     peer: PeerId
     addresses: tuple[str, ...]

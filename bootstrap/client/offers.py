@@ -20,7 +20,7 @@ class Offer:
 
     type: str
     swarm: str
-    preset: str  # empty for other agents than coding agents, and at an older lender
+    preset: str  # empty if the agent is not a coding agent, or the lender's node is too old to say
     abilities: tuple[str, ...]
     models: tuple[str, ...]
     efforts: tuple[str, ...]
@@ -46,7 +46,7 @@ def takes_only_words(client: Client, type_: str, to: Sequence[str] = ()) -> bool
 
 
 def _fits(offer: Offer, type_: str | None) -> bool:
-    """Whether an offer has this type.
+    """Return True if the offer has the type `type_`.
 
     Without a type, any coding agent fits, unless it works on its lender's project.
     """

@@ -40,12 +40,12 @@ class Verified:
 
 
 def spelled(document: Document, *, ascii_only: bool = False) -> str:
-    """The text of a decision file."""
+    """Return the text of a decision file."""
     return json.dumps(document, ensure_ascii=ascii_only) + "\n"
 
 
 def printed(document: Document) -> str:
-    """The text that `--json` prints, to a terminal or to a file."""
+    """Return the text that `--json` prints for a decision, to a terminal or to a file."""
     return dump_json(document) + "\n"
 
 

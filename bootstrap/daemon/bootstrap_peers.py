@@ -24,7 +24,7 @@ _LOGGER = logging.getLogger("zenmesh")
 
 
 async def feed_bootstrap(addresses: Sequence[str], post: Callable[[PeerFound], None]) -> None:
-    """Post what the addresses name, now and every minute."""
+    """Resolve the addresses and post a PeerFound for each peer, now and every minute."""
     retry = FIRST_RETRY_S
     while addresses:
         unresolved: list[Unresolved] = []

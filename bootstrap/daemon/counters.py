@@ -1,4 +1,4 @@
-"""All counters that a node exports, so that each starts at 0.
+"""Lists all counters that a node exports, so that each is exported as 0 from the start.
 
 An alert on growth would miss the first failure if its counter appeared only then.
 """

@@ -88,7 +88,7 @@ if TYPE_CHECKING:
 SCRUB_REST_S = 0.0125  # between two pieces; this limits the scrub to 5 MiB a second
 SCRUB_PAUSE_S = 3600.0
 SPARE_DISK = 256 * MIB  # free space that transfers must leave for the node itself
-STOP_S = 5.0  # for the final effects and the clean mark
+STOP_S = 5.0  # to run the last effects and mark the store as cleanly closed
 
 Between = Callable[[Network], Network]
 
@@ -127,14 +127,14 @@ def run_daemon(home: Home, options: RunOptions, show: Show | None = None, *, bet
 
 @dataclass(frozen=True, slots=True)
 class _Birth:
-    """A machine and its first effects."""
+    """A new state machine (a node or a joiner), and the effects of its start."""
 
     machine: Machine
     effects: list[Effect]
 
 
 class Daemon:
-    """One running node: builds its parts, and is what the control API talks to."""
+    """One running node. It builds the node's parts, and executes the operations of the control API."""
 
     def __init__(
         self,
@@ -298,7 +298,7 @@ class Daemon:
 
     def _upgrade(self, joined: Joined) -> tuple[Machine, list[Effect]]:
         """After an admission, save the membership in the home, and replace the joiner by the node."""
-        if joined.certificate:  # a backup has none: its queen's certificate names it
+        if joined.certificate:  # a backup has no certificate of its own: its queen's certificate lists it
             self._home.write_certificate(joined.certificate)
         if joined.anchor is not None:
             self._home.write_anchor(joined.anchor)

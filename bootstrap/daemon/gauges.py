@@ -32,7 +32,7 @@ def gauges_of(node: Node) -> dict[str, int | float]:
 
 
 def free_memory() -> int:
-    """Bytes that the kernel says are available; 0 where it does not say."""
+    """Return the available memory in bytes, or 0 if /proc/meminfo does not report it."""
     try:
         with open("/proc/meminfo") as file:
             return next(int(line.split()[1]) * 1024 for line in file if line.startswith(FREE_MEMORY))

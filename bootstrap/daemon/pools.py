@@ -54,7 +54,7 @@ _CHECKS_BY = BUILT_IN.command, BUILT_IN.mode, True, True
 
 
 class Pools:
-    """The pools of a running node. Making them raises ConfigError."""
+    """The pools of a running node. The constructor raises ConfigError."""
 
     def __init__(self, home: Home, config: Config, report: Report, chunks: ChunkStore) -> None:
         self._home = home
@@ -67,7 +67,7 @@ class Pools:
         self.agents = Agents(pools, home.agents, report, chunks, sandbox, CALL_SERVER)
 
     async def serve(self) -> None:
-        """Start the built-in pool when the node first has a result to check."""
+        """Start the built-in checker pool when the node first has a result to check."""
         async for _ in self._asked:
             async with self._reloading:
                 problem = await self._start_checker()
@@ -86,7 +86,7 @@ class Pools:
         return (*pools, BUILT_IN) if self._checks and all(pool.type != CHECKER for pool in pools) else pools
 
     async def reload(self) -> Outcome:
-        """Take the pools that config.toml has now. If the file is wrong, nothing changes."""
+        """Apply the pools in the current config.toml. If the file is invalid, nothing changes."""
         async with self._reloading:
             try:
                 pools, sandbox = await trio.to_thread.run_sync(lambda: self._prepare(self._home.config()))
@@ -103,7 +103,7 @@ class Pools:
         )
 
     def rows(self) -> list[PoolStatus]:
-        """The isolation of each pool, for `status` and `agents`."""
+        """Return the sandbox state of each pool, for `status` and `agents`."""
         return [self._row(pool) for pool in self.agents.pools]
 
     def warnings(self) -> list[str]:
@@ -233,8 +233,8 @@ def _readable(path: str, pool: Pool, home: Home, field: str = "readable") -> str
 def _to_show(word: str, home: Home) -> str:
     """Return the path that the sandbox must show for a file in a command: the file, or its directory in `agents/`."""
     path = Path(os.path.normpath(word))
-    if home.agents in path.parents:  # perhaps it is put there later
+    if home.agents in path.parents:  # the file may not exist yet
         return str(home.agents / path.relative_to(home.agents).parts[0])
-    if not path.is_absolute() or not os.path.isfile(path):  # a script may be longer than any file name
+    if not path.is_absolute() or not os.path.isfile(path):  # the word may be a long inline script
         return ""
     return "" if path.resolve().is_relative_to(home.path) else word

@@ -24,7 +24,7 @@ LOOK_AGAIN_S = 20.0
 
 
 async def renew_ended(home: Home, execute: Callable[[Operation], Awaitable[Outcome]]) -> None:
-    """Check the certificate at intervals, for ever."""
+    """Check the certificate at intervals, for ever, and renew it if it has expired."""
     while True:
         if has_key(home.keys, ROOT) and (renewal := renewal_of(home, await execute(GetMembers()), clock.wall_ms())):
             await execute(renewal)
@@ -42,7 +42,7 @@ def renewal_of(home: Home, members: Outcome, wall_ms: int) -> Renew | None:
         return None
     try:
         raw = certified(ended[0], found["federation_id"], read_key(home.keys, ROOT), backups_of(ended[0]), wall_ms)
-    except ZenmeshError as error:  # another swarm's, or damaged
+    except ZenmeshError as error:  # the root key is another swarm's, or damaged
         LOGGER.warning("the certificate has ended, and the root key in this home does not renew it: %s", error)
         return None
     return Renew(certificate=raw.hex())

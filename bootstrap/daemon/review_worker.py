@@ -24,7 +24,7 @@ from zenmesh.files.proposal import Proposal
 
 
 class ReviewWorker:
-    """Works on one branch and one notification at a time. `pools` returns the present pools."""
+    """Makes one branch and sends one notification at a time. `pools` returns the current pools."""
 
     def __init__(
         self,
@@ -34,13 +34,13 @@ class ReviewWorker:
         report: Callable[[msgspec.Struct], None],
     ) -> None:
         self._home, self._pools, self._chunks, self._report = home, pools, chunks, report
-        self._accept, self._accepted = trio.open_memory_channel[MakeBranch](math.inf)  # the node bounds them
+        self._accept, self._accepted = trio.open_memory_channel[MakeBranch](math.inf)  # the node limits orders
         self._notify, self._notices = trio.open_memory_channel[NotifyReview](math.inf)
-        self._failures: dict[str, str] = {}  # of the last notification, by type
+        self._failures: dict[str, str] = {}  # pool type to the error of its last notification
 
     @property
     def workers(self) -> Mapping[type[msgspec.Struct], Worker]:
-        """The handler of each order. None of them waits."""
+        """The handler for each type of order. Handlers only queue the order, and never block."""
         return {MakeBranch: self._accept.send_nowait, NotifyReview: self._notify.send_nowait}
 
     def warnings(self) -> list[str]:
@@ -67,7 +67,7 @@ class ReviewWorker:
 
 
 def make_branch(order: MakeBranch, chunks: ChunkStore) -> BranchMade:
-    """Make the branch of an accepted change, or find it again. This blocks."""
+    """Make the branch of an accepted change, or return it if it was made before. This blocks."""
     name = order.branch or f"zenmesh/{re.sub(r'[^a-z0-9_-]', '-', order.asker)}-{order.review[:8]}"
     try:
         proposal = Proposal(order.base, order.files, chunks, LOGGER.debug)

@@ -1,4 +1,4 @@
-"""Executes a node's orders for its own tasks: writes to their archive, their calls, merges and sizes."""
+"""Does the I/O for a node's own tasks: writes the archive, runs agents' calls, merges and measures results."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ Order = WriteArchive | ExecuteCall | CombineResults | MeasureResult
 
 
 class TaskWorker:
-    """Answers each order with one notice. The node bounds the number of orders."""
+    """Executes each order, and reports its outcome in one notice. The node limits the number of orders."""
 
     def __init__(
         self,
@@ -72,7 +72,7 @@ class TaskWorker:
             notice = await trio.to_thread.run_sync(work, self._chunks)
         except (ZenmeshError, OSError) as error:
             notice = failed(error=str(error))
-        except Exception:  # other swarms made the results, so they must not end the node
+        except Exception:  # results come from other swarms, and must not crash the node
             LOGGER.exception("the results for task %s cannot be read", task)
             notice = failed(error="the node's log says why")
         self._report(notice)
@@ -85,7 +85,7 @@ class TaskWorker:
                 return
         except BadRequest as error:
             outcome = Failure(kind=FailureKind.USAGE, message=str(error))
-        except Exception:  # another swarm wrote the call, so it must not end the node
+        except Exception:  # the call comes from another swarm, and must not crash the node
             LOGGER.exception("a task's call of %r failed", call.operation)
             outcome = Failure(kind=FailureKind.FAILED, message="the call failed: the borrower's log says why")
         self._report(CallExecuted(call=call, failure=outcome))

@@ -20,7 +20,7 @@ def open_trace(path: Path) -> io.TextIOWrapper:
 
 
 class _Appended(io.RawIOBase):
-    """Appends each piece to the file that has the name at that time."""
+    """Appends to the file at `path`, and creates it again if it was moved away."""
 
     def __init__(self, path: Path) -> None:
         self.name = str(path)
@@ -32,7 +32,7 @@ class _Appended(io.RawIOBase):
         return True
 
     def write(self, data: Any) -> int:
-        """Never fails. Data that cannot be written is dropped, with one warning."""
+        """Append `data`. If the write fails, drop the data and warn once, instead of raising."""
         try:
             if not self._path.exists():
                 replaced, self._handle = self._handle, self._opened()

@@ -1,4 +1,4 @@
-"""`zenmesh home export` and `home restore`: a home in one file, and back.
+"""`zenmesh home export` and `home restore`: write a home into one archive, and make a home from an archive.
 
 The archive is a plain tar of the home's files, sorted. A MANIFEST at its end gives the size and SHA-256 of each. A
 restore checks everything first, so it succeeds completely or changes nothing. Left out are the files of a process
@@ -89,7 +89,7 @@ def restore_home(file: Path, path: Path) -> Home:
 
 
 def _files_of(directory: Path, within: str = "") -> Iterator[str]:
-    """The names of the files that make up a home, relative to it, sorted."""
+    """Yield the relative names of the files that belong in a home's archive, sorted."""
     with disk_errors(directory):
         names = sorted(os.listdir(directory))
     for name in names:
@@ -149,7 +149,7 @@ def _fingerprint(info: tarfile.TarInfo, data: bytes) -> str:
 def _extract(file: Path, directory: Path) -> None:
     """Put the files of the archive into `directory`, and check them against its manifest."""
     found: dict[str, str] = {}
-    links: dict[Path, str] = {}  # made last, so that no file goes through one
+    links: dict[Path, str] = {}  # created last, so that no file is written through a link
     manifest: Mapping[str, str] | None = None
     with _readable(file), tarfile.open(file, "r:") as archive:
         for member in archive:
@@ -182,7 +182,7 @@ def _extract(file: Path, directory: Path) -> None:
 
 @contextlib.contextmanager
 def _readable(file: Path) -> Iterator[None]:
-    """Turn what tar and the disk say about `file` into a ConfigError."""
+    """Turn errors of tarfile and of the disk into a ConfigError that names `file`."""
     try:
         yield
     except FileNotFoundError:

@@ -84,7 +84,7 @@ def to_text(data: bytes) -> str:
 
 
 def to_bytes(text: str) -> bytes:
-    """The inverse of `to_text`. Raises ValueError if another program wrote the field."""
+    """Decode the base64 that `to_text` wrote. Raises ValueError if `text` is not base64."""
     try:
         return base64.b64decode(text, validate=True)
     except binascii.Error:

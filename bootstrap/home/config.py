@@ -87,7 +87,7 @@ _EXAMPLE = """\
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """Bounds that fit the machine: open links, strangers among them, and the journal's size before compaction."""
+    """The `[limits]` table: limits on links, on links of non-members, on the journal and on the task archive."""
 
     max_links: int = 256
     max_strangers: int = 16
@@ -128,7 +128,7 @@ class Config:
 
 @dataclass(frozen=True, slots=True)
 class _Field:
-    """`check` returns the value that `Config` holds, or raises ValueError with the rule; `comment` is for people."""
+    """One field of config.toml. `check` converts a value or raises ValueError; `comment` documents the field."""
 
     check: Callable[[Any], Any]
     default: object
@@ -189,7 +189,7 @@ def _agent_type(value: object) -> str:
 
 
 def _each(most: int, what: str, fits: Callable[[str], object], rule: str) -> Callable[[object], tuple[str, ...]]:
-    """Return the check of a list of texts. `rule` is the error for a text that does not fit."""
+    """Return a validator for a list of at most `most` strings. `rule` is the error for one that `fits` refuses."""
 
     def check(value: object) -> tuple[str, ...]:
         texts = _texts(value, most, what)
@@ -314,7 +314,7 @@ def _cost(value: object) -> int:
 
 
 def _optional(check: Callable[[list[str]], object], what: str) -> Callable[[object], str]:
-    """One text that `check` accepts in a list, or "" for none."""
+    """Return a validator for one string that may be empty. `check` is the validator for a list of such strings."""
 
     def checked(value: object) -> str:
         if not isinstance(value, str):
@@ -491,7 +491,7 @@ POOL_FIELDS: dict[str, _Field] = {
 
 
 def _pools(value: object) -> tuple[Pool, ...]:
-    """The tables `[[agents]]`. Raises ConfigError, which names the pool and its field."""
+    """Check the `[[agents]]` tables, and return their pools. A ConfigError names the pool and its field."""
     if not isinstance(value, list | tuple) or not all(isinstance(table, dict) for table in value):
         raise ValueError("one [[agents]] table for each type of agent")
     pools = [_pool(table, number) for number, table in enumerate(value, 1)]
@@ -524,7 +524,7 @@ def _pool(table: Mapping[str, object], number: int) -> Pool:
 
 
 def _implied(table: Mapping[str, object]) -> dict[str, object]:
-    """The defaults that follow from other fields of a pool."""
+    """Return the defaults that follow from a pool's other fields."""
     implied: dict[str, object] = {}
     if preset := PRESETS.get(str(table.get("preset"))):
         implied |= {"command": list(preset.command), "mode": "acp", "model_api": next(iter(preset.apis))}
@@ -544,7 +544,7 @@ def _implied(table: Mapping[str, object]) -> dict[str, object]:
 
 
 def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
-    """Yield each field that does not fit the others, with its rule."""
+    """Yield each field that conflicts with another field of the pool, and the rule that it breaks."""
     confined = pool.mode is Mode.ACP or pool.model_api or pool.allow_hosts or pool.knows or pool.works_on
     if pool.standby and (pool.mode is not Mode.LINES or pool.runs_code):
         yield (
@@ -737,7 +737,7 @@ def override(config: Config, **values: object) -> Config:
 
 
 def render_config(values: Mapping[str, object]) -> str:
-    """The text of a config.toml: every field with its comment, and its value from `values` or its default."""
+    """Return the text of a config.toml: every field with its comment, and its value from `values` or its default."""
     given = _flatten(values)
     lines, table = [], ""
     pools = given.pop("agents", ())
@@ -763,7 +763,7 @@ def _toml(value: object) -> str:
 
 
 def _flatten(values: Mapping[str, object]) -> dict[str, object]:
-    """Fields of tables by their dotted names."""
+    """Flatten nested tables to dotted names, such as `limits.max_links`. `agents` stays as it is."""
     flat: dict[str, object] = {}
     for name, value in values.items():
         if isinstance(value, dict) and name != "agents":

@@ -34,7 +34,7 @@ class ConfigFile:
             raise
 
     def pool(self, type_: str) -> dict[str, Any]:
-        """The fields of the pool of this type; empty if there is none."""
+        """Return the fields of the pool `type_`, or an empty dict if there is no such pool."""
         return next((table for table in self._tables() if table.get("type") == type_), {})
 
     def set_pool(self, type_: str, fields: Mapping[str, object]) -> None:
@@ -60,7 +60,7 @@ class ConfigFile:
         self._text = "".join(line for line in document.as_string().splitlines(True) if _REMOVED not in line)
 
     def set_field(self, name: str, value: object) -> None:
-        """Set a field that stands above all tables."""
+        """Set a top-level field."""
         document = tomlkit.parse(self._text)
         document[name] = value
         self._text = document.as_string()
@@ -90,7 +90,7 @@ class ConfigFile:
 
 @contextmanager
 def editing(path: Path) -> Iterator[ConfigFile]:
-    """Open the file for one command at a time. If it is a link, its target is changed."""
+    """Open config.toml under a lock, so that only one command edits it at a time. A symlink is followed."""
     directory = os.open(path.parent, os.O_RDONLY)
     try:
         fcntl.flock(directory, fcntl.LOCK_EX)

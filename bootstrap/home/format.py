@@ -1,4 +1,4 @@
-"""Finds a home and checks its format. A command that only calls its node needs no more."""
+"""Finds a home and checks its format. Commands that only call the node need no other module of the home."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def locate(option: str | None) -> Path:
 
 
 def format_of(home: Path) -> int:
-    """The version of the layout. Raises ConfigError when its file is damaged."""
+    """Return the version of the home's layout. Raises ConfigError if the `format` file is damaged."""
     text = checksummed_file.read(home / FILE, "home format", RESTORE).get("version", "")
     if not (text.isascii() and text.isdigit()):
         raise ConfigError(str(home / FILE), "damaged", f"it holds no version; {RESTORE}")
@@ -77,7 +77,7 @@ def holder_of(home: Path) -> int | None:
 
 
 def _home_below_sudo() -> Path | None:
-    """Return the home of sudo's caller; sudo uses root's."""
+    """Return the zenmesh home of the user who ran sudo, if it exists. Under sudo, `~` is root's directory."""
     user = os.environ.get("SUDO_USER", "")
     try:
         home = Path(pwd.getpwnam(user).pw_dir, Path(DEFAULT_HOME).name)

@@ -1,7 +1,7 @@
-"""The home: the directory of one node. Its holder can act as that node.
+"""The home: the directory of one node. Anyone who has this directory can act as that node.
 
     format          which version of this layout; a newer one is refused, an older one is migrated after a copy
-    config.toml     what a person decided                        (bootstrap.home.config)
+    config.toml     the user's configuration                     (bootstrap.home.config)
     keys/           root.key, node.key, queen-<term>.key, backup.key   (bootstrap.home.keyfiles)
     genesis         of the federation; may be handed out
     member.cert     the root-signed certificate of this swarm
@@ -66,12 +66,12 @@ without the root key: delete that copy once this version has run well for a whil
 
 
 class HomeInUse(Busy):
-    """Another process is this node right now."""
+    """Another process holds the lock of this home."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Entry:
-    """An attribute of a home: the path of the file or directory `name` in it."""
+    """A descriptor that returns the path of the file or directory `name` in a home."""
 
     name: str
 
@@ -113,7 +113,7 @@ class Home:
         keys: Mapping[KeyName, SigningKey],
         keep: Callable[[Home], None] | None = None,
     ) -> Home:
-        """Make a home: `settings` are the fields of config.toml that differ from their defaults, `keep` writes more.
+        """Make a home. `settings` are the non-default fields of config.toml. `keep` is called to write more files.
 
         Raises:
             ConfigError: a setting is wrong, or there is something at `path` already; nothing was written.
@@ -157,7 +157,7 @@ class Home:
 
     @classmethod
     def open(cls, path: Path) -> Home:
-        """The home at `path`, brought to this version's format.
+        """Return the home at `path`, after migrating it to the current format.
 
         Raises:
             ConfigError: as `find`.
@@ -169,7 +169,7 @@ class Home:
         return home
 
     def is_free(self) -> bool:
-        """Return True if the path is free. Removes the remains of an interrupted `create`. Raises HomeInUse."""
+        """Return True if the path is missing or empty, after undoing an interrupted `create`. Raises HomeInUse."""
         if not self.path.is_dir():
             return not self.path.exists()
         with disk_errors(self.path):
@@ -195,7 +195,7 @@ class Home:
 
     @property
     def format(self) -> int:
-        """The version of the layout. Raises ConfigError when its file is damaged."""
+        """The version of the home's layout. Raises ConfigError if the `format` file is damaged."""
         return format_of(self.path)
 
     def check_format(self) -> int:
@@ -206,11 +206,11 @@ class Home:
         checksummed_file.write(self.format_file, "home format", {"version": str(version)})
 
     def config(self) -> Config:
-        """The checked config.toml. Raises ConfigError."""
+        """Read and check config.toml. Raises ConfigError."""
         return load_config(self.config_file)
 
     def genesis(self) -> bytes | None:
-        """The genesis of the federation as received, None while there is no federation. Raises ConfigError."""
+        """Return the federation's encoded genesis, or None if the home has no federation. Raises ConfigError."""
         return read_genesis(self.genesis_file) if self.genesis_file.exists() else None
 
     def write_genesis(self, raw: bytes) -> None:
@@ -219,7 +219,7 @@ class Home:
         checksummed_file.write(self.genesis_file, "genesis", fields)
 
     def certificate(self) -> bytes | None:
-        """The member certificate (COSE_Sign1 bytes), None while there is none. Raises ConfigError."""
+        """Return the member certificate (COSE_Sign1 bytes), or None if there is none yet. Raises ConfigError."""
         if not self.certificate_file.exists():
             return None
         remedy = f"{RESTORE}, or run `zenmesh recover --new-term`"
@@ -231,7 +231,7 @@ class Home:
         checksummed_file.write(self.certificate_file, "member certificate", {"data": checksummed_file.to_text(raw)})
 
     def anchor(self) -> Anchor | None:
-        """The block that the ticket of this swarm named, None when it came without one. Raises ConfigError."""
+        """Return the block that this swarm's ticket named, or None if it joined without one. Raises ConfigError."""
         if not self.anchor_file.exists():
             return None
         remedy = f"{RESTORE}; if there is none, remove it: the node then trusts the chain from its genesis"
@@ -272,7 +272,7 @@ class Home:
         checksummed_file.write(self.restored_file, "restored home", {"note": note})
 
     def clear_restored(self) -> None:
-        """Remove the mark once a new term has begun. Raises StoreError."""
+        """Remove the `restored` marker, once a new term has begun. Raises StoreError."""
         self._remove(self.restored_file)
 
     @contextlib.contextmanager
@@ -340,7 +340,7 @@ class Home:
 
 
 def read_genesis(path: Path) -> bytes:
-    """The genesis in the file `path`, which may have been handed over by another member. Raises ConfigError."""
+    """Read the genesis from the file `path`, which may come from another member. Raises ConfigError."""
     remedy = "take the copy of any other member's home"
     fields = checksummed_file.read(path, "genesis", remedy)
     raw = _data(path, fields, remedy)

@@ -57,7 +57,7 @@ _REMEDIES = {
 
 @dataclass(frozen=True, slots=True)
 class KeyName:
-    """Which key: a role, and for a queen key its term."""
+    """Identifies a key by its role, and a queen key also by its term."""
 
     role: Role
     term: int | None = None
@@ -101,7 +101,7 @@ def write_key(directory: Path, name: KeyName, key: SigningKey) -> None:
 
 
 def read_key(directory: Path, name: KeyName) -> SigningKey:
-    """The key `name` in `directory`.
+    """Read the key `name` from `directory`.
 
     Raises:
         ConfigError: it is missing, damaged, readable by others, or of another role or term.
@@ -151,7 +151,7 @@ def _keeps_rights(path: Path) -> bool:
 
 
 def has_key(directory: Path, name: KeyName) -> bool:
-    """Whether there is a file for `name` (the root key is often elsewhere)."""
+    """Return True if `directory` has a file for the key `name`. The root key is often kept elsewhere."""
     return (directory / name.file).exists()
 
 
@@ -161,7 +161,7 @@ def holds_root_key(data: bytes) -> bool:
 
 
 def queen_terms(directory: Path) -> list[int]:
-    """The terms of which there are queen keys, ascending."""
+    """Return the terms that have a queen key in `directory`, in ascending order."""
     matches = map(_QUEEN_FILE.fullmatch, (path.name for path in directory.iterdir()))
     return sorted(int(match[1]) for match in matches if match)
 

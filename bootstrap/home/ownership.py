@@ -47,7 +47,7 @@ def give_to_neighbours(directory: Path) -> None:
 
 
 def out_of_reach(home: Path) -> Iterator[Path]:
-    """Yield others' files in `home` that this user cannot read or write, on a writable disk."""
+    """Yield other users' files in `home` that this user cannot read or write. Yield none on a read-only disk."""
     if os.statvfs(home).f_flag & os.ST_RDONLY:
         return
     for directory, directories, files in os.walk(home):

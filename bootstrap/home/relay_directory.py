@@ -46,7 +46,7 @@ class RelayDirectory:
         return token
 
     def write_addresses(self, relays: Iterable[RelayAddress]) -> None:
-        """Keep the addresses, readable by this user alone."""
+        """Write the relay's addresses to a file that only this user can read."""
         with disk_errors(self.address_file):
             replace_file(self.address_file, [f"{relay.text}\n".encode() for relay in relays])
 

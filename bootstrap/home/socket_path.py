@@ -25,7 +25,7 @@ _KIND = "control socket"
 
 
 def socket_directory(home: Path) -> Path:
-    """The directory where the socket of `home` (absolute) lies while its daemon runs."""
+    """Return the directory for the control socket of `home`, which must be an absolute path."""
     return home if _fits(home / SOCKET) else _short_directory(home)
 
 
@@ -69,7 +69,7 @@ def find_socket(home: Path) -> Path:
 
 
 def release_socket(home: Path) -> None:
-    """Remove the socket of `home` and what was made for it; never raises."""
+    """Remove the socket of `home`, and its short directory and record if it has them. Never raises."""
     with contextlib.suppress(OSError, ConfigError, NotRunning):
         path = find_socket(home)
         path.unlink(missing_ok=True)

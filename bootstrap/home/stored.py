@@ -15,7 +15,7 @@ def limits_of(genesis: Genesis) -> Limits:
 
 
 def chain_on_disk(home: Home, genesis: Genesis) -> Chain:
-    """The chain, as far as this home holds it."""
+    """Load the blocks that this home has stored, and return them as a chain."""
     opened, found = Store.open(home.state, expected=True)
     opened.close(found.clean_body if found.clean else None)
     chain = Chain(genesis)

@@ -3,7 +3,7 @@
 | step | where | makes | is done once |
 |---|---|---|---|
 | `found_backup` | the backup | node key, backup key, `backup.request` | `format` is there |
-| `named`, `without`, `certified` | at the root key | a certificate with or without it | it is ordered |
+| `named`, `without`, `certified` | at the root key | a certificate with or without it | it is on the chain |
 
 `backup.request` marks a home as a backup until it gets a certificate of its own (`zenmesh recover --new-term`).
 """
@@ -27,13 +27,13 @@ from wire.ids import PeerId, PublicKey, SwarmId, peer_id_of, swarm_id_of
 from wire.keys import SigningKey
 
 MAX_BACKUPS = 8
-Row = Mapping[str, Any]  # of a member, as `members` answers
+Row = Mapping[str, Any]  # one member, as the operation `members` returns it
 
 
 def found_backup(
     path: Path, name: str, project: str, profile: str, listen: Sequence[str], ticket: str
 ) -> tuple[Home, Request]:
-    """Make the home of a backup of the swarm that invited by `ticket`.
+    """Make the home of a backup node for the swarm that issued `ticket`.
 
     Raises:
         ConfigError: a setting is wrong, or there is something at `path` already; nothing was written.
@@ -114,7 +114,7 @@ def certified(
 
 
 def root_key(home: Home, file: Path | None) -> SigningKey:
-    """The root key: in the file that was named, else in the home. Raises ConfigError."""
+    """Read the root key from `file` if given, else from the home. Raises ConfigError."""
     if file is None and not has_key(home.keys, ROOT):
         rule = "a certificate needs the root key, once: bring it and say `--root-key FILE`"
         raise ConfigError(str(home.keys / ROOT.file), "missing", rule)

@@ -186,7 +186,7 @@ def _claims(home: Home, held: MemberCert | None, member: Member | None, chain: C
 
 
 def genesis_of(home: Home) -> Genesis | None:
-    """The genesis of the federation that `home` belongs to, None where there is none. Raises ConfigError."""
+    """Return the parsed genesis of the home's federation, or None if it has none. Raises ConfigError."""
     raw = home.genesis()
     try:
         return None if raw is None else parse_genesis(raw)
@@ -207,7 +207,7 @@ def _fresh_start(home: Home) -> NewTerm:
 
 
 def _held_certificate(home: Home, genesis: Genesis) -> MemberCert | None:
-    """Return the newest certificate. None if it is lost or damaged: a new term repairs that."""
+    """Return the home's newest certificate, or None if it is lost or damaged. A new term replaces it then."""
     try:
         raw = home.certificate()
         if raw is not None:

@@ -122,7 +122,7 @@ def names_of(member: Member, config: Config) -> tuple[tuple[str, str], list[str]
 
 
 def load_intent(home: Home) -> JoinIntent | None:
-    """The join that `zenmesh join` left in the home. Raises ConfigError."""
+    """Return the pending join that `zenmesh join` saved in the home, or None. Raises ConfigError."""
     fields = home.pending_join()
     if fields is None:
         return None
@@ -136,7 +136,7 @@ def load_intent(home: Home) -> JoinIntent | None:
 
 
 def intent_fields(intent: JoinIntent) -> dict[str, str]:
-    """Return a pending join as one-line fields, however it was typed. `load_intent` reads them."""
+    """Encode a pending join as normalized one-line fields, which `load_intent` reads."""
     kept = {
         "ticket": intent.ticket and intent.ticket.text,
         "peer": intent.peer,
@@ -180,7 +180,7 @@ def _swarm(home: Home) -> SwarmId:
 
 
 def _certificate(home: Home, genesis: Genesis) -> MemberCert:
-    """The newest certificate of this home: its file, or for a creator in its first term the one in the genesis."""
+    """Return the home's certificate: from its file, or from the genesis for a creator in its first term."""
     raw = home.certificate()
     if raw is not None:
         for federation in (genesis.federation_id, None):

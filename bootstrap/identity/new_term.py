@@ -1,4 +1,4 @@
-"""The root key orders the next term of a swarm that is the only voter.
+"""Begins a new term for a swarm that is the federation's only voter, with a block that its root key signs.
 
 The old queen key is lost, and no other voter can confirm the new one. So the root key signs the block, which is saved
 before the node starts. It closes the old term at this home's last record. Only the operator can know that no other
@@ -49,7 +49,7 @@ def order_alone(home: Home, genesis: Genesis, cert: MemberCert, root: SigningKey
 
 
 def _bump(chain: Chain, recovered: Recovered, cert: MemberCert, key: SigningKey) -> TermBumpTx:
-    """Close the old term at its last record here."""
+    """Return the transaction that closes the old term at the last record that this home has stored."""
     member = chain.member(cert.swarm)
     assert member is not None, "who decides alone belongs"
     logs = Replica(chain.federation_id, chain, limits_of(chain.genesis))

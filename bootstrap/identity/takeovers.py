@@ -47,7 +47,7 @@ class Request:
 
     @cached_property
     def supporters(self) -> list[str]:
-        """The members that govern afterwards. Raises RemoteError for another block."""
+        """The names of the members that govern after the takeover. Raises RemoteError if the block is no takeover."""
         (raw,) = self.block.txs
         tx = decode_tx(raw)
         assert isinstance(tx, TakeoverTx), "judged when it was read"
@@ -60,7 +60,7 @@ class Request:
 
     @property
     def others(self) -> list[str]:
-        """Return the members that have no vote until they prove to be alive."""
+        """The names of the members that are not supporters. They have no vote until they prove to be alive."""
         return sorted(name for name in self.names.values() if name not in self.supporters)
 
     def name_of(self, swarm: SwarmId) -> str:

@@ -9,7 +9,7 @@ from wire.errors import ZenmeshError
 
 
 def main(action: str) -> int:
-    """A failure of one service does not hold up the others. Return the exit code."""
+    """Refresh or remove each installed service, and return the exit code. One failure does not stop the others."""
     code = 0
     for service in service_class().installed():
         try:

@@ -62,7 +62,7 @@ def install_agent(preset: Preset, tell: Tell) -> None:
 
 
 def installed_command(preset: Preset) -> list[str] | None:
-    """The command of the agent that `install_agent` has fetched; None if it is not there, or cannot run."""
+    """Return the command of an agent that `install_agent` has fetched, or None if it is missing or cannot run."""
     place = _agent_directory(preset)
     if not (place / _COMPLETE).exists():
         return None
@@ -83,7 +83,7 @@ def _node_directory() -> Path:
 
 
 def _node_for(preset: Preset) -> Path | None:
-    """The Node.js that zenmesh has fetched, else that of the PATH if it is new enough and has its npm."""
+    """Return the Node.js that zenmesh has fetched, else the one on the PATH if it is new enough and has npm."""
     if (_node_directory() / _COMPLETE).exists():
         return _node_directory() / "bin" / "node"
     found = shutil.which("node")
@@ -98,9 +98,8 @@ def _node_for(preset: Preset) -> Path | None:
 
 
 def _make(place: Path, fill: Callable[[Path, Path], None]) -> None:
-    """Fill a directory once, in place, with a scratch directory. It is not moved, because programs record their
-    paths.
-    """
+    """Call `fill(place, scratch)` unless `place` is complete. It is filled in place and never moved, because programs
+    record their paths."""
     place.parent.mkdir(parents=True, exist_ok=True)
     with (data_directory() / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -128,7 +127,7 @@ def _fetch_node(place: Path, scratch: Path) -> None:
 
 
 def _fetch_agent(preset: Preset, node: Path, place: Path, scratch: Path) -> None:
-    """Only the agent's own install script runs, and none of its dependencies'. That of opencode picks its binary."""
+    """Install the agent with npm, and run only its own install script. That of opencode selects its binary."""
     variables = {
         "PATH": os.pathsep.join([str(node.parent), *os.get_exec_path()]),
         "npm_config_cache": str(scratch),

@@ -17,7 +17,7 @@ _LOOK_AGAIN_S = 0.2
 
 
 class LaunchdService(Service):
-    """The file lies in ~/Library/LaunchAgents, and the log in ~/Library/Logs."""
+    """A launchd service. Its file is in ~/Library/LaunchAgents, and its log in ~/Library/Logs."""
 
     def __init__(self, home: Path) -> None:
         super().__init__(home)
@@ -93,7 +93,7 @@ class LaunchdService(Service):
         return None if ran.returncode else ran.stdout
 
     def _unload(self) -> None:
-        """`bootout` may return while the node still stops, and `bootstrap` fails until it has."""
+        """Unload the service, and wait: `bootout` may return early, and `bootstrap` fails until the node stops."""
         manage(["launchctl", "bootout", self._target], check=False)
         deadline = time.monotonic() + 2 * STOP_S
         while self._printed() is not None and time.monotonic() < deadline:

@@ -21,7 +21,7 @@ _CONTAINER_GROUPS = re.compile(r"/(docker|kubepods|lxc|libpod)[-/.]")
 
 
 def platform_of(root: Path = Path("/")) -> Platform | None:
-    """None on a plain machine. Containers may run on WSL's kernel, and WSL may run a container's image."""
+    """Detect WSL or a container, else return None. Containers may use WSL's kernel, and WSL a container's image."""
     kernel = _read(root / "proc/sys/kernel/osrelease")
     if kernel.endswith("-Microsoft"):
         return Platform.WSL1
@@ -34,7 +34,7 @@ def platform_of(root: Path = Path("/")) -> Platform | None:
 
 
 def mount_of(path: Path, root: Path = Path("/")) -> tuple[str, str]:
-    """The mount point and the type of the file system that holds `path`."""
+    """Return the mount point and the type of the file system that holds `path`."""
     found = "/", ""
     for line in _read(root / "proc/mounts").splitlines():
         _, spelled, kind, *_ = line.split(" ")

@@ -28,7 +28,7 @@ _START = 'set -a; [ ! -e "$0" ] || . "$0"; exec "$@"'
 
 @dataclass(frozen=True, slots=True)
 class ServiceState:
-    """`state` is running, starting, restarting, stopped or failed. `exit_code` is that of the last process."""
+    """A service's state: running, starting, restarting, stopped or failed. `exit_code` is from its last process."""
 
     state: str
     pid: int | None = None
@@ -55,7 +55,7 @@ class Service(ABC):
 
     @classmethod
     def installed(cls) -> Iterator[Self]:
-        """The services that run this installation of zenmesh."""
+        """Yield the services that run this installation of zenmesh."""
         for file in sorted(cls.directory().glob("zenmesh*")):
             command = cls.command_in(file) if file.is_file() else []
             if command[:1] == ["/bin/sh"] and len(command) > 5 and _is_this_python(command[4]):
@@ -83,12 +83,12 @@ class Service(ABC):
     @staticmethod
     @abstractmethod
     def command_in(file: Path) -> list[str]:
-        """The command of a file that `write` has made; empty for any other."""
+        """Return the command in a service file that `write` has made, or an empty list for any other file."""
 
     @property
     @abstractmethod
     def file(self) -> Path:
-        """The service's file."""
+        """The path of the service's unit or plist file."""
 
     @abstractmethod
     def content(self) -> bytes:
@@ -116,14 +116,14 @@ class Service(ABC):
 
     @abstractmethod
     def lingers(self) -> bool | None:
-        """Whether the service runs while the user is logged out; None if that cannot be chosen."""
+        """Return whether the service runs while the user is logged out, or None if there is no such setting."""
 
     @abstractmethod
     def log_command(self, lines: int, follow: bool) -> list[str]:
-        """The command that prints the end of the log."""
+        """Return the command that prints the last `lines` lines of the log."""
 
     def log(self, lines: int) -> list[str]:
-        """The end of the log; empty if it cannot be read."""
+        """Return the last `lines` lines of the log, or an empty list if it cannot be read."""
         return manage(self.log_command(lines, follow=False), check=False).stdout.splitlines()
 
 
@@ -143,5 +143,5 @@ def manage(command: Sequence[str], *, check: bool = True) -> subprocess.Complete
 
 
 def _is_this_python(path: str) -> bool:
-    """Whether `path` is this environment's Python. Compares directories, as all environments link to one program."""
+    """Return True if `path` is this environment's Python. Directories are compared: environments share a binary."""
     return os.path.realpath(os.path.dirname(path)) == os.path.realpath(os.path.dirname(sys.executable))

@@ -21,7 +21,7 @@ _HEAD = "# Variables for the service, as NAME='value'. `zenmesh service install`
 
 
 def named_by_pools(config: Config) -> list[str]:
-    """The variables that `key_env` and `environment` name."""
+    """Return the environment variables that the pools name in `key_env` and `environment`."""
     names = (name for pool in config.agents for name in (pool.key_env, *pool.environment))
     return list(dict.fromkeys(name for name in names if name.isascii() and name.isidentifier()))
 
@@ -31,7 +31,7 @@ def saved_names(home: Path) -> list[str]:
 
 
 def save_variables(home: Path, config: Config) -> None:
-    """Take the variables that this process has, and keep all other lines. Raises UsageError."""
+    """Write this process's values of the needed variables to `service.env`; keep other lines. Raises UsageError."""
     values = {name: os.environ[name] for name in (*_ALWAYS, *named_by_pools(config)) if name in os.environ}
     values["PATH"] = os.pathsep.join(dict.fromkeys(filter(os.path.isabs, os.get_exec_path())))
     for name, value in values.items():

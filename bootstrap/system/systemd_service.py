@@ -52,7 +52,7 @@ _NO_MANAGER = {
 
 
 class SystemdService(Service):
-    """The unit lies in ~/.config/systemd/user, and the log in the journal."""
+    """A systemd user service. Its unit is in ~/.config/systemd/user, and its log in the journal."""
 
     def __init__(self, home: Path) -> None:
         super().__init__(home)
@@ -142,7 +142,7 @@ class SystemdService(Service):
 
 
 def _quoted(word: str) -> str:
-    """One word of a command line in a unit, where % begins a specifier and $ a variable."""
+    """Quote one word for the command line of a unit, where % begins a specifier and $ a variable."""
     if re.fullmatch(r"[A-Za-z0-9_./-]+", word):
         return word
     return '"' + re.sub(r'[\\"]', r"\\\g<0>", word).replace("%", "%%").replace("$", "$$") + '"'

@@ -1,7 +1,7 @@
 """The routes of the web server, and the checks that every request passes first.
 
     GET  /login            a link's code or a client certificate opens the page
-    POST /v1/token         a certificate, or the page's key, buys a token
+    POST /v1/token         returns a token for a client certificate or the page's key
     POST /v1/<operation>   passed to the node, if `scopes.SCOPES` has it and the token allows it
     GET  /openapi.json
     GET  /, /page/<file>   the page
@@ -110,14 +110,14 @@ class App:
             await self._router(connection, receive, send_with_headers)
         except (HTTPException, ZenmeshError) as error:
             refusal = _refusal(request, error)
-            if request.headers.get("content-length", "0") != "0":  # unread, so the client must not send more here
+            if request.headers.get("content-length", "0") != "0":  # the body is unread: no keep-alive
                 refusal.headers["Connection"] = "close"
             await refusal(connection, receive, send_with_headers)
         except ClientDisconnect:
             return
 
     def _check_site(self, request: Request) -> None:
-        """Refuse what another site makes a browser send. Any port passes, so that SSH tunnels work."""
+        """Refuse cross-site requests and unknown host names. Any port is accepted, so that SSH tunnels work."""
         host = request.headers.get("host", "").lower()
         name, _, port = host.rpartition(":")
         if (name if port.isdecimal() else host).strip("[]") not in self._hosts:

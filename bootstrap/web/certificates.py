@@ -33,22 +33,22 @@ class KeyPair:
 
     @classmethod
     def from_pem(cls, pem: bytes) -> KeyPair:
-        """Read what `pem` wrote. Raises ValueError."""
+        """Parse the output of `pem`. Raises ValueError."""
         key = load_pem_private_key(pem, None)
         if not isinstance(key, ec.EllipticCurvePrivateKey):
             raise ValueError("the key is of another type")
         return cls(key, x509.load_pem_x509_certificate(pem))
 
     def pem(self) -> bytes:
-        """The key, then the certificate."""
+        """Return the private key followed by the certificate, in PEM."""
         return self.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()) + self.public_pem()
 
     def public_pem(self) -> bytes:
-        """The certificate alone."""
+        """Return the certificate in PEM, without the private key."""
         return self.certificate.public_bytes(Encoding.PEM)
 
     def derive(self, purpose: bytes) -> bytes:
-        """A secret of 32 bytes for one purpose."""
+        """Derive a 32-byte secret for `purpose` from the private key."""
         return HKDF(SHA256(), 32, None, purpose).derive(self.key.private_numbers().private_value.to_bytes(32))
 
 
@@ -71,12 +71,12 @@ def issue_server(authority: KeyPair, hosts: Iterable[str]) -> KeyPair:
 
 
 def thumbprint(certificate: x509.Certificate) -> str:
-    """The certificate's `x5t#S256` of RFC 8705."""
+    """Return the certificate's SHA-256 thumbprint, the `x5t#S256` of RFC 8705."""
     return base64.urlsafe_b64encode(certificate.fingerprint(SHA256())).rstrip(b"=").decode()
 
 
 def common_name(certificate: x509.Certificate) -> str:
-    """The name that a certificate of this authority was issued to."""
+    """Return the name that the certificate was issued to."""
     return str(certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value)
 
 

@@ -1,6 +1,6 @@
 """Accepts connections and hands them to Hypercorn.
 
-One port speaks both: mutual TLS with anybody, and plain HTTP on loopback only. So the owner's browser needs no
+One port serves mutual TLS with anybody, and plain HTTP on loopback only. So the owner's browser needs no
 certificate. The accept loop is ours because Hypercorn's does not tell the application the client's certificate, has
 no limit on connections, and ends the server when one connection raises.
 """
@@ -49,7 +49,7 @@ def tls_context(grants: Grants, hosts: Iterable[str]) -> ssl.SSLContext:
 
 
 class _Connection(TCPServer):
-    """Ends when the client has left. Hypercorn's own lives on until its idle timeout, and would hold a slot."""
+    """A connection that ends when its client leaves. Hypercorn's own would hold a slot until its idle timeout."""
 
     async def _read_data(self) -> None:
         await super()._read_data()

@@ -25,7 +25,7 @@ class GetDiff(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class GetReviewDiff(msgspec.Struct, forbid_unknown_fields=True):
-    """Show the change of a review. While it waits, this has more of it than `review/show`."""
+    """Show the change of a review. For a waiting review, this returns more of the diff than `review/show`."""
 
     review: str
 

@@ -1,7 +1,7 @@
 """The grants that let clients on other hosts use this node.
 
     access/authority     the key and certificate of the swarm's certificate authority
-    access/NAME.grant    the scope, the end and the certificate's thumbprint of one client
+    access/NAME.grant    the scope, the expiry and the certificate's thumbprint of one client
 
 A certificate counts only while its grant is there. The server reads the grant for each request, so revoking needs no
 restart and no revocation list. The client's private key is never stored in the home.
@@ -108,7 +108,7 @@ class Grants:
 
     @contextmanager
     def _locked(self) -> Iterator[None]:
-        """Keep other commands out. The home's own lock is no use here: the running node holds it."""
+        """Lock the `access` directory. The home's own lock cannot be used, because the running node holds it."""
         with disk_errors(self.directory):
             self.directory.mkdir(DIRECTORY_MODE, exist_ok=True)
             give_to_neighbours(self.directory)

@@ -54,7 +54,7 @@ class Logins:
         self._cookie, self._page_key, self._process, self.code = (secrets.token_urlsafe(24) for _ in range(4))
 
     def log_in(self, request: Request) -> Response:
-        """Lead a browser to the page, if it brings a certificate or the code of the link."""
+        """Set the cookie and redirect to the page. The browser needs a certificate, the link's code or the cookie."""
         target = "/"
         if self._grant(request) is None:
             if _same(request.query_params.get("code", ""), self.code):

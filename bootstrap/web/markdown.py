@@ -67,7 +67,7 @@ def documents(body: bytes) -> Documents:
 
 
 def parse(text: str) -> list[Tree]:
-    """Return the blocks of a text."""
+    """Parse Markdown, and return one tree for each top-level block."""
     stack: list[list[Any]] = [[]]
     for token in _flat(_PARSER.parse(text)):
         if token.nesting < 0:
@@ -115,7 +115,7 @@ def _leaf(token: Token) -> Tree:
 
 
 def _link(url: str) -> list[Any]:
-    """The title shows where a link leads. Paths of the agent's files lead nowhere."""
+    """Return a link element whose tooltip is its URL. Other targets than http(s), such as paths, become text."""
     if not _WEB.match(url):
         return ["span", {}]
     return ["a", {"href": url, "title": url, "target": "_blank", "rel": "noopener noreferrer"}]

@@ -11,7 +11,7 @@ from zenmesh import Client
 
 @dataclass(frozen=True, slots=True)
 class OwnOperation:
-    """The types of its request and its result, and the function that answers a request's body. It blocks."""
+    """An operation's request type and result type, and the blocking handler for a request's body."""
 
     request: type
     result: type

@@ -1,6 +1,6 @@
 """Keeps a grant with the scope `read` from changing anything.
 
-A result that was fetched may be removed, and an agent waits for the answers of a client that is attached.
+Some reads have side effects: a fetched result may be removed, and an agent waits for an attached client's answers.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ _ATTACHING = PREFIX + "task/events"
 
 
 class Peeking:
-    """A transport to the node on which no result counts as fetched, and nobody as attached."""
+    """A transport to the node that never marks a result as fetched, or the client as attached."""
 
     def __init__(self, node: Client) -> None:
         self._node = node
 
     def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
-        """Pass a request on. A body that cannot be read gets the node's refusal."""
+        """Forward a request without its side effects. An invalid body is replaced by one that the node refuses."""
         if target in _FETCHING or target == _ATTACHING:
             try:
                 fields = msgspec.json.decode(body or b"{}", type=dict[str, msgspec.Raw])

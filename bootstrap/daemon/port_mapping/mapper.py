@@ -18,7 +18,7 @@ from bootstrap.daemon.port_mapping.upnp import Upnp
 from mesh.runtime.reporting import LOGGER
 
 CHECK_S = 60.0
-SHORTEST_S = 5.0  # between two checks, whatever lifetime the router grants; and after the first failure
+SHORTEST_S = 5.0  # the shortest pause between two checks, and the first pause after a failure
 ROUND_S = 30.0  # for one protocol, with all its requests
 START_S = 5.0  # the node waits this long for the first mapping, so that its first ticket names it
 UNMAP_S = 2.0
@@ -26,7 +26,7 @@ NOT_MAPPED = "the port is not mapped"
 
 
 class PortMapper:
-    """`listening` gives the node's own multiaddrs, and `announce` gets the mapped one, or none."""
+    """Keeps the node's port mapped. `listening` returns its multiaddrs; `announce` gets the mapped one, if any."""
 
     def __init__(
         self,
@@ -68,7 +68,7 @@ class PortMapper:
             await _unmap(self._router)
 
     async def _check(self) -> float:
-        """Return the seconds until the mapping must be renewed. Raises RouterError."""
+        """Make or renew the mapping, and return the seconds until its next renewal. Raises RouterError."""
         route = self._find_route()
         if route is None:
             raise RouterError("this machine has no IPv4 router")
@@ -80,7 +80,7 @@ class PortMapper:
             await _unmap(self._router)  # from the old address, if this machine still has it; else the lease ends
             self._router, self._outside_port = None, 0
         routers = [protocol(route, port) for protocol in self._protocols]
-        if last := self._router:  # two protocols would make two mappings
+        if last := self._router:  # prefer the last protocol: another one would make a second mapping
             routers = [last, *sorted(routers, key=lambda router: router.protocol != last.protocol)]
         refusals = []
         for router in routers:
@@ -99,7 +99,7 @@ class PortMapper:
             if outside.is_unspecified:
                 raise RouterError("the router has no public address: it is offline, or behind a second NAT")
             raise RouterError(f"the router is behind a second NAT, at {outside}. Use a relay or a VPN")
-        self._router = self._router or router  # a stop may come before the answer
+        self._router = self._router or router  # so that a cancellation during `map` still unmaps
         mapping = await router.map(self._outside_port or router.port)
         self._router, self._outside_port, self.warnings = router, mapping.port, []
         self._announce((f"/ip4/{outside}/tcp/{mapping.port}",))

@@ -13,7 +13,7 @@ import trio
 from bootstrap.daemon.port_mapping.router import LEASE_S, Mapping, NoAnswer, Route, Router, RouterError
 
 SERVER_PORT = 5351
-WAITS_S = (0.25, 0.5, 1.0)  # the RFC has nine tries, but most routers never answer, and UPnP waits behind this
+WAITS_S = (0.25, 0.5, 1.0)  # the RFC has nine tries, but most routers never answer, and each try delays UPnP
 _ADDRESS, _MAP_TCP, _ANSWER = 0, 2, 128
 _HEAD = struct.Struct("!BBHI")  # version, opcode, result, seconds since the router's start
 _PORTS = struct.Struct("!HHI")  # inside, outside, lifetime
@@ -28,7 +28,7 @@ class _Refused(RouterError):
 
 
 class NatPmp(Router):
-    """The router chooses another port by itself if the wanted one is taken."""
+    """Maps a port by NAT-PMP. The router chooses another port by itself if the wanted one is taken."""
 
     protocol = "NAT-PMP"
 
@@ -62,7 +62,7 @@ class NatPmp(Router):
         return await self._ask(_MAP_TCP, bytes(2) + body, _PORTS.size, begins=body[:2])
 
     async def _ask(self, opcode: int, body: bytes, size: int, begins: bytes = b"") -> bytes:
-        """Return the body of the answer. The socket is connected, so the kernel drops what other hosts send."""
+        """Send a request, and return the answer's body. The socket is connected, so other hosts cannot answer."""
         try:
             with trio.socket.socket(trio.socket.AF_INET, trio.socket.SOCK_DGRAM) as channel:
                 await channel.bind((self.route.local, 0))
@@ -80,7 +80,7 @@ class NatPmp(Router):
 
 
 def _body_of(packet: bytes, opcode: int) -> bytes:
-    """Empty if the packet is no answer to this request."""
+    """Return the body of an answer packet, or b"" if the packet does not answer `opcode`."""
     if len(packet) < _HEAD.size:
         return b""
     version, answers, result, _ = _HEAD.unpack_from(packet)

@@ -1,4 +1,4 @@
-"""The router that is asked: the default gateway, and no other host. Its answers are untrusted."""
+"""The interface of port mapping protocols. Only the default gateway is asked, and its answers are untrusted."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ _UP_WITH_GATEWAY = 0x3  # RTF_UP | RTF_GATEWAY
 
 
 class RouterError(Exception):
-    """The router gave no usable answer. The message holds no text that the router chose."""
+    """The router gave no usable answer. The message never quotes the router's untrusted text."""
 
 
 class NoAnswer(RouterError):
-    """The router does not speak this protocol, or is away."""
+    """The router does not support this protocol, or is unreachable."""
 
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """The IPv4 addresses of the router, and of this machine on the way to it."""
+    """The IPv4 addresses of the router, and of the local interface that leads to it."""
 
     gateway: str
     local: str
@@ -37,14 +37,14 @@ class Route:
 
 @dataclass(frozen=True, slots=True)
 class Mapping:
-    """A port of the router's outside address, and the seconds after which it must be asked for again."""
+    """A mapped port on the router's outside address, and the seconds until the mapping must be renewed."""
 
     port: int
     renew_s: float
 
 
 class Router(ABC):
-    """One protocol to forward the TCP port `port` of this machine. All methods raise RouterError."""
+    """A client that asks the router to forward the local TCP port `port`. All methods raise RouterError."""
 
     protocol: ClassVar[str]
 
@@ -54,7 +54,7 @@ class Router(ABC):
 
     @abstractmethod
     async def outside_address(self) -> IPv4Address:
-        """The router's address on its other side; 0.0.0.0 if it has none to tell."""
+        """Return the router's outside address, or 0.0.0.0 if it reports none."""
 
     @abstractmethod
     async def map(self, wanted: int) -> Mapping:
@@ -76,7 +76,7 @@ def default_route() -> Route | None:
 
 
 def linux_gateway(table: str) -> str | None:
-    """The gateway of the cheapest default route in /proc/net/route. The route of a VPN has none."""
+    """Return the gateway of the default route with the lowest metric. VPN routes have none, and are skipped."""
     found = []
     for line in table.splitlines()[1:]:
         _, destination, gateway, flags, _, _, metric, mask, *_ = line.split()

@@ -112,7 +112,7 @@ class Upnp(Router):
             return IPv4Address(0)
 
     async def _is_ours(self, port: int) -> bool | None:
-        """None if the router names no mapping there."""
+        """Return whether the mapping at `port` leads to this node, or None if the router has no mapping there."""
         try:
             entry = await self._call("GetSpecificPortMappingEntry", **_key(port))
         except _Fault:
@@ -144,7 +144,7 @@ class Upnp(Router):
         raise RouterError(f"the answer by UPnP is HTTP status {status}")
 
     async def _discover(self) -> list[tuple[str, str]]:
-        """Search by multicast and by unicast: a local firewall admits only the gateway's answer to a unicast."""
+        """Find the router's WAN services by multicast and unicast, as a firewall admits only answers to unicast."""
         seen: set[str] = set()
         failure: RouterError = NoAnswer()
         with suppress(OSError), trio.socket.socket(trio.socket.AF_INET, trio.socket.SOCK_DGRAM) as channel:
@@ -190,7 +190,7 @@ class Upnp(Router):
             raise RouterError("the answer by UPnP has a malformed URL") from None
 
     async def _fetch(self, url: str, headers: list[tuple[str, str]], body: bytes) -> tuple[int, bytes]:
-        """One HTTP request to the gateway, within limits of time and size."""
+        """Send one HTTP request to the gateway, with limits on time and size. Return the status and the body."""
         try:
             parts = urlsplit(url)
             if (parts.scheme, parts.hostname) != ("http", self.route.gateway):
@@ -245,7 +245,7 @@ def _parsed(answer: bytes) -> ElementTree.Element:
 
 
 def _named(root: ElementTree.Element, name: str) -> Iterator[ElementTree.Element]:
-    """Routers differ in their namespaces."""
+    """Yield the elements with the tag `name` in any XML namespace, because routers use different ones."""
     return (one for one in root.iter() if one.tag.rpartition("}")[2] == name)
 
 

@@ -25,7 +25,7 @@ export function cancelPlanButton({ name }) {
     return may("tasks") && button("Cancel plan", () => ask(`Cancel the plan ${name}?`, text, "Cancel plan", cancel));
 }
 
-/** `cut`: the page shows only a part of the diff. */
+/** Returns the owner's buttons for a review. `cut` is true if the page shows only a part of the diff. */
 export function reviewButtons({ id, swarm }, cut) {
     const comment = (label, required) => field(label, h("textarea", { name: "comment", rows: 4, required }));
     const decide = (verb, operation, form, style) => {

@@ -3,7 +3,7 @@
 const SCOPES = ["read", "tasks", "admin"];
 const TIMEOUT_MS = 30_000;
 
-/** `kind` is one of the node's, or "no_server" or "logged_out". */
+/** A failed call. `kind` is a failure kind of the node, "no_server" or "logged_out". */
 export class ApiError extends Error {
     constructor(kind, message) {
         super(message);
@@ -21,7 +21,7 @@ export function finishLogin() {
     history.replaceState(null, "", "/");
 }
 
-/** Whether the login allows what needs `scope`. */
+/** Returns true if the login's scope includes `scope`. */
 export const may = (scope) => SCOPES.indexOf(token?.scope) >= SCOPES.indexOf(scope);
 
 /** Returns the result of an operation. Throws ApiError, also when `signal` aborts. */

@@ -1,6 +1,6 @@
 // The field below a thread. Its text steers a running turn, answers what the agent asks, or begins the next turn.
 //
-// The draft is in the tab's storage with its key, so it outlives a reload, and a second try says nothing twice.
+// The tab stores the draft with an idempotency key, so it survives a reload, and a retry does not send it twice.
 
 import { may } from "./api.js";
 import { h } from "./dom.js";
@@ -12,7 +12,7 @@ const PURPOSES = {
     ended: ["Reply to the agent", "Send"],
 };
 
-/** `act` sends an operation, and returns whether that worked. */
+/** Returns the message form. `act` sends an operation, and returns whether that worked. */
 export function composer(conversation, task, act) {
     if (!may("tasks")) return h("p.note.center", {}, "This login can only read.");
     const place = `draft ${conversation}`;

@@ -8,13 +8,13 @@ const MAX_LINES = 3000;
 
 export const hasChanges = (task) => task.ended_ms && (task.review || (task.files && task.sent_files));
 
-/** The changes of a task. One that changes a lender's project has nothing to apply. */
+/** Returns the card with a task's diff. It has no apply command if the task changes a lender's project. */
 export function taskDiff(task, changes, open) {
     const [whole, apply] = ["diff", "apply"].map((verb) => `zenmesh task ${verb} ${shortId(task.id)}`);
     return diffCard(changes, { whole, apply: task.repo && !task.works_on && apply, open });
 }
 
-/** `whole` and `apply` are commands. It shows at `most` so many lines. */
+/** Returns a card with at most `most` lines of a diff. The commands `whole` and `apply` print and apply it. */
 export function diffCard({ diff, truncated, problem }, { whole, apply, open = true, most = MAX_LINES }) {
     if (!diff) return card("Changes", null, empty(problem ?? "The agent changed no file."));
     const lines = diff.split("\n");
@@ -28,7 +28,7 @@ export function diffCard({ diff, truncated, problem }, { whole, apply, open = tr
     );
 }
 
-/** The size of a change: its files, if they are given, and its lines. */
+/** Shows the added and removed lines of a change, and the number of `files` unless that is null. */
 export function size(files, { added, removed }) {
     const lines = [h("b.good", {}, `+${number(added)}`), " ", h("b.bad", {}, `−${number(removed)}`)];
     return h("span.size", {}, files !== null && `${plural(files, "file")} `, lines);

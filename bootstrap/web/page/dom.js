@@ -29,7 +29,7 @@ function builder(namespace) {
 
 const present = (value) => value !== null && value !== undefined && value !== false;
 
-/** Makes an element whose children are built only if the document lacks this `version` of it. False: always. */
+/** Makes an element. Skips its children if the document has this `version` already, unless `version` is false. */
 export function cached(selector, id, version, children) {
     const same = version && document.getElementById(id)?.version === version;
     return Object.assign(h(selector, { id, key: id }, !same && children()), { version });
@@ -59,7 +59,7 @@ function patchChildren(parent, wanted) {
     }
 }
 
-/** Names each child by its tag, its `key`, and its place among children with the same two. */
+/** Returns `[identity, node]` for each child. The identity is its tag, its `key`, and a count among equals. */
 function identified(parent) {
     const counts = new Map();
     return [...parent.childNodes].map((node) => {

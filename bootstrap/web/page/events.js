@@ -30,7 +30,7 @@ export function eventsCard(events, { state, ended_ms }) {
     return card("Output", events.length === MAX_EVENTS && muted(`the last ${number(MAX_EVENTS)} events`), content);
 }
 
-/** Joins the events of each tool call into one item, at the place of its start. `active`: it goes on now. */
+/** Joins the events of each tool call into one item, at the call's start. An `active` item is still running. */
 export function folded(events, running) {
     const items = [];
     const calls = new Map();
@@ -76,7 +76,7 @@ export function todoList(items, key) {
     return h("ul.todos", { key, "aria-label": "To-do list" }, items.map(todo));
 }
 
-/** A call is open while it runs and after it failed. With `showDiffs`, an edit is open too. */
+/** Shows a tool call. It is unfolded while it runs, after a failure, and with `showDiffs` if it edits files. */
 export function toolCall({ seq, title, command, diffs, last, active }, showDiffs) {
     const ended = last?.kind === "tool_end";
     const state = ended ? (last.failed ? "failed" : "done") : active ? "running" : "unfinished";

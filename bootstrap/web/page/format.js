@@ -14,7 +14,7 @@ export const sum = (rows, value) => rows.reduce((total, row) => total + value(ro
 export const distinct = (values) => [...new Set(values)].sort();
 export const tokens = (usage) => usage.input_tokens + usage.output_tokens;
 export const dollars = (usd) => `$${usd.toFixed(usd > 0 && usd < 0.01 ? 4 : 2)}`;
-/** The estimated cost. A plus sign says that some tokens have no price. */
+/** Formats an estimated cost. A plus sign says that some tokens have no price. */
 export const cost = ({ cost }) => (cost?.usd == null ? null : dollars(cost.usd) + (cost.unpriced_tokens ? "+" : ""));
 export const title = (task) => (task.summary && task.summary !== "null" ? task.summary : `Task ${shortId(task.id)}`);
 
@@ -26,7 +26,7 @@ export function duration(ms) {
     return seconds < 2 * 86_400 ? `${Math.round(seconds / 3600)} h` : `${Math.round(seconds / 86_400)} days`;
 }
 
-/** Spells out the characters that make code read differently from how it runs. */
+/** Replaces control and bidirectional characters by their code points, because they can disguise code. */
 export function visible(text) {
     const spelled = (character) => `‹U+${character.charCodeAt(0).toString(16).toUpperCase().padStart(4, "0")}›`;
     return text.replace(/[\u202a-\u202e\u2066-\u2069\x00-\x08\x0e-\x1f]|\r(?!$)/gm, spelled);

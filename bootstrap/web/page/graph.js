@@ -1,4 +1,4 @@
-// Draws the steps of a plan: a few as cards with a line for each need, and many as one square each.
+// Draws the steps of a plan: a few as cards with a line for each dependency, and many as one square each.
 
 import { h, svg } from "./dom.js";
 import { dollars, visible } from "./format.js";
@@ -64,7 +64,7 @@ function stepCard(step, style, chosen) {
     );
 }
 
-/** One square for each step, and one frame for each layer. The table of steps serves the keyboard. */
+/** Draws a square for each step and a frame for each layer. Keyboard users use the table of steps instead. */
 export function squares(steps, chosen, neighbours) {
     const square = (step) =>
         h("a", {

@@ -1,4 +1,4 @@
-// Arranges steps that need each other in layers. Each step stands after those that it needs, also in the input.
+// Arranges the steps of a plan in layers by their dependencies. The input must be in topological order.
 
 /** Returns the steps layer by layer. A step is one layer behind the last step that it needs. */
 export function layersOf(steps) {
@@ -16,7 +16,7 @@ export function layersOf(steps) {
  * Gives each step a `rank`, and an offset `at` across its layer. Returns these `places`, the `edges` between places of
  * neighbouring layers, and the `breadth` of the broadest layer.
  *
- * A need that skips a layer gets a narrow place without a step there, so that its line crosses no step.
+ * A dependency that skips a layer gets an empty placeholder in that layer, so that its line crosses no step.
  */
 export function arrange(steps, size, gap) {
     const layers = layersOf(steps).map((layer, rank) => layer.map((step) => ({ step, rank, size, from: [] })));

@@ -8,7 +8,7 @@ const HEIGHT = 420;
 const MAX_IN_RING = 12; // more swarms fill a disc around this one, without names and without the links of others
 const GOLDEN_ANGLE = Math.PI * (3 - Math.sqrt(5));
 
-/** `swarms` begins with this node's. Loans and moves have the names `from` and `to`. */
+/** Draws the map. The first of `swarms` is this node's. Loans and moves name their swarms in `from` and `to`. */
 export function map(swarms, loans, moves) {
     const width = innerWidth < 600 ? 400 : 760;
     const dense = swarms.length > MAX_IN_RING;
@@ -95,7 +95,7 @@ function arrows(kind, flows, places) {
     });
 }
 
-/** A curve from the rim of `a` to the rim of `b`. It bends to one side, so that the way back has its own place. */
+/** Draws an arrow from `a` to `b`. It bends to one side, so that the opposite arrow does not overlap it. */
 function arrow(style, a, b, bend, text) {
     const via = { x: (a.x + b.x) / 2 - (b.y - a.y) * bend, y: (a.y + b.y) / 2 + (b.x - a.x) * bend };
     const [start, end] = [a, b].map(({ x, y, radius }) => {

@@ -30,7 +30,7 @@ function node(tree) {
     return tag === "pre" ? h("div.code", {}, element, copyButton()) : element;
 }
 
-/** It copies what the reader sees: hidden characters are spelled out there. */
+/** Returns a button that copies a code block as it is shown, with hidden characters spelled out. */
 function copyButton() {
     const onclick = async ({ target }) => {
         await navigator.clipboard.writeText(target.previousSibling.textContent);

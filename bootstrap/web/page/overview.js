@@ -38,7 +38,7 @@ export async function overview({ status, memo }) {
     ];
 }
 
-/** One swarm. What this node knows first-hand goes before the swarm's own report, which may be 30 s old. */
+/** Returns the data of one swarm. This node's own knowledge overrides the swarm's report, which may be 30 s old. */
 function describe(member, report, status, pools) {
     const own = member.swarm === status.swarm;
     const offers = pools.offers.filter((offer) => offer.swarm === member.swarm);
@@ -82,7 +82,7 @@ function loans([own, ...others], borrowed, lent) {
     ];
 }
 
-/** Moves of this node's agents. Most end between two looks, so each stays for a while after it first shows up. */
+/** Returns the recent moves of this node's agents. Most end between two polls, so each is kept for a while. */
 function ownMoves(migrations, memo) {
     memo.seen ??= new Map(migrations.map(({ id }) => [id, 0]));
     for (const { id, state } of migrations)

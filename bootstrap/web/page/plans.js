@@ -53,7 +53,7 @@ const progress = (plan) => `${number(plan.counts.DONE ?? 0)} of ${number(total(p
 const bar = (plan) => meter(...STATES.map((state) => [(plan.counts[state] ?? 0) / total(plan), tone(state)]));
 const spent = (plan) => (plan.max_usd ? `${dollars(plan.usd)} of ${dollars(plan.max_usd)}` : costOf(plan));
 
-/** All steps as squares, and the chosen one as a graph with its neighbours. */
+/** Draws a large plan: all steps as squares, and the chosen step with its neighbours as a graph. */
 function large(steps, name) {
     const chosen =
         steps.find((step) => step.name === name) ??

@@ -1,4 +1,4 @@
-// An agent's question or plan in a thread. While it is open, `task` is its task; otherwise that is false.
+// An agent's question or plan in a thread. The argument `task` is false once the question is closed.
 
 import { may } from "./api.js";
 import { h } from "./dom.js";
@@ -36,7 +36,7 @@ export function planCard({ id, answer }, plan, task, act) {
     return panel("Plan", task, !task && judged, plan, task ? verdict(task, id, act) : reply(answer));
 }
 
-/** A turn in plan mode at which nobody was attached ends with its plan. The verdict begins the next turn. */
+/** Asks for a verdict on a plan whose turn ended because nobody was attached. The verdict begins the next turn. */
 export function lateVerdict(task, act) {
     const text = h("p", {}, "The agent has changed nothing yet. Approve its plan to let it begin.");
     return panel("Your decision", true, null, text, verdict(task, undefined, act));

@@ -55,7 +55,7 @@ export async function review({ id, memo }) {
     ];
 }
 
-/** What has become of the change of a task, for the borrower. */
+/** Shows the borrower the state of a task's review. */
 export function askedReview({ review, swarm, next_turn }) {
     if (!review) return null;
     const text = {
@@ -122,7 +122,7 @@ function outcome({ state, branch, commit, replaced_by, swarm }) {
     return null;
 }
 
-/** Others' words are shown as they were typed, in a frame, so that none passes for the page's own. */
+/** Quotes a text verbatim in a frame, so that it cannot be mistaken for the page's own text. */
 const words = (who, text, style) =>
     h("figure.words", { class: style }, h("figcaption", {}, who), h("blockquote", {}, visible(plain(text.trim()))));
 

@@ -11,7 +11,7 @@ const STALE_MS = 1500;
 
 export class Thread {
     info;
-    /** Each has `task`, `prompt`, `events`, and `complete`: it has ended, and all its events are here. */
+    /** The turns. Each has `task`, `prompt`, `events`, and `complete` (it has ended, and all events are loaded). */
     turns = [];
     /** The diff of the last ended turn that has files, with that `task`. */
     changes;
@@ -43,7 +43,7 @@ export class Thread {
         this.#updatedAt = -Infinity;
     }
 
-    /** Asks the node, unless it just did. Throws ApiError. */
+    /** Fetches the conversation from the node, unless the last fetch is recent. Throws ApiError. */
     async update() {
         while (this.#updating || performance.now() - this.#updatedAt > STALE_MS) {
             const asked = !this.#updating;
@@ -101,7 +101,7 @@ export class Thread {
         while ((await this.#read(turn, { wait_s: 0 })) && !turn.complete && turn.task.ended_ms !== null);
     }
 
-    /** Returns whether events came. Two requests may overlap, so it drops those that are here already. */
+    /** Fetches a turn's new events, and returns whether any came. Drops duplicates, as requests may overlap. */
     async #read(turn, fields, signal) {
         const news = await call(
             "task/events",
@@ -128,5 +128,5 @@ export class Thread {
     }
 }
 
-/** Of two rows of a task, one that has ended is never the older. */
+/** Returns `fresh`, unless it is another task's row, or only `known` shows that the task has ended. */
 const newer = (fresh, known) => (fresh.id !== known.id || (known.ended_ms && !fresh.ended_ms) ? known : fresh);

@@ -38,7 +38,7 @@ function isShown({ kind, text, what, over }) {
     return ["restart", "question", "plan"].includes(kind) || Boolean(text.trim());
 }
 
-/** The result is the last message in its exact lines. It is added if the events lack it. */
+/** Puts the exact result in place of the message that matches it, or appends it if the events lack it. */
 function withAnswer(blocks, result) {
     if (result === null || result === "") return blocks;
     if (typeof result !== "string") return [...blocks, { kind: "output", seq: "result", text: pretty(result) }];
@@ -53,7 +53,7 @@ function withAnswer(blocks, result) {
     return blocks;
 }
 
-/** `trees` has the parsed Markdown of the blocks. `act` sends an operation. */
+/** Returns the elements of a turn. `trees` has the parsed Markdown of the blocks. `act` sends an operation. */
 export function turnContent({ task, prompt, events, cut }, blocks, trees, act) {
     const ended = task.ended_ms !== null;
     const unheard = ended ? [] : (task.words ?? []).filter(({ id, said }) => !said && !isIn(events, id));

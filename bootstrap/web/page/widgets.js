@@ -49,7 +49,7 @@ export function card(title, aside, ...content) {
     return h("section.card", { key: title, "aria-label": title }, head, content);
 }
 
-/** What stands where there is nothing yet: what to do, and the command for it. */
+/** Returns the placeholder for an empty list: a hint, and optionally a command to run. */
 export function empty(text, command) {
     return h("div.empty", {}, h("p", {}, text), command && h("code", {}, command));
 }
@@ -62,7 +62,7 @@ export function table(rows, key, columns) {
     return h("div.scroll", {}, h("table", {}, h("thead", {}, h("tr", {}, head)), h("tbody", {}, body)));
 }
 
-/** Names and values. Those without a value are left out. */
+/** Returns a list of names and values. Names without a value are left out. */
 export function facts(pairs) {
     const known = Object.entries(pairs).filter(([, value]) => value || value === 0);
     return h(
@@ -72,14 +72,14 @@ export function facts(pairs) {
     );
 }
 
-/** A choice among options, each a text or `[value, text]`. */
+/** Returns a drop-down list. Each option is a text or `[value, text]`. */
 export function select(attributes, options, chosen) {
     const pairs = options.map((option) => (Array.isArray(option) ? option : [option, option]));
     const option = ([value, text]) => h("option", { key: value, value, selected: value === chosen }, text);
     return h("select", attributes, pairs.map(option));
 }
 
-/** The address of this view with some parameters changed. Filters live there, so a link or a reload keeps them. */
+/** Returns this view's URL with some parameters changed. Filters are in the URL, so links and reloads keep them. */
 export function withQuery(changes) {
     const [path, query] = (location.hash || "#/").split("?");
     const merged = Object.entries({ ...Object.fromEntries(new URLSearchParams(query)), ...changes });
