@@ -15,7 +15,7 @@ class StartChecker(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CheckerStarted(msgspec.Struct, frozen=True, kw_only=True):
-    """The pool is there, unless `problem` says why this machine has no closed sandbox."""
+    """The built-in pool has started, unless `problem` says why this machine has no closed sandbox."""
 
     problem: str = ""
 
@@ -35,7 +35,7 @@ class Size(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
 class MeasureResult(msgspec.Struct, frozen=True, kw_only=True):
     """Compare a result with the changes `start` of the files `sent`. Ends with `ResultMeasured`."""
 
-    task: str  # that asks
+    task: str  # the task that compares the results
     attempt: str
     sent: bytes
     start: bytes | None
@@ -44,7 +44,7 @@ class MeasureResult(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ResultMeasured(msgspec.Struct, frozen=True, kw_only=True):
-    """The size and the changes to check, or the error. A second root lacks the changes of tests, if there are any."""
+    """The size of a result and the changes to check, or an error. A second root omits any changes to tests."""
 
     task: str
     attempt: str

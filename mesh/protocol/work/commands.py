@@ -82,8 +82,8 @@ class TaskOptions(ServiceOperation):
     after: Annotated[tuple[Id, ...], Meta(max_length=MAX_AFTER)] = ()  # it waits until these are done
     merge: bool = False  # it needs an agent only if the changes of those are in conflict
     name: Type | None = None  # what later tasks and messages call it
-    best_of: Annotated[int, Meta(ge=1, le=MAX_BEST_OF)] = 1  # attempts; it ends with the smallest that passes `check`
-    other_types: Annotated[tuple[Type, ...], Meta(max_length=MAX_BEST_OF)] = ()  # the attempts take turns with `type`
+    best_of: Annotated[int, Meta(ge=1, le=MAX_BEST_OF)] = 1  # attempts; the smallest passing result wins
+    other_types: Annotated[tuple[Type, ...], Meta(max_length=MAX_BEST_OF)] = ()  # used in turn with `type`
     before_acceptance: bool = False  # it does not wait until the owners have accepted the changes of `after`
 
 
@@ -199,8 +199,8 @@ class TaskEvents(ServiceOperation):
 @operation("task/say")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskSay(ServiceOperation):
-    """Talk to the agent of a conversation, named by any of its turns. Returns the task that has the words: the last
-    turn while it runs, else a new turn that goes on with its files. A repeated `key` says nothing again."""
+    """Send a message to the agent of a conversation, named by any of its turns. Returns the task that gets it: the
+    last turn while it runs, else a new turn with its files. A repeated `key` sends nothing again."""
 
     task: Id
     text: Annotated[str, at_most(MAX_WORDS)]
@@ -211,15 +211,15 @@ class TaskSay(ServiceOperation):
 @operation("task/answer")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskAnswer(ServiceOperation):
-    """Answer the open question of a conversation, or judge its plan. If the last turn has ended with a plan, the
-    judgement is a new turn, which is returned."""
+    """Answer the open question of a conversation, or approve or reject its plan. If the last turn has ended with a
+    plan, the decision starts a new turn, which is returned."""
 
     task: Id
     id: Type | None = None  # of the question or plan; None: the one that is open
     answers: Annotated[dict[str, Answer], Meta(max_length=MAX_FIELDS)] | None = None  # by the name of a field
     text: Annotated[str, at_most(MAX_WORDS)] | None = None  # answers the other fields; for a plan, a comment
     approve: bool | None = None  # only true approves a plan
-    key: Key | None = None  # a repeated one begins no second turn
+    key: Key | None = None  # a repeated key starts no second turn
 
 
 @operation("task/show")

@@ -13,7 +13,7 @@ from mesh.protocol.work.check_io import Size
 
 
 class Verdict(StrEnum):
-    """The known facts about one result."""
+    """What is known about one candidate's result."""
 
     WORKING = "working"
     CHECKING = "checking"
@@ -26,7 +26,7 @@ class Verdict(StrEnum):
 
 
 class Candidate(Struct, array_like=True, kw_only=True):
-    """One row. It outlasts the tasks that it names."""
+    """One result in a comparison. The record stays after the tasks that it names are removed."""
 
     task: str
     type: str
@@ -34,7 +34,7 @@ class Candidate(Struct, array_like=True, kw_only=True):
     usage: Usage = NO_USAGE
     claimed: bool | None = None  # whether its lender says that the check has passed
     size: Size | None = None
-    checks: tuple[str, ...] = ()  # their tasks
+    checks: tuple[str, ...] = ()  # the ids of the tasks that check it
     verdict: Verdict = Verdict.WORKING
     why: str = ""
     check: Check | None = None  # of all its changes, in this node's sandbox
@@ -45,7 +45,7 @@ class Candidate(Struct, array_like=True, kw_only=True):
 
     @property
     def rank(self) -> tuple[int, ...]:
-        """The lowest wins. New lines of tests cost nothing, but a change of tests alone comes after all others."""
+        """The sort key; the lowest wins. Added test lines do not count, but changing only tests ranks lower."""
         size = self.size or Size()
         needs_own_tests = self.verdict is Verdict.OWN_TESTS if self.check else size.test_files > 0  # perhaps
         doubts = needs_own_tests, size.deleted_tests > 0, size.files == size.test_files
@@ -53,17 +53,17 @@ class Candidate(Struct, array_like=True, kw_only=True):
 
 
 class Comparison(Struct, array_like=True, kw_only=True):
-    """With `best_of`, the task first makes that many attempts. Otherwise its candidates were given."""
+    """The state of a comparison. With `best_of`, the task creates its candidates; otherwise they were given."""
 
     best_of: Natural = 0
     types: tuple[str, ...] = ()
     candidates: tuple[Candidate, ...] = ()
     start: Bytes32 | None = None  # the changes of earlier tasks that all candidates began with
-    no_sandbox: str = ""  # why the lenders' word was taken
+    no_sandbox: str = ""  # why this node ran no checks itself, and trusted the lenders
 
     @property
     def winner(self) -> Candidate | None:
-        """The smallest that passes, once all are judged."""
+        """The passing candidate with the best rank. None until all candidates are judged."""
         passing = (one for one in self.candidates if one.verdict in (Verdict.PASSED, Verdict.OWN_TESTS))
         return None if self.open else min(passing, key=lambda one: one.rank, default=None)
 
@@ -85,12 +85,12 @@ class Comparison(Struct, array_like=True, kw_only=True):
         return "attempts: " + ", ".join(f"{count} {what}" for what, count in counts.items() if count)
 
     def again(self) -> Comparison:
-        """The same candidates, to be judged anew."""
+        """Return a copy with the same candidates and no verdicts."""
         candidates = tuple(Candidate(task=one.task, type=one.type) for one in self.candidates)
         return Comparison(best_of=self.best_of, types=self.types, candidates=candidates, start=self.start)
 
     def row(self) -> dict[str, object]:
-        """For people and programs (`zenmesh.results.Comparison`)."""
+        """Return the comparison as a row of `zenmesh.results.Comparison`."""
         winner = self.winner
         return {
             "winner": None if winner is None else winner.task,

@@ -14,7 +14,7 @@ Arrived = Callable[[str, Instant, Outbox], None]  # the error; empty when all of
 
 
 class Files(Protocol):
-    """Directories by the root of their manifest."""
+    """Transfers directories, each named by the root hash of its manifest."""
 
     def fetch(
         self, root: bytes, peer: PeerId, done: Arrived, now: Instant, out: Outbox, limit: int = MAX_SIZE
@@ -23,7 +23,7 @@ class Files(Protocol):
         ...
 
     def offer(self, root: bytes, peer: PeerId) -> None:
-        """Let `peer` fetch it, until each `offer` is withdrawn."""
+        """Let `peer` fetch the directory, until every such `offer` is withdrawn."""
         ...
 
     def withdraw(self, root: bytes, peer: PeerId) -> None:
@@ -31,7 +31,7 @@ class Files(Protocol):
         ...
 
     def size(self, root: bytes) -> int:
-        """The bytes of a directory's files, while `done` of its `fetch` runs. Else 0."""
+        """Return the size of a directory's files. It is known only inside the `done` callback of `fetch`; else 0."""
         ...
 
     def served(self, root: bytes, peer: PeerId) -> int:

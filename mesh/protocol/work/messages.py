@@ -46,9 +46,9 @@ MAX_REMARKS_BYTES = 256 * 1024  # of all of them
 MAX_ATTACHMENTS = 10  # of one prompt or remark
 MAX_ATTACHED = 25  # to one task, in all
 MAX_ATTACHMENT = 20 * 1024 * 1024  # bytes of one
-MAX_WAITING_S = 30 * 60  # for answers, in all, on one lease; this time does not count against a time limit
-LEASE_TTL = seconds(30)  # a lease ends so long after its last renewal
-CONVERSATION_S = 7 * 24 * 3600  # a lender keeps a conversation so long after its last turn
+MAX_WAITING_S = 30 * 60  # the total wait for answers on one lease; it does not count against a time limit
+LEASE_TTL = seconds(30)  # a lease ends this long after its last renewal
+CONVERSATION_S = 7 * 24 * 3600  # a lender keeps a conversation this long after its last turn
 MAX_ABOUT = 200  # characters
 ONLY_WORDS = "works on its lender's own project, and takes only words: no files, attachments, set-up or check"
 
@@ -64,7 +64,7 @@ Delay = Annotated[int, Meta(ge=0, le=366 * 24 * 3600)]  # seconds
 RunToken = Annotated[bytes, Meta(max_length=32)]  # the secret whose hash is in the permit
 Attachments = Annotated[tuple[Bytes32, ...], Meta(max_length=MAX_ATTACHMENTS)]  # each a directory with one file
 Choice = Annotated[str, Meta(max_length=128, pattern=r"^(?:[A-Za-z0-9][!-~]*)?\Z")]  # a model or an effort
-Presence = Annotated[int, Meta(ge=0, le=300)]  # for so many seconds somebody is attached, and can answer
+Presence = Annotated[int, Meta(ge=0, le=300)]  # seconds for which a client stays attached, and can answer
 Comment = Annotated[str, Meta(max_length=16_000)]  # of a project's owner
 BranchName = Annotated[str, Meta(max_length=255)]
 SealedPermit = Annotated[bytes, Meta(max_length=MAX_PERMIT)]  # see `mesh.protocol.work.permits`
@@ -86,7 +86,7 @@ class Offer(Struct, frozen=True, array_like=True):
     coding_agent: Annotated[str, Meta(max_length=64)] = ""  # its preset, or "acp". Empty: another kind of agent
     abilities: Annotated[tuple[Name, ...], Meta(max_length=32)] = ()  # see `mesh.protocol.agent_io.Ability`
     models: Listing = ()  # that a task may choose, the default first. Empty: any
-    efforts: Listing = ()  # likewise
+    efforts: Listing = ()  # the same for efforts
     about: Annotated[str, Meta(max_length=MAX_ABOUT)] = ""  # what its agents are for
     works_on: bool = False  # they work on the lender's project, and she reviews each change
 
@@ -168,7 +168,7 @@ class LeaseRenew(Struct, frozen=True, array_like=True):
 
 
 class LeaseState(Struct, frozen=True, array_like=True):
-    """A lease lives (the answer to LEASE_RENEW), or it has ended."""
+    """Says whether a lease is valid. Sent as the answer to LEASE_RENEW, and when a lease ends."""
 
     lease: Bytes16
     alive: bool
@@ -196,7 +196,7 @@ class Checkpoint(Struct, frozen=True, array_like=True):
 
 
 class Remark(Struct, frozen=True, array_like=True):
-    """Words of the borrower to a coding agent that works. With `reply`, they answer the question or plan `id`."""
+    """A borrower's message to a working coding agent. With `reply`, it answers the question or plan `id`."""
 
     id: RemarkId
     text: str
@@ -321,7 +321,7 @@ class TaskProgress(Struct, frozen=True, array_like=True):
 
 
 class Proposal(Struct, frozen=True, array_like=True):
-    """A change to the lender's project, which waits for her review. It has all turns of its conversation."""
+    """A change to the lender's project that waits for review. It includes all turns of its conversation."""
 
     review: Bytes16
     expires_ms: Natural  # by the lender's wall clock
@@ -342,15 +342,15 @@ class TaskResult(Struct, frozen=True, array_like=True):
     lost: bool = False
     files: Bytes32 | None = None
     log: Annotated[str, Meta(max_length=MAX_LOG)] = ""
-    others_wait: bool = False  # for this agent: a lease that was made for one task ends with it
+    others_wait: bool = False  # others want this agent, so a lease that was made for one task ends now
     usage: Usage = NO_USAGE  # of the whole run
     exit_status: Annotated[int, Meta(ge=-255, le=255)] | None = None
     output: Value | None = None  # exact bytes, where `value` does not give them
     output_files: Bytes32 | None = None  # root of a directory with the single file `output`
     retry_after_s: Delay = 0
     trouble: bool = False  # with `lost`: the cause is the lender's, and does not count against the task
-    conversation_s: Delay = 0  # the lender keeps the conversation so long; 0: the agent left no state
-    room: Annotated[int, Meta(ge=0, le=255)] = 0  # so many tasks may wait on this lease, beside the one that runs
+    conversation_s: Delay = 0  # how long the lender keeps the conversation; 0: the agent left no state
+    room: Annotated[int, Meta(ge=0, le=255)] = 0  # how many tasks may wait on this lease, beside the one that runs
     unstarted: bool = False  # with `lost`: it was sent ahead, and no agent has seen it
     warning: Sentence = ""  # of the lender's node, such as the hosts that it refused
     checkpoint: Checkpoint | None = None  # also with `lost`
@@ -374,7 +374,7 @@ class TaskCancel(Struct, frozen=True, array_like=True):
 
 
 class TaskSteer(Struct, frozen=True, array_like=True):
-    """All remarks of the task so far, in order. A repeated one changes nothing."""
+    """Carries all remarks of the task so far, in order. A repeated remark changes nothing."""
 
     run: Run
     remarks: Annotated[tuple[Remark, ...], Meta(max_length=MAX_REMARKS)] = ()
@@ -409,7 +409,7 @@ class ReviewDecision(Struct, frozen=True, array_like=True):
 
 
 class ReviewAck(Struct, frozen=True, array_like=True):
-    """The decision is durable here, or nobody needs it."""
+    """Acknowledges a REVIEW_DECISION: the borrower has stored it durably, or does not need it."""
 
     review: Bytes16
     note: Sentence = ""  # for the owner, such as why no next turn begins
@@ -454,7 +454,7 @@ class TaskOutput(Struct, frozen=True, array_like=True):
 
 
 class OutputAck(Struct, frozen=True, array_like=True):
-    """The borrower needs no line before `next` any more."""
+    """Acknowledges all lines of a stream before `next`."""
 
     run: Run
     stream: Natural

@@ -33,7 +33,7 @@ _TOKEN_DOMAIN = b"zenmesh/run-token\0"
 
 
 class Permit(Struct, frozen=True, array_like=True, kw_only=True):
-    """The payload of the envelope. `swarms` None: any member may run it."""
+    """The signed content of a permit. With `swarms` None, any member may run the task."""
 
     run: Run
     lease: Bytes16
@@ -100,7 +100,7 @@ def with_permit(
 
 
 def open_permit(context: Context, sealed: bytes, borrower: PeerId) -> Permit | None:
-    """Return the permit if the node `borrower` signed it. A bad one blames nobody: lenders only pass it on."""
+    """Return the permit if `borrower` signed it, else None. Nobody is blamed: lenders only pass permits on."""
     try:
         return read_permit(sealed, context.federation, _keys_of(context, borrower), context.verify)
     except RemoteError:
@@ -125,7 +125,7 @@ def shown_by(context: Context, peer: PeerId, moved: TaskMoved) -> Permit | None:
 
 @lru_cache(maxsize=1)
 def _secret(key: SigningKey) -> bytes:
-    """A signature that is never sent, so nobody else can work out a token."""
+    """Return the key for run tokens: a signature that is never sent, so that nobody else can compute a token."""
     return key.sign(_TOKEN_DOMAIN)
 
 

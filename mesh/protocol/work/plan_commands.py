@@ -17,7 +17,7 @@ Name = Annotated[str, Meta(pattern=r"^[\w][\w.-]{0,63}\Z")]
 
 
 class PlanStep(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One step. It needs only steps that stand before it."""
+    """One step of a plan. `needs` may name only earlier steps."""
 
     name: Name
     text: str
@@ -42,7 +42,7 @@ class RunPlan(ServiceOperation):
 @operation("plan/show")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShowPlan(ServiceOperation):
-    """A plan with its steps. With `wait_s` the answer may wait so long for the end of its last open step."""
+    """Return a plan with its steps. Waits up to `wait_s` for the end of its last open step."""
 
     name: Name
     wait_s: Wait = 0

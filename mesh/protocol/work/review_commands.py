@@ -16,13 +16,13 @@ MAX_BRANCH_S = 300.0
 class ListReviews(ServiceOperation):
     """The changes to this node's projects that wait for a review, the oldest first, without their diffs."""
 
-    all: bool = False  # those that are decided too
+    all: bool = False  # include the decided reviews
 
 
 @operation("review/show")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShowReview(ServiceOperation):
-    """One review, by the beginning of its id. An id always stands for the same change."""
+    """Return one review, by a prefix of its id. The change of a review is never modified."""
 
     review: Id
 
@@ -30,7 +30,7 @@ class ShowReview(ServiceOperation):
 @operation("review/accept")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AcceptReview(ServiceOperation):
-    """Make a new branch of a change. The answer comes when the branch exists. A repeated call makes no second one."""
+    """Accept a change, and put it on a new branch. Answers when the branch exists. A repeat makes no second one."""
 
     review: Id
     branch: BranchName | None = None
@@ -64,7 +64,7 @@ class TaskReview(ServiceOperation):
     """Get the state of the review of a task's change. Waits up to `wait_s` for the decision."""
 
     task: Id
-    follow: bool = True  # to the turns after a send-back
+    follow: bool = True  # follow the later turns after a send-back
     wait_s: Wait = 0
 
     def patience_s(self) -> float:

@@ -6,7 +6,7 @@ import msgspec
 
 
 class NotifyReview(msgspec.Struct, frozen=True, kw_only=True):
-    """A change has begun to wait. There is no answer."""
+    """Tell the owner that a change waits for review. This order has no answer."""
 
     type: str  # of its pool
     review: bytes  # JSON text of `zenmesh.results.Review`, without the diff

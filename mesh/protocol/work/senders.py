@@ -1,7 +1,7 @@
 """The allowed senders of each message about work.
 
 The link authenticates the sender, and this table authorises it. A service registers its messages through `guarded`,
-so no handler sees a message of anybody else. Such a message blames nobody: it may just be late.
+so no handler sees a message from another sender. A refused message is not treated as a fault: it may just be late.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ def guarded(
     parties: Mapping[Sender, IsSender],
     otherwise: Mapping[MessageType, Handle] | None = None,
 ) -> dict[MessageType, Heard]:
-    """Put the check of its sender before each handler.
+    """Wrap each handler in a check of the message's sender.
 
     `parties` says how the service recognises each kind of sender. `otherwise` answers messages that fail the check,
     where an honest sender would repeat them for ever.

@@ -69,7 +69,7 @@ def borrower_services(
     memory: Mapping[type, OnCommand],
     archive: TaskArchive | None,
 ) -> tuple[Borrowing, *tuple[Service, ...]]:
-    """The services of the borrower, and the status that shows its leases beside the lender's."""
+    """Build the borrower's services, and the status service that shows the leases of both sides."""
     store, offers = TaskStore(context, archive), ReceivedOffers(context, direct)
     requests = LeaseRequests(context, direct, offers)
     borrowing = Borrowing(context, direct, lending.problem, offers, requests)

@@ -17,7 +17,7 @@ from wire.time import Instant
 
 
 class WorkStatus(Service):
-    """Reads both sides, and changes nothing."""
+    """Answers `agents` and `leases` from the state of the borrower and the lender. It changes nothing."""
 
     def __init__(
         self, context: Context, lending: Lending, offers: ReceivedOffers, reservations: Reservations

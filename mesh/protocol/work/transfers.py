@@ -50,10 +50,10 @@ SILENCE = seconds(20)  # a missing chunk is requested again after this, while th
 LATE = seconds(2)  # with a known pace: added to the time that all requested chunks should take
 CHECK = seconds(1)  # between two checks of a transfer
 MIN_WINDOW = 2  # chunks on their way: one that arrives, and the next
-PACE = seconds(1) // 256  # between two chunks for one peer, on average
-BURST = seconds(0.1)  # by which a sender may be ahead of its pace
+PACE = seconds(1) // 256  # the average time between two chunks for one peer
+BURST = seconds(0.1)  # how far a sender may be ahead of its pace
 READS = 2  # chunks that are read for one peer at once
-MAX_QUEUE = 4 * MAX_CHUNKS  # that a peer may have asked for
+MAX_QUEUE = 4 * MAX_CHUNKS  # the most chunks that one peer may have requested
 OVERHEAD = 256 * CHUNK  # bytes that a directory may bring beyond its limit: pages, and unused parts of chunks
 SWEEP = seconds(15 * 60)  # between two sweeps for unused chunks
 
@@ -78,7 +78,7 @@ class _Source:
     """Measurements of the path from one peer."""
 
     flying: int = 0  # chunks asked for that have not come
-    owed: int = 0  # the same, with those that were given up: they may still come
+    owed: int = 0  # like `flying`, plus the abandoned requests: their chunks may still come
     shortest: Instant | None = None  # from a request to its answer
     latest: Instant | None = None  # when the last chunk came, if more were on their way
     interval: Instant | None = None  # between two large chunks, smoothed
@@ -94,7 +94,7 @@ class _Source:
         return SILENCE if self.interval is None else min(SILENCE, LATE + 2 * MAX_CHUNKS * self.interval)
 
     def arrived(self, size: int, asked: Instant, now: Instant) -> None:
-        """Learn from a chunk that came."""
+        """Update the path's measurements with a chunk that has arrived."""
         self.flying -= 1
         self.shortest = now - asked if self.shortest is None else min(self.shortest, now - asked)
         if self.latest is not None and size > CHUNK // 2:
@@ -109,7 +109,7 @@ class _Client:
     served: dict[bytes, int] = field(default_factory=dict)  # bytes of each
     queue: deque[tuple[bytes, bytes]] = field(default_factory=deque)  # (root, name)
     reading: dict[tuple[bytes, bytes], None] = field(default_factory=dict)  # pending disk reads
-    paced: Instant = 0  # the time up to which its chunks count
+    paced: Instant = 0  # the time at which the chunks sent so far are due at `PACE`
 
 
 class Transfers(Service):
@@ -181,7 +181,7 @@ class Transfers(Service):
         self._sweep_later(now)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Resume where the last link broke. It may have broken unnoticed."""
+        """Resume the transfers with this peer. Its previous link may have broken unnoticed."""
         self._cut_off(link.peer)
         self._ask(link.peer, now, out)
 
@@ -210,7 +210,7 @@ class Transfers(Service):
             self._ask(fetch.sources[0], now, out)
 
     def _ask(self, peer: PeerId, now: Instant, out: Outbox) -> None:
-        """Ask for as much as the path from `peer` takes, for one directory after another."""
+        """Request as many chunks as the path from `peer` can carry, shared evenly among its directories."""
         source = self._sources.get(peer)
         if source is None or not self._context.links.stands(peer):
             return

@@ -1,7 +1,7 @@
 """The ledger of tokens and their cost: what others spent on this node's agents, and what this node spent on theirs.
 
 There is one row for each day (UTC), side, swarm and type of agent. A row is written whenever it grows, so a restart
-gives nobody a fresh quota. The lender counts at its gateway; the borrower has the lender's word.
+gives nobody a fresh quota. The lender counts at its gateway; the borrower trusts the lender's reports.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Spent(Struct, frozen=True, array_like=True):
 
 
 class Ledger(Service):
-    """Tokens by day, swarm and type."""
+    """Records tokens and their cost by day, swarm and type of agent."""
 
     name = "usage"
 

@@ -1,4 +1,4 @@
-"""Answers about tasks: their rows, and the rule that nobody is told of a change before it is durable."""
+"""Builds the replies about tasks. No client is told of a change before that change is durable."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ Row = dict[str, object]
 
 
 class Refused(Exception):
-    """An operation is not carried out, and has changed nothing."""
+    """Raised when an operation is refused. The operation has changed nothing."""
 
     def __init__(self, kind: FailureKind, message: str, retry_after_s: float | None = None) -> None:
         super().__init__(message)
@@ -94,7 +94,7 @@ class Answers:
         return task.revision + (0 if group is None else group.revision)
 
     def row(self, task: Task, now: Instant, *, results: bool = True, warning: str = "") -> Row:
-        """A task for people and programs (`zenmesh.results`). With `results` it must be whole."""
+        """Return a task as a row of `zenmesh.results`. With `results`, the task must have its output loaded."""
         live, done, failed = self._store.live(task), task.state is TaskState.DONE, task.state is TaskState.FAILED
         kept = task.roots if self._store.has_files(task, now) else []
         tail = output_of(task)[-OUTPUT_TAIL:] if results and failed else b""
@@ -177,7 +177,7 @@ class Answers:
 
 
 def output_of(task: Task) -> bytes:
-    """The bytes that the agent of a whole task wrote. A value stands for one line: its JSON, or its text."""
+    """Return the output of a fully loaded task. A result value becomes one line: its text, or else its JSON."""
     if not task.exact or task.value is None:
         return task.output or b""
     try:

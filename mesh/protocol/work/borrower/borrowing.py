@@ -1,7 +1,7 @@
-"""The leases that this node has, of its own agents and of others: their use, their renewal and their end.
+"""Uses, renews and ends the leases that this node holds, for its own agents and for those of other nodes.
 
-A lease ends unless it is renewed. This side counts from when it sent the last renewal that was answered, and gives
-the agent up 2 s before its owner does. Time in which this node slept does not count: it asks the lender first.
+A lease ends unless it is renewed. The borrower counts from sending the last renewal that was answered, and gives
+the agent up 2 s before the lender does. After this node was suspended, it asks the lender before it gives up.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class Borrowing(Service):
         self.requests = requests
         self._woke: Instant | None = None
         self._leases: dict[bytes, BorrowedLease] = {}
-        self._spare: BorrowedLease | None = None  # it lingers for the next task
+        self._spare: BorrowedLease | None = None  # a lease that is kept briefly for the next task
         self._series_until: Instant = 0
 
     def messages(self) -> Mapping[MessageType, Inbound]:
@@ -138,7 +138,7 @@ class Borrowing(Service):
         return unknown or self._offers.refusal(Requirements("", type_, swarm=swarm), now)
 
     def held(self) -> list[BorrowedLease]:
-        """The leases that are kept while they are idle."""
+        """Return the leases that are kept even while they are idle."""
         return [loan for loan in self._leases.values() if loan.held is not None]
 
     def find_held(self, beginning: str) -> BorrowedLease | None:
@@ -152,7 +152,7 @@ class Borrowing(Service):
     # for tasks
 
     def idle(self, want: Requirements) -> BorrowedLease | None:
-        """Return an idle agent that fits, among the held and lingering leases."""
+        """Return a matching lease whose agent is idle: a held lease, or the spare lease."""
         held = (loan for loan in self._leases.values() if loan.held is not None and not loan.run)
         spare = [self._spare] if self._spare and not self._offers.has_better(want, self._spare.lender) else []
         return next((loan for loan in (*held, *spare) if self.fits(loan, want)), None)
@@ -180,7 +180,7 @@ class Borrowing(Service):
         return self.requests.ask(want, now, out)
 
     def start(self, loan: BorrowedLease, run: str, out: Outbox) -> None:
-        """Send a run to the agent, behind those that it already has."""
+        """Assign a run to a lease. If the agent is busy, the run waits behind the earlier runs."""
         if loan.run:
             loan.ahead.append(run)
             loan.returnable.add(run)
@@ -227,7 +227,7 @@ class Borrowing(Service):
         return loan.held is not None or not loan.spent
 
     def linger(self, loan: BorrowedLease, now: Instant, out: Outbox) -> None:
-        """Give back an agent that has done the last task. In a series, first wait a moment for the next one."""
+        """Release a lease after its last task. If tasks come in quick succession, wait briefly for the next one."""
         self.release_spare(now, out)
         self._series_until = now + LINGER
         if loan.in_series:
@@ -246,7 +246,7 @@ class Borrowing(Service):
             self._context.timers.cancel("spare lease")
 
     def release(self, loan: BorrowedLease, now: Instant, out: Outbox, others_wait: bool = False) -> None:
-        """Give an agent back. If others wait for it, its owner says when it is free for us."""
+        """Release a lease. Count its agent as free again, unless other borrowers wait for it."""
         self._forget(loan, "released", out)
         self._direct.send(loan.lender, MessageType.LEASE_RELEASE, LeaseRelease(lease=loan.lease.id), now, out)
         if not others_wait:
@@ -285,7 +285,7 @@ class Borrowing(Service):
         return self._woke is not None and now - self._woke < LEASE_LOST
 
     def confirm(self, loan: BorrowedLease, now: Instant, out: Outbox) -> None:
-        """Ask at once whether a lease still lives."""
+        """Ask the lender at once whether the lease is still valid."""
         self._direct.send(loan.lender, MessageType.LEASE_RENEW, LeaseRenew(loan.lease.id, loan.run), now, out)
 
     def _plan_renewal(self, loan: BorrowedLease, now: Instant) -> None:

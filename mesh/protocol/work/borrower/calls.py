@@ -47,7 +47,7 @@ from wire.types import KIB, MIB, MessageType
 
 MAX_CALLS = 64  # at once, so that local requests keep their room; a lender repeats the others
 MAX_CALLS_OF_A_RUN = 16
-ANSWER_BYTES = 8 * MIB  # of the last answers, for calls that are repeated
+ANSWER_BYTES = 8 * MIB  # bytes of recent answers that are kept for repeated calls
 
 CallId = tuple[PeerId, str, int]  # lender, run, number
 
@@ -153,7 +153,7 @@ class Calls(Service):
         self._deadlocks.watch(request_id, task, now)
 
     def _check_subtasks(self, parent: Task, *ids: str) -> None:
-        """Raise the same error for somebody else's task as for an unknown one, so that it reveals no ids."""
+        """Raise Refused unless all ids are subtasks of `parent`. Foreign and unknown ids get the same error."""
         keys = subtask_keys(parent)
         for id_ in ids:
             task = self._store.get(id_)

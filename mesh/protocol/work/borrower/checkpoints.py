@@ -1,4 +1,4 @@
-"""Checkpoints that come without the result of a waiting task: in the middle of a turn, or after its task has ended.
+"""Receives the checkpoints that arrive in the middle of a turn, or after the task has ended.
 
 One rule keeps a late checkpoint from replacing a newer one. It counts only if it comes from the last lender of the
 task's last attempt, and has a higher number than those before it (`Task.takes`). A later turn is another task, and
@@ -44,7 +44,7 @@ class Checkpoints:
         self._take(peer, run, number, checkpoint.roots, keep, None, now, out)
 
     def of_ended(self, peer: PeerId, result: TaskResult, acknowledge: Call, now: Instant, out: Outbox) -> None:
-        """Take the work of a task that was cancelled, or failed by its deadline, while it ran."""
+        """Take the last checkpoint of a task that was cancelled, or passed its deadline, while it ran."""
         roots = [] if result.checkpoint is None else result.checkpoint.roots
         self._take(peer, result.run, LAST, roots, lambda task: task.keep_work(result), acknowledge, now, out)
 
@@ -79,6 +79,6 @@ class Checkpoints:
             fetch(roots, "", now, out)
 
     def _taker(self, peer: PeerId, run: str, number: int) -> Task | None:
-        """Look the task up anew: it may have gone to the archive during a transfer."""
+        """Return the task if it accepts this checkpoint. Look it up again: it may be archived during a transfer."""
         found = self._store.get(task_of(run))
         return self._store.whole(found) if found is not None and found.takes(peer, run, number) else None

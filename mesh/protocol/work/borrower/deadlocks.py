@@ -22,7 +22,7 @@ CHECK_EVERY = seconds(1)
 
 
 class Deadlocks:
-    """Checks once a second while tasks wait in calls."""
+    """Looks for deadlocks once a second, while tasks wait for their subtasks."""
 
     def __init__(self, context: Context, offers: ReceivedOffers, tasks: Tasks) -> None:
         self._context = context

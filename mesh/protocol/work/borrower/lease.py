@@ -53,7 +53,7 @@ class Request:
 
 
 class HeldLease(Struct, frozen=True, array_like=True, kw_only=True):
-    """A lease that `zenmesh request` got; the body of a LEASE record. With `ends_ms` 0 it is over."""
+    """The body of a LEASE record: a lease that is kept while idle. `ends_ms` 0 means that it has ended."""
 
     lease: Lease
     lender: str
@@ -71,7 +71,7 @@ class BorrowedLease:
     type: str
     granted: Instant
     renewed: Instant  # when the last renewal that was answered was sent
-    asked: Instant  # when the last one was sent
+    asked: Instant  # when the last renewal was sent
     run: str = ""
     held: HeldLease | None = None  # set if the user or the queens requested it: it is kept when idle
     adopted: bool = False  # after a restart or a move: its terms are not known

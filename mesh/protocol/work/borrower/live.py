@@ -39,10 +39,10 @@ class Live:
     question_seq: int = 0
     in_plan_mode: bool | None = None  # as the last plan, or its approval, shows
     heard: set[str] = field(default_factory=set)  # the ids of the remarks that have reached the agent
-    attached_until: int = 0  # as the lender was told
+    attached_until: int = 0  # when the client stops counting as attached, as the lender was told
     _lines: OrderedDict[int, Line] = field(default_factory=OrderedDict)  # by seq
     _newest: dict[str, int] = field(default_factory=dict)  # by subject: the seq of its line
-    _dropped: int = 0  # the seq of the last line that had to make room
+    _dropped: int = 0  # the seq of the last line that was dropped to make room
     _size: int = 0
     _next: dict[tuple[str, int], int] = field(default_factory=dict)
 
@@ -66,7 +66,7 @@ class Live:
         self._add(Line(self.seq + 1, *encode(event)))
 
     def lines(self) -> tuple[Line, ...]:
-        """The lines that are kept. A notice takes the place of the last one that was dropped."""
+        """Return the stored lines. If older lines were dropped, a notice says so first."""
         notice = [Line(self._dropped, NOTICE, "[earlier lines were not kept]")] if self._dropped else []
         return *notice, *self._lines.values()
 
@@ -79,7 +79,7 @@ class Live:
                 self._add(line)
         if saved.lines and saved.lines[-1].seq == self.seq:
             self._next = dict(saved.streams)
-        self.in_plan_mode = None  # the task has it
+        self.in_plan_mode = None  # the task's own record stores the plan mode
 
     def _follow_dialogue(self, line: Line) -> bool:
         """Track open questions and delivered remarks. Return False for a remark that an earlier attempt reported."""
@@ -120,12 +120,12 @@ class Live:
 
 
 def plain_lines(lines: Iterable[Line]) -> Iterator[Line]:
-    """The events for a client that knows only lines."""
+    """Convert events to plain lines, for a client that does not know typed events."""
     return (Line(line.seq, *pair) for line in lines if (pair := as_line(line.kind, line.text)))
 
 
 def event_rows(lines: Iterable[Line]) -> Iterator[dict[str, object]]:
-    """The events as `zenmesh.results.TaskEvent`."""
+    """Convert events to rows of `zenmesh.results.TaskEvent`."""
     for line in lines:
         if line.kind not in KINDS:
             yield {"seq": line.seq, "kind": line.kind, "text": line.text}
@@ -134,5 +134,5 @@ def event_rows(lines: Iterable[Line]) -> Iterator[dict[str, object]]:
 
 
 def next_line(output: TaskOutput) -> int:
-    """The number of the line after these, within what the wire can carry."""
+    """Return the number of the line that follows `output`, capped at the largest number of the wire format."""
     return min((1 << 63) - 1, output.first + len(output.lines))

@@ -58,7 +58,7 @@ class TaskReviewed(Struct, frozen=True):
 
 
 class LeaseLost(Struct, frozen=True):
-    """The agent is gone, with the runs that it had."""
+    """A lease has ended unexpectedly, and its runs are lost."""
 
     loan: BorrowedLease
     why: str
@@ -78,7 +78,7 @@ class RunMoved(Struct, frozen=True):
 
 
 class Attached(Struct, frozen=True):
-    """A client that can answer waits for the events of this task, up to `wait_s`."""
+    """A client that can answer questions waits up to `wait_s` for the events of this task."""
 
     task: Task
     wait_s: int

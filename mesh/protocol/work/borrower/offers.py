@@ -34,22 +34,22 @@ NAMED_AT_MOST = 4  # lenders in one sentence
 class Requirements(NamedTuple):
     """The requirements that an agent must meet for a task or a request."""
 
-    name: str  # of the task, if it is for one
+    name: str  # the id of the task; empty if the request is not for a task
     type: str
     budget_milli: int | None = None
-    swarm: str | None = None  # only this one, by name
-    lease: bytes | None = None  # only this one
+    swarm: str | None = None  # the name of the only swarm that is allowed
+    lease: bytes | None = None  # the id of the only lease that is allowed
     avoid: str = ""  # a lender that comes last among those with a free agent
-    swarms: tuple[bytes, ...] = ()  # only these, by id
+    swarms: tuple[bytes, ...] = ()  # the ids of the allowed swarms; empty: any
     failed: tuple[str, ...] = ()  # lenders that failed the task; others are preferred
     needs: tuple[Feature, ...] = ()
     priority: int = 1
     conversation: str = ""
     keeper: str = ""  # the only lender that has this conversation
-    coding_agent: str = ""  # only this one can go on from the task's checkpoint
+    coding_agent: str = ""  # the only coding agent that can continue from the task's checkpoint
     choices: Choices | None = None
-    prefers: str = ""  # it waits for this lender, if that takes work
-    works_on: bool | None = None  # whether the agent works on its lender's project. None: as the offers have it
+    prefers: str = ""  # the lender that the task waits for, as long as that lender takes work
+    works_on: bool | None = None  # whether the agent must work on its lender's project; None: either
 
 
 @dataclass(slots=True)
@@ -97,7 +97,7 @@ class ReceivedOffers:
         self._records[peer, type_] = _Record()
 
     def attempt_failed(self, task: Task, peer: PeerId, now: Instant) -> None:
-        """Blame the lender, unless the fault is likely the task's. The task lists the attempt as failed already."""
+        """Count a failure against the lender, unless the task is the likely cause. `task` already lists it."""
         failed_at = Counter(PeerId(attempt.lender) for attempt in task.attempts if attempt.failed)
         if failed_at.pop(peer, 0) > 1:
             return
@@ -189,7 +189,7 @@ class ReceivedOffers:
         )
 
     def matching(self, want: Requirements) -> list[tuple[PeerId, Offer]]:
-        """Return the matching pools, busy or not. Those with `works_on` count only if there is no other."""
+        """Return the matching pools, busy or not. Pools with `works_on` count only if no other pool matches."""
         found = [
             (peer, offers[want.type])
             for peer, offers in self._offers.items()
@@ -208,7 +208,7 @@ class ReceivedOffers:
         return {peer: offer for peer, offer in found.items() if peer not in records or not records[peer].suspect}
 
     def choose(self, want: Requirements, without: PeerId | None = None) -> PeerId | None:
-        """This node, if it has a free agent; else the better of two random lenders that have one."""
+        """Choose a lender with a free agent: this node if possible, else the better of two random lenders."""
         found = [peer for peer, offer in self.candidates(want).items() if offer.free and peer != without]
         found = [peer for peer in found if peer != want.avoid] or found
         if self._context.me.peer in found or not found:
@@ -273,7 +273,7 @@ class ReceivedOffers:
         return sorted({offer.type for peer, offer in self if self._is_named(want, peer)})
 
     def are_complete(self, now: Instant) -> bool:
-        """Return False after a start, until each member has had time to send its offers, or counts as away."""
+        """Return True once every member has had time to send its offers since this node started, or is away."""
         context = self._context
         if now - context.started >= context.config.profile.contact_window:
             return True
@@ -287,7 +287,7 @@ class ReceivedOffers:
         return f"this task needs a newer zenmesh at {self._names(old)} (features: {needs})" if old else ""
 
     def refusal(self, want: Requirements, now: Instant) -> Failure | None:
-        """Say why such a task could never run. A node that has just started cannot know, and refuses nothing."""
+        """Return a failure if such a task could never run. A node that still awaits offers assumes that it can."""
         context = self._context
         if len(owners := [peer for peer, offer in self.matching(want) if offer.works_on]) > 1:
             message = f"the {want.type} agents of {self._names(owners)} have different projects: name one with --to"
@@ -317,7 +317,7 @@ class ReceivedOffers:
         )
 
     def _away_with(self, want: Requirements) -> list[PeerId]:
-        """Members that offered such agents, and may come back."""
+        """Return the unreachable members that offered matching agents. They may come back."""
         return [
             peer
             for peer, types in self._away.items()
@@ -337,7 +337,7 @@ class ReceivedOffers:
 
 
 def unknown_swarm(context: Context, name: str) -> Failure | None:
-    """The refusal of a name that no member has."""
+    """Return a failure if no member has this name."""
     if context.chain.member_by_name(name) is not None:
         return None
     names = ", ".join(sorted(member.name for member in context.chain.members()))

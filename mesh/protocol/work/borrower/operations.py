@@ -207,7 +207,7 @@ class TaskOperations(Service):
 
 
 def _within(room: int, tasks: Iterable[Task]) -> Iterator[Task]:
-    """The first task, and as many more as fit into `room` bytes."""
+    """Yield the first task, and as many more as fit into `room` bytes."""
     for index, task in enumerate(tasks):
         room -= ROW_BYTES + len(task.value or task.output or b"") + len(task.error)
         if index and room < 0:

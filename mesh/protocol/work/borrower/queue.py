@@ -1,6 +1,6 @@
 """The tasks that wait for an agent, grouped by the agent that they need.
 
-The scheduler looks at groups, not at tasks: ten thousand tasks that need the same cost as much as one.
+The scheduler looks at groups, not at tasks: ten thousand tasks with equal requirements cost as much as one.
 """
 
 from __future__ import annotations
@@ -55,19 +55,19 @@ class Queue:
         return self._group_of.get(task.id)
 
     def groups(self) -> list[Group]:
-        """All groups, the one with the most urgent task first."""
+        """Return all groups, the one with the most urgent task first."""
         return sorted(self._groups.values(), key=_rank)
 
 
 def _rank(group: Group) -> tuple[int, bool, int]:
-    """Rank a task that has just crashed its agent last in its priority, since it may do so again."""
+    """Return a group's sort key. A task that just crashed its agent is last in its priority: it may do so again."""
     task = group.tasks[0]
     urgency, number = task.rank
     return urgency, bool(group.want.failed and task.lost), number
 
 
 def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
-    """The agent that a task needs. A `picky` task waits for a lender that has not failed it yet."""
+    """Return the requirements of a task. With `picky`, the task waits for a lender that has not failed it yet."""
     order = task.order(task.submitted_ms)
     return Requirements(
         name="",

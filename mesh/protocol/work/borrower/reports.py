@@ -94,14 +94,14 @@ class Reports(Service):
         return task is not None and any((attempt.run, attempt.lender) == (run, peer) for attempt in task.attempts)
 
     def _held(self, peer: PeerId, run: str) -> tuple[Task, Attempt] | None:
-        """Return the whole task and the run's attempt, if `peer` is the last node that got the run."""
+        """Return the fully loaded task and the run's attempt, if `peer` is the last node that got the run."""
         found = self._store.get(task_of(run))
         task = None if found is None else self._store.whole(found)
         attempt = None if task is None else task.attempt_of(run)
         return (task, attempt) if task is not None and attempt is not None and attempt.lender == peer else None
 
     def _is_current(self, run: str) -> bool:
-        """Return True if a task depends on this run. The notice of its move may still be in transit."""
+        """Return True if this is the current run of an active task. The notice of its move may be in transit."""
         task = self._store.active(task_of(run))
         return task is not None and task.run == run and task.on is not None
 
@@ -123,7 +123,7 @@ class Reports(Service):
         self._limit_tokens(task, now, out)
 
     def _book(self, task: Task, attempt: Attempt, usage: Usage, now: Instant, out: Outbox) -> None:
-        """Count the tokens that are new: for the task, its ancestors and the ledger, in one write."""
+        """Add newly reported usage to the task, its ancestors and the ledger, in one write."""
         more = usage - attempt.usage
         if not more.total:
             return
@@ -138,7 +138,7 @@ class Reports(Service):
         self._ledger.borrowed(PeerId(attempt.lender), task.type, more, now, out)
 
     def _limit_tokens(self, task: Task, now: Instant, out: Outbox) -> None:
-        """A lender limits one run. Only this node sees what a task and its subtasks spend together."""
+        """Fail tasks whose total with their subtasks has reached a limit. A lender can limit only a single run."""
         for one in (task, *self._store.ancestors(task)):
             if one.subtask_tokens and one.used_up and not one.comparison:  # each attempt has its own part
                 why = f"it has used its {one.used_up}, together with its subtasks"
@@ -243,7 +243,7 @@ class Reports(Service):
         self._store.commit_soon(now, partial(self._acknowledge, PeerId(attempt.lender), result))
 
     def _check_lease(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
-        """Give the task up if its lease is gone. `Tasks` ignores that loss while the files of a result arrive."""
+        """Give up the attempt if its lease has ended. `Tasks` ignores that loss while a result's files arrive."""
         if task.state is TaskState.RUNNING and self._tasks.borrowing.loan(task.on) is None:
             self._tasks.give_up(task, why, now, out)
 
@@ -307,7 +307,7 @@ class Reports(Service):
             self._store.save(task, now)
 
     def _move_conversation(self, turn: Task, to: PeerId, now: Instant) -> None:
-        """Record the move also in the newest turn, which may be queued or failed: the next turn starts from it."""
+        """Record a conversation's move in `turn`, and in a newer queued or failed turn: the next starts from that."""
         was = turn.keeper
         self._tasks.relocate(turn, to, now)
         for newest in filter(

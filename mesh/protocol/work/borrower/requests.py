@@ -1,8 +1,8 @@
 """Sends requests for leases, and awaits their answers.
 
 This node's own agents are lent to it by the same messages as all others (`mesh.protocol.core.direct`), and go first.
-Else two lenders that have a free agent are drawn, and the better of them is asked; one that is silent for 50 ms is
-not the only one asked. While all agents of a type are busy, lenders that refused say so as soon as one is free.
+Otherwise the better of two random lenders with a free agent is asked. If it is silent for 50 ms, a second lender
+is asked too. While all agents of a type are busy, a lender that refused sends new offers as soon as one is free.
 
 Each request ends with one notice, `Granted` or `Declined`.
 """
@@ -29,7 +29,7 @@ from wire.types import MessageType
 
 SILENT = seconds(0.05)
 REQUEST_ENDS = seconds(5)
-MAX_REQUESTS = 64  # without an answer: a lender may claim any number of free agents
+MAX_REQUESTS = 64  # open requests; needs a limit, since a lender may claim any number of free agents
 TOLD_AT_MOST = 4  # the most lenders that are told that we wait
 
 
@@ -41,7 +41,7 @@ class LeaseRequests(Service):
         self._direct = direct
         self._offers = offers
         self._requests: dict[bytes, Request] = {}  # by correlation id
-        self._waits_at: dict[tuple[PeerId, str, str], int] = {}  # by type and conversation: the priority it was told
+        self._waits_at: dict[tuple[PeerId, str, str], int] = {}  # (lender, type, conversation) -> told priority
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         heard = {
@@ -94,7 +94,7 @@ class LeaseRequests(Service):
                 self._request_one(peer, want, now, out)
 
     def _tell_priority(self, peer: PeerId, want: Requirements) -> bool:
-        """Note that the lender knows that we wait. Return True if that is news, or more urgent than before."""
+        """Record that the lender knows of this wait. Return True if the wait is new to it, or is more urgent now."""
         told = self._waits_at.get((peer, want.type, want.conversation), -1)
         self._waits_at[peer, want.type, want.conversation] = max(told, want.priority)
         return want.priority > told

@@ -41,7 +41,7 @@ class _Order:
 
 
 class Reservations(Service):
-    """Requests such agents, and lets `Borrowing` hold them."""
+    """Requests agents that are held without a task, and has `Borrowing` keep their leases."""
 
     def __init__(self, context: Context, offers: ReceivedOffers, borrowing: Borrowing) -> None:
         self._context = context
@@ -50,7 +50,7 @@ class Reservations(Service):
         self._requests = borrowing.requests
         self._orders: dict[int, _Order] = {}  # by request id, while a lender is asked
         self._followed = directive_table()  # the decisions seen at the last check
-        self._given: dict[ProposalId, tuple[AllocateAgents, int]] = {}  # to this swarm, and until when
+        self._given: dict[ProposalId, tuple[AllocateAgents, int]] = {}  # allocations to this swarm, and their ends
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {RequestAgents: self._request_agents, ReleaseAgent: self._release_agent}
@@ -84,7 +84,7 @@ class Reservations(Service):
             self._ask_next(order, now, out)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """The queens may have given agents to this swarm: ask their owner for what is missing."""
+        """Request the agents that the queens have allocated to this swarm, and that it does not hold yet."""
         context = self._context
         directives = context.chain.standing.directives
         for proposal in directives.since(self._followed):
@@ -112,7 +112,7 @@ class Reservations(Service):
     # commands
 
     def rows(self) -> list[dict[str, object]]:
-        """The leases that are held, for people."""
+        """Return the held leases as rows for display."""
         return [self._row(loan) for loan in self._borrowing.held()]
 
     def _row(self, loan: BorrowedLease) -> dict[str, object]:

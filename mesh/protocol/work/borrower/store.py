@@ -3,7 +3,7 @@
     TASK record ──it ends──► WriteArchive ──ArchiveWritten──► ARCHIVED record, and out of memory
 
 The journal is the authority until the archive has acknowledged the write. A crash in between repeats the write. Every
-read looks into memory first, so callers never see where a task is. A damaged archive raises StoreError.
+read looks into memory first, so callers need not know where a task is. A damaged archive raises StoreError.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ from wire.types import MIB
 
 SAVE_WITHIN = seconds(0.05)  # the longest delay for saving a change that nobody was told of
 ARCHIVE_WITHIN = seconds(0.5)
-ARCHIVE_AT_BYTES = 2 * MIB  # of results in memory: then without delay
+ARCHIVE_AT_BYTES = 2 * MIB  # with this many bytes of results in memory, archive them without delay
 RETRY_AFTER = seconds(5)
 EXPIRE_EVERY = seconds(3600)
 COMPACT_AFTER = 2000  # archived tasks
 DAY_MS = 24 * 3600 * 1000
 KEEP_FILES_MS = 7 * DAY_MS
-NEARLY_FULL = 80  # per cent of the archive that nobody has fetched
+NEARLY_FULL = 80  # per cent of the archive that is filled by results that nobody has fetched
 
 Removed = Callable[[ArchiveWritten, Outbox], None]
 
@@ -86,7 +86,7 @@ class TaskStore(Service):
         self._totals = Totals() if archive is None else archive.totals()
         self._number = self._totals.last_number
         self._tasks: dict[str, Task] = {}
-        self._by_key: dict[str, Task] = {}  # the newest
+        self._by_key: dict[str, Task] = {}  # the newest task of each key
         self._effects: dict[tuple[str, str], Effect] = {}
         self._live: dict[str, Live] = {}
         self._counted: dict[str, tuple[TaskState, int]] = {}  # state and bytes of tasks that `_totals` lacks
@@ -176,7 +176,7 @@ class TaskStore(Service):
     # reading
 
     def load_in_memory(self) -> tuple[int, int]:
-        """(tasks, bytes) that wait for an agent, or for an archive that fails."""
+        """Return the number of tasks that wait for an agent or a failing archive, and the bytes of all in memory."""
         return self._states[TaskState.QUEUED] + (len(self._unarchived) if self._error else 0), self._bytes
 
     def crowded(self, *, batch: bool) -> str:
@@ -191,12 +191,12 @@ class TaskStore(Service):
         )
 
     def active(self, id_: str) -> Task | None:
-        """The task, if it has not ended. Never reads the archive."""
+        """Return the task if it has not ended. Never reads the archive."""
         task = self._tasks.get(id_)
         return None if task is None or task.ended else task
 
     def live(self, task: Task) -> Live:
-        """The progress and output of a task. Those of an ended task are in its own fields."""
+        """Return the live progress and output of a task. An ended task stores its output in its own fields."""
         if task.ended or not task.attempt:
             return Live(task.permille, task.note)
         return self._live.setdefault(task.id, Live())
@@ -219,7 +219,7 @@ class TaskStore(Service):
             yield (task := parent)
 
     def get(self, id_: str) -> Task | None:
-        """The task with this full id. See `whole` for what it may lack."""
+        """Return the task with this full id. An archived task lacks its large fields: `whole` loads them."""
         if id_ in self._tasks or len(id_) != 32:
             return self._tasks.get(id_)
         return next(self._archived(Search(prefix=id_), 1), None)
@@ -245,7 +245,7 @@ class TaskStore(Service):
         return sorted(found.values(), key=lambda task: -task.number)[:limit]
 
     def whole(self, task: Task) -> Task | None:
-        """Add the fields of `_Body`, which a task from the archive lacks. None if it was just removed."""
+        """Return the task with its large fields (`_Body`) loaded, or None if it was just removed."""
         if task.id in self._tasks or self._archive is None:
             return self._tasks.get(task.id)
         body = self._archive.body(task.id)
@@ -285,7 +285,7 @@ class TaskStore(Service):
         self.save(task, now)
 
     def save(self, task: Task, now: Instant) -> None:
-        """Write a whole task with the next commit."""
+        """Write a task with the next commit. Its large fields must be loaded (`whole`)."""
         self._tasks[task.id] = self._unsaved[task.id] = task
         self._note(task, now)
         self.commit_soon(now, None)
@@ -428,7 +428,7 @@ class TaskStore(Service):
         if archived.tasks or archived.effects:
             out.persist(RecordKind.ARCHIVED, cbor.encode_struct(archived))
             self._forget(archived)
-        if self._obsolete >= max(COMPACT_AFTER, len(self._tasks)):  # a snapshot costs by the tasks that remain
+        if self._obsolete >= max(COMPACT_AFTER, len(self._tasks)):  # a snapshot's cost grows with the tasks
             self._obsolete = 0
             out.notify(CompactionDue())
 

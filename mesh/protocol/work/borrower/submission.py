@@ -36,7 +36,7 @@ MAX_QUEUE = 10_000
 MAX_BYTES = 192 * MIB  # of inputs and results in memory; a snapshot must hold them
 MAX_BATCH_BYTES = 16 * MIB  # a batch waits when memory holds this much
 MAX_SUBTASKS = 1000  # below one task, at all levels
-BY_OWNER = "review-"  # begins the id of a remark with which an owner has sent a change back
+BY_OWNER = "review-"  # the id prefix of a remark with which a project's owner sent a change back
 MAX_SENT_BACK = 10  # turns in a row that an owner's comments may start
 _FAULTS = 20  # faults of a plan that are reported
 _FAILED_TURNS = 100  # the most failed turns in a row that are searched for a good one
@@ -88,7 +88,7 @@ class Submission(Service):
     def next_turn(self, last: Task, remarks: Sequence[Remark], plan: bool, now: Instant, out: Outbox) -> Task:
         """Queue a turn whose prompt is the first remark, with the files and limits of `last`. Raises Refused.
 
-        No client merges the borrower's edits here. So the turn gets the same files, and the changes of `last`.
+        No client merges the borrower's edits here. So the turn gets the files and the changes of `last`.
         """
         origin, short = self._tasks.origin(last), last.id[:8]
         saved = origin.result_files is None or (origin.checkpoint and origin.checkpoint.changes)
@@ -101,7 +101,7 @@ class Submission(Service):
             setattr(draft, name, getattr(last, name))
         draft.subtask_depth, draft.remarks = last.subtask_depth, tuple(remarks[1:])
         draft.first_turn = (last.first_turn or last.id) if last.files else ""
-        if last.in_plan and last.remark(remarks[0].id):  # the step goes on, with the rest of its money
+        if last.in_plan and last.remark(remarks[0].id):  # the plan's step continues, with its remaining budget
             left = last.micro_usd_left
             draft.in_plan, draft.name, draft.max_micro_usd = last.in_plan, last.name, 1 if left == 0 else left
         if remarks[0].id.startswith(BY_OWNER):
@@ -337,13 +337,13 @@ class Submission(Service):
 
 
 def subtask_keys(parent: Task) -> str:
-    """Return the key prefix of a task's subtasks. Each attempt finds its subtasks again, and no other task can."""
+    """Return the key prefix of a task's subtasks. It is the same in every attempt, and no other task has it."""
     return f"{sha256(parent.key.encode())[:16].hex()}/"
 
 
 def _step_key(task: Task, text: bytes) -> str:
     """Return the key that identifies a step's work. Its limits and its repository's files are not part of it."""
-    if task.merges:  # it has its number and its agent from other steps
+    if task.merges:  # the name and the agent type of a merge depend on other steps
         return f"plan/{sha256(cbor.encode([task.in_plan, task.origin, task.after])).hex()}"
     asked = task.in_plan, task.name, task.type, text, task.origin, task.after, task.model, task.effort
     attempts = [task.comparison.best_of, task.comparison.types] if task.comparison else []
@@ -352,7 +352,7 @@ def _step_key(task: Task, text: bytes) -> str:
 
 
 def _continue(draft: Task, last: Task) -> None:
-    """Copy the demands of a conversation to its next turn, unless that turn names others."""
+    """Copy the settings of a conversation's last turn to its next turn, unless the next turn sets its own."""
     if draft.type not in ("", last.type):
         raise Refused(FailureKind.USAGE, f"task {last.id[:8]} is of type {last.type}, not {draft.type}")
     if last.works_on and draft.swarms not in ((), last.swarms):
@@ -366,7 +366,7 @@ def _continue(draft: Task, last: Task) -> None:
 
 
 def _limit_sent_back(draft: Task, last: Task) -> None:
-    """Give a turn that the borrower did not ask for only the rest of his limits, and no task socket."""
+    """Limit a turn that the borrower did not ask for: it gets only the unspent budget, and no task socket."""
     rules = {
         "the task is a subtask": last.parent,
         f"the task has used its {last.used_up}": last.used_up,
@@ -381,7 +381,7 @@ def _limit_sent_back(draft: Task, last: Task) -> None:
 
 
 def _project(draft: Task, options: TaskOptions) -> Project | None:
-    """The commands of the request, or else those of the last turn."""
+    """Return the set-up and check commands of the request. Missing ones come from the last turn."""
     given = {name: value for name in Project.__struct_fields__ if (value := getattr(options, name)) is not None}
     project = replace(draft.project or Project(), **given)
     if not (project.setup or project.check):
@@ -428,7 +428,7 @@ def _confine(draft: Task, parent: Task, options: TaskOptions) -> None:
         if not holds:
             raise Refused(FailureKind.REJECTED, f"the subtask was not taken: {rule}")
     draft.parent, draft.swarms = parent.id, draft.swarms or parent.swarms
-    draft.origin = draft.repository = ""  # else `last` in a directory of the user could mean it
+    draft.origin = draft.repository = ""  # else `last` in a directory of the user could select this subtask
     draft.priority = min(draft.priority, parent.priority)
     draft.budget_milli = _lower(draft.budget_milli, parent.budget_milli)
     draft.max_tokens = _lower(draft.max_tokens, parent.tokens_left)

@@ -22,7 +22,7 @@ from wire.ids import sha256
 MAX_ATTEMPTS = 20  # the most that a task lists
 SUMMARY = 200  # characters
 MAX_PROMPT = 32_000  # bytes of its input that an ended turn keeps
-LAST = 1 << 32  # the number of the checkpoint in a result
+LAST = 1 << 32  # the checkpoint number of a final result: above all others
 YEAR_S = 366 * 24 * 3600
 
 ENDED = (TaskState.DONE, TaskState.FAILED, TaskState.CANCELLED)
@@ -30,7 +30,7 @@ TASKS = Transitions[TaskState](
     TraceKind.TASK,
     {
         None: (TaskState.QUEUED,),
-        TaskState.QUEUED: (TaskState.RUNNING, *ENDED),  # DONE: an attempt that was given up answers after all
+        TaskState.QUEUED: (TaskState.RUNNING, *ENDED),  # DONE: an abandoned attempt answers after all
         TaskState.RUNNING: (TaskState.RUNNING, TaskState.QUEUED, *ENDED),  # RUNNING: its agent has moved
     },
 )
@@ -47,9 +47,9 @@ class Attempt(Struct, array_like=True, kw_only=True):
     ended_ms: Natural = 0
     cause: str = ""  # of its end
     usage: Usage = NO_USAGE  # of the run, at earlier lenders too
-    answered: bool = False  # its result has counted
+    answered: bool = False  # its result has been processed
     failed: bool = False  # the agent reported an error, or died
-    checkpoint: Natural = 0  # the number of the last one that came from there; LAST with its result
+    checkpoint: Natural = 0  # the number of this attempt's last checkpoint; LAST once its result is here
 
 
 class Line(Struct, frozen=True, array_like=True):
@@ -64,7 +64,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
     """The borrower's record of the review of a task's change (`mesh.protocol.work.messages.Proposal`)."""
 
     id: Bytes16
-    lender: str  # the peer that has it
+    lender: str  # the peer that holds the review
     expires_ms: Natural
     files: Natural
     added: Natural
@@ -75,7 +75,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
     comment: str = ""
     branch: str = ""
     commit: str = ""
-    note: str = ""  # why no turn follows a send-back
+    note: str = ""  # why no new turn started after the change was sent back
 
 
 class Task(Struct, array_like=True, kw_only=True):
@@ -93,12 +93,12 @@ class Task(Struct, array_like=True, kw_only=True):
     budget_milli: Natural | None = None
     lease: Bytes16 | None = None
     swarm: str | None = None  # earlier versions wrote this in place of `swarms`
-    retries: Natural = 0  # that are left
+    retries: Natural = 0  # the retries that are left
     deadline_ms: Natural | None = None
     state: TaskState = TaskState.QUEUED
     attempt: Natural = 0
     run: str = ""  # the name of the last attempt; no other has it, even if this node forgot one in a crash
-    lost: Natural = 0  # the weight of the last attempts in a row that gave no answer
+    lost: Natural = 0  # the summed weights of the latest consecutive attempts without an answer
     lender: str = ""  # the peer that works on it, or did last
     at: str = ""  # the name of its swarm
     agent: str = ""
@@ -116,7 +116,7 @@ class Task(Struct, array_like=True, kw_only=True):
     swarms: tuple[Bytes16, ...] = ()  # by id, since a newcomer may take a name. Empty: any
     max_tokens: Natural | None = None
     batch: bool = False
-    reuses_key: bool = False  # of a task that failed or was cancelled
+    reuses_key: bool = False  # its key belonged to a task that failed or was cancelled
     summary: str = ""
     digest: bytes = b""  # of type and input
 
@@ -130,9 +130,9 @@ class Task(Struct, array_like=True, kw_only=True):
 
     # its outcome
     exit_status: int | None = None
-    output: bytes | None = None  # exact bytes, where `value` does not give them
+    output: bytes | None = None  # the exact output, if it cannot be derived from `value`
     output_files: Bytes32 | None = None
-    exact: bool = True  # `value` gives them
+    exact: bool = True  # the exact output can be derived from `value`
     lines: tuple[Line, ...] = ()
 
     # its conversation
@@ -163,7 +163,7 @@ class Task(Struct, array_like=True, kw_only=True):
 
     # for the list of conversations
     origin: str = ""  # a hash of the directory that was sent
-    repository: str = ""  # its name
+    repository: str = ""  # the name of that directory
     prompt: str = ""  # of a turn that has ended
 
     # the dialogue with its coding agent
@@ -181,18 +181,18 @@ class Task(Struct, array_like=True, kw_only=True):
     # the tasks that it runs after
     name: str = ""  # its name for later tasks and for people
     after: tuple[str, ...] = ()
-    blocked: bool = False  # it has not got their outcomes yet
+    blocked: bool = False  # it still waits for the outcomes of `after`
     merges: bool = False  # it needs an agent only if their changes are in conflict
     given: After | None = None  # their outcomes, until it ends
     in_plan: str = ""  # the name of its plan
 
     # best of several attempts
     comparison: Comparison | None = None
-    is_attempt: bool = False  # of its parent
+    is_attempt: bool = False  # it is one of its parent's best-of attempts
     prefers: str = ""  # the lender that an attempt waits for, for a while
 
     # reviews of changes to a lender's project
-    works_on: bool = False  # it has been given to an agent that works on that, so it stays with this lender
+    works_on: bool = False  # its agent works on the lender's project, so the task stays with this lender
     review: Review | None = None
     diff: str = ""
     sent_back: Natural = 0  # the number of turns in a row, up to this one, that were made of the owner's comments
@@ -210,12 +210,12 @@ class Task(Struct, array_like=True, kw_only=True):
 
     @property
     def conversation_id(self) -> str:
-        """The id of its conversation, if any. A task with a repository begins one, unless it is one of many."""
+        """The id of its conversation, if any. A task with a repository starts one, unless in a batch or a subtask."""
         return self.conversation or (self.id if self.repo and not self.batch and not self.parent else "")
 
     @property
     def whole_prompt(self) -> str:
-        """Its input as text, up to MAX_PROMPT."""
+        """The task's input as text, cut at MAX_PROMPT bytes."""
         return self.input[:MAX_PROMPT].decode(errors="replace") or self.prompt or self.summary
 
     @property
@@ -243,7 +243,7 @@ class Task(Struct, array_like=True, kw_only=True):
 
     @property
     def used_up(self) -> str:
-        """Name the limit of its spending that it has reached, if any."""
+        """The spending limit that the task has reached, as text. Empty if it has reached none."""
         if self.micro_usd_left == 0:
             return dollars(self.max_micro_usd or 0)
         return f"{self.max_tokens} tokens" if self.tokens_left == 0 else ""
@@ -280,7 +280,7 @@ class Task(Struct, array_like=True, kw_only=True):
         return next((remark for remark in self.remarks if remark.id == id_), None)
 
     def takes(self, lender: str, run: str, number: int) -> bool:
-        """Return True if a checkpoint with this number is newer than the one that the task has."""
+        """Return True if the task accepts this checkpoint: a newer one from its last attempt, unless it is DONE."""
         last = self.attempts[-1] if self.attempts else None
         is_last = last is not None and (last.run, last.lender) == (run, lender) and number > last.checkpoint
         return is_last and self.state is not TaskState.DONE
@@ -297,19 +297,19 @@ class Task(Struct, array_like=True, kw_only=True):
             self.conversation = self.conversation or self.id
 
     def keep_work(self, result: TaskResult) -> None:
-        """Take from a result what the next attempt or turn needs."""
+        """Store the checkpoint and the conversation's lender from a result, for the next attempt or turn."""
         attempt = self.attempt_of(result.run)
         assert attempt is not None, "its lender was given the run"
         self.attempts[-1].checkpoint = LAST
         if result.checkpoint is not None:
             self.keep_checkpoint(result.checkpoint, LAST, lender_has_history=result.conversation_s > 0)
-        elif result.value is not None and not result.error:  # an earlier version has the only history with this turn
+        elif result.value is not None and not result.error:  # an old lender: only it has the history of this turn
             self.checkpoint = None
         if result.conversation_s and (result.checkpoint is not None or self.ended):
             self.conversation, self.keeper = self.conversation or self.id, attempt.lender
 
     def start_from(self, turn: Task) -> None:
-        """Begin with the work of an earlier turn. Its changes are in `files`, unless both have the same."""
+        """Start from an earlier turn's checkpoint. Omit its changes if this task's `files` already contain them."""
         if (last := turn.checkpoint) is not None:
             same = self.files == turn.files and (self.files is None or bool(self.first_turn))
             start = replace(last, changes=last.changes if same else None, number=0)
@@ -317,7 +317,7 @@ class Task(Struct, array_like=True, kw_only=True):
             self.result_files = start.changes if self.first_turn and self.want_files else None
 
     def left_ms(self, wall_ms: int) -> int:
-        """The time until its deadline. A clock that was set back does not extend it."""
+        """Return the time until the task's deadline. A clock that was set back does not extend it."""
         assert self.deadline_ms is not None, "it has a deadline"
         return self.deadline_ms + self._waited_ms(wall_ms) - max(wall_ms, self.submitted_ms)
 
@@ -361,7 +361,7 @@ class Task(Struct, array_like=True, kw_only=True):
         self.digest = sha256(cbor.encode([self.type, self.raw, self.input, self.input_files, self.continues]))[:8]
 
     def order(self, wall_ms: int, *, ahead: bool = False) -> TaskOrder:
-        """The TASK message of the current run, without its permit."""
+        """Build the TASK message of the current run, without its permit."""
         left_s = YEAR_S if self.deadline_ms is None else max(1, -(-self.left_ms(wall_ms) // 1000))
         return TaskOrder(
             lease=self.on or b"",
@@ -410,7 +410,7 @@ def judged_turn(turns: Sequence[Task]) -> Task:
 
 
 def no_history(turn: str) -> str:
-    """The warning of a task that continues this turn, and has nothing to start from."""
+    """Return the warning for a task that continues `turn`, if that turn left no history."""
     return f"the agent of task {turn[:8]} left no history: this turn starts without one"
 
 

@@ -61,9 +61,9 @@ LONGEST_BACKOFF = seconds(60)
 LONGEST_RETRY_AFTER = seconds(24 * 3600)
 WAIT_FOR_OTHERS = seconds(60)  # before a task returns to a lender that failed it
 CHECKPOINT_WITHIN = seconds(120)  # after a cancel; clients and the next turn wait no longer for it
-SKIPPED_TURNS = 100  # in a row that no agent ever had
+SKIPPED_TURNS = 100  # the most turns in a row that `origin` skips because they never reached an agent
 LEAVE_LENDER_AFTER = seconds(6)  # before a conversation leaves a lender that is not reachable
-LEAVE_LENDER_FAILURES = 2  # attempts of one turn there, before it leaves the lender that has its workspace
+LEAVE_LENDER_FAILURES = 2  # after this many attempts of a turn, it leaves the lender that has its workspace
 LENDER_GONE = seconds(120)  # a turn without a deadline waits this long for the lender of its conversation
 # A task may itself crash its agents. It fails when the weights of its consecutive unanswered attempts reach MAX_LOST.
 MAX_LOST = 20
@@ -72,7 +72,7 @@ AGENT_LOST = 4  # the agent ended while it worked
 
 
 class Tasks(Service):
-    """Makes every transition of the tasks that this node submitted."""
+    """Makes all state transitions of the tasks that this node submitted."""
 
     def __init__(
         self,
@@ -133,16 +133,16 @@ class Tasks(Service):
                 self._store.save(task, now)
 
     def all(self) -> list[Task]:
-        """Every task with its result, the oldest first. It reads the whole archive, so it suits checks only."""
+        """Return every task with its result, the oldest first. It reads the whole archive: use it only in tests."""
         return list(filter(None, map(self._store.whole, reversed(self._store.search(Search(), 1 << 62)))))
 
     def changed(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Tell the requests that wait for news of it."""
+        """Raise the task's revision, and notify the requests that wait for the task."""
         task.revision += 1
         self.waiters.changed(task, now, out)
 
     def awaits_checkpoint(self, task: Task, now: Instant) -> bool:
-        """Return True while the coding agent of a task that was ended here still saves its work."""
+        """Return True while the coding agent of a task that this node terminated may still send a checkpoint."""
         if not (task.ended and task.attempts) or task.attempts[-1].answered:
             return False
         recent = 0 <= self._context.wall_ms(now) - task.ended_ms < CHECKPOINT_WITHIN // MILLISECOND
@@ -260,7 +260,7 @@ class Tasks(Service):
         self.may_begin(now, out)
 
     def _lender_is_away(self, want: Requirements) -> bool:
-        """Return True if no lender is in reach that can go on with a task's work, but others may be."""
+        """Return True if the conversation's lender is unreachable, or only other coding agents are on offer."""
         if want.keeper:
             return not self._direct.reaches(PeerId(want.keeper))
         if not want.coding_agent or self._offers.matching(want):
@@ -268,7 +268,7 @@ class Tasks(Service):
         return bool(self._offers.matching(want._replace(coding_agent="")))
 
     def _check_types(self, now: Instant, out: Outbox) -> None:
-        """Fail the tasks that would have been refused a little later. A node without links cannot tell."""
+        """Fail early tasks that the complete offers would have refused. A node without links cannot check this."""
         if self._unchecked and self._context.links.established and self._offers.are_complete(now):
             unchecked, self._unchecked = self._unchecked, []
             for task in filter(None, map(self._store.active, unchecked)):
@@ -390,7 +390,7 @@ class Tasks(Service):
         self.may_begin(now, out)
 
     def relocate(self, task: Task, keeper: PeerId, now: Instant) -> None:
-        """Record that a task's conversation has moved between two turns. The task must be whole."""
+        """Record that a task's conversation has moved between two turns. The task must be fully loaded."""
         task.keeper = keeper
         self._store.save(task, now)
         if self.queue.group_of(task) is not None:
@@ -413,7 +413,7 @@ class Tasks(Service):
     # running
 
     def _step(self, task: Task, state: TaskState, out: Outbox, **fields: str | int) -> None:
-        """Leave the present state, and release what belongs to it."""
+        """Move the task to `state`, and release the resources of its old state."""
         if task.state is TaskState.RUNNING:
             for root in task.sent_roots:
                 self._files.withdraw(root, PeerId(task.lender))
@@ -504,7 +504,7 @@ class Tasks(Service):
         self.may_begin(now, out)
 
     def finish(self, task: Task, stay: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
-        """Take the result of a run whose files are here."""
+        """Process the result of a run, after its files have arrived."""
         current, good = result.run == task.run, not (result.error or result.lost)
         if good or task.takes(stay.lender, result.run, LAST):
             task.keep_work(result)
@@ -548,20 +548,20 @@ class Tasks(Service):
             self.may_begin(now, out)
 
     def _overtake(self, task: Task, winner: Attempt, now: Instant, out: Outbox) -> None:
-        """Handle an earlier attempt that has answered first."""
+        """Cancel the current attempt, because an earlier attempt has delivered its result first."""
         self._direct.send(PeerId(task.lender), MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)
         task.leave("an earlier attempt was done first", self._context.wall_ms(now))
         task.at, task.agent = winner.swarm, winner.agent
         winner.ended_ms, winner.cause = self._context.wall_ms(now), "done"
 
     def _backoff(self, task: Task, retry_after_s: int) -> int:
-        """Exponential, with jitter, on top of what the agent asked for."""
+        """Return the delay before a retry: exponential with jitter, and at least `retry_after_s`."""
         answers = sum(attempt.answered for attempt in task.attempts)
         half = min(FIRST_BACKOFF << max(0, answers - 1), LONGEST_BACKOFF) // 2
         return max(half, min(retry_after_s * SECOND, LONGEST_RETRY_AFTER)) + self._context.rng.randbelow(half)
 
     def _free(self, loan: BorrowedLease, run: str, result: TaskResult | None, now: Instant, out: Outbox) -> None:
-        """Give the agent more work, or give it back. Without a `result` it is still stopping the run."""
+        """Give the agent more work, or release its lease. `result` None means that the agent is still stopping."""
         others_wait = result is None or result.others_wait
         reuse = result is not None and not (result.lost or others_wait)
         if not self.borrowing.done(loan, reuse, now, out, run):
@@ -580,7 +580,7 @@ class Tasks(Service):
             self._send_ahead(loan, min(result.room, MAX_AHEAD), now, out)
 
     def _send_ahead(self, loan: BorrowedLease, room: int, now: Instant, out: Outbox) -> None:
-        """Fill the lender's backlog, and overtake no task that has to wait here (`lender/backlog.py`)."""
+        """Send queued tasks to the lender's backlog (`lender/backlog.py`). Stop at the first that cannot go there."""
         while len(loan.ahead) < room:
             groups = (group for group in self.queue.groups() if self.borrowing.fits(loan, group.want))
             task = next((group.tasks[0] for group in groups), None)
@@ -629,7 +629,7 @@ class Tasks(Service):
     # the end of a task
 
     def terminate(self, task: Task, state: TaskState, error: str, now: Instant, out: Outbox) -> None:
-        """End a task here, and tell the lender that works on it."""
+        """End a task from the borrower's side, and cancel its run at the lender."""
         if task.ended:
             return
         loan = self._lease_of(task)

@@ -1,4 +1,4 @@
-"""Clients that wait for tasks: their requests, whose number the control API bounds, and whether they can answer."""
+"""Tracks the clients that wait for tasks, and whether they can answer. The control API limits their number."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from mesh.protocol.work.borrower.task import Task
 from wire.time import SECOND, Instant, seconds
 
 GATHER = seconds(0.05)  # a request for many tasks waits this long for more of them after the first
-GRACE_S = 30  # after a client's request: for its next one, also across a restart of this node
+GRACE_S = 30  # a client stays attached this long after a request, also across a restart of this node
 
 
 @dataclass(slots=True)
@@ -23,7 +23,7 @@ class _Waiter:
 
 
 class Waiters:
-    """Answers each request once."""
+    """The requests that wait for tasks. Each is answered exactly once."""
 
     def __init__(self, timers: Timers) -> None:
         self._timers = timers

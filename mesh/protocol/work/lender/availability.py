@@ -1,4 +1,4 @@
-"""Pauses of a borrower although agents are free: a drain, the pool's hours, a quota, or an upstream error."""
+"""Decides when a borrower gets no agent although some are free: drain, opening hours, quota or upstream error."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ class Pause(NamedTuple):
 
 
 class Availability:
-    """Decides by the wall clock. Hours and quotas do not bind this node's own tasks."""
+    """Computes the pauses of borrowers from the wall clock. Hours and quotas do not limit this node's own tasks."""
 
     def __init__(self, context: Context, ledger: Ledger) -> None:
         self._context = context
         self._ledger = ledger
         self._utc_offset_s = 0
-        self._pauses: dict[tuple[PeerId, str], Pause] = {}  # by borrower: none can cause a pause for others
+        self._pauses: dict[tuple[PeerId, str], Pause] = {}  # per borrower, so that one cannot pause the others
         self.draining = False
 
     def set_draining(self, draining: bool) -> None:
@@ -42,7 +42,7 @@ class Availability:
         self._utc_offset_s = utc_offset_s
 
     def pause(self, peer: PeerId, pool: Pool, now: Instant) -> Pause | None:
-        """Return what `peer` has to wait for, if anything."""
+        """Return the pause that keeps `peer` from using the pool now, if any."""
         wall_ms = self._context.wall_ms(now)
         if not self.is_open(peer, pool, now):
             opens_ms = self.changes_ms(pool, now) or 0
@@ -87,12 +87,12 @@ class Availability:
         )
 
     def pause_after_error(self, peer: PeerId, pool: Pool, why: str, wait_s: int, now: Instant) -> Pause:
-        """Pause after a run failed through no fault of its task."""
+        """Pause this borrower's use of the pool after an upstream error, which is not the task's fault."""
         pause = self._pauses[peer, pool.type] = Pause(clipped(why, 512), self._context.wall_ms(now) + wait_s * 1000)
         return pause
 
     def reconfigured(self) -> None:
-        """End the pauses that runs caused: the lender may have fixed the API key."""
+        """End the pauses after upstream errors: the lender may have fixed the API key."""
         self._pauses.clear()
 
     def _clock(self, wall_ms: int) -> str:

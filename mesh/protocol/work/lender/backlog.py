@@ -1,7 +1,7 @@
 """Tasks that wait at the lender, so that a quick agent does not wait a round trip for each.
 
 Each result says how many tasks its borrower may send ahead on that lease: about `WORK_AHEAD` of work, and at most one
-more than the result before allowed. So an agent that takes longer for a task never has a backlog.
+more than the previous result allowed. So an agent that needs more than `WORK_AHEAD` per task never has a backlog.
 
 A backlog goes back to its borrower unstarted when it stands still, when the agent is wanted for something else, and
 when the lease ends or moves. It is never written to disk: the borrower has the tasks.
@@ -20,7 +20,7 @@ from wire.time import Instant, seconds
 
 WORK_AHEAD = seconds(0.1)
 STALLED = seconds(0.5)  # after a run takes this long, the tasks behind it go to other agents
-IN_ALL = 256  # tasks that all leases share
+IN_ALL = 256  # the most tasks in all backlogs together
 
 
 class Backlogs:
@@ -80,5 +80,5 @@ def _stalls_at(loan: LentLease) -> Instant:
 
 
 def unstarted(order: TaskOrder) -> TaskResult:
-    """The answer that gives a task back."""
+    """Build the result that returns an unstarted task to its borrower."""
     return TaskResult(order.run, None, "its agent had other work", lost=True, trouble=True, unstarted=True)

@@ -30,8 +30,8 @@ from wire.ids import PeerId
 from wire.time import Instant, seconds
 from wire.types import MIB, MessageType
 
-MAX_CONVERSATIONS = 200  # of one borrower with one pool; the one with the oldest last turn ends first
-ANNOUNCE_AGAIN = seconds(5)  # and twice as long each time
+MAX_CONVERSATIONS = 200  # per borrower and pool; the one with the oldest last turn ends first
+ANNOUNCE_AGAIN = seconds(5)  # the first pause between announcements; it doubles each time
 LOOK_FOR_OLD = seconds(600)
 ANOTHER_TURN = "another turn of the conversation is running"
 
@@ -102,12 +102,12 @@ class Conversations(Service):
         return None if one is None or one.state is None else one
 
     def between_turns(self) -> list[Conversation]:
-        """Conversations that are here, and that no agent works on."""
+        """Return the conversations that are stored here, and that no agent works on."""
         here = [one for one in self._kept.values() if one.state is not None]
         return [one for one in here if not self._roster.has_turn(one.borrower, one.id)]
 
     def absent(self, borrower: PeerId, id_: str, type_: str) -> Unavailable | None:
-        """Return None if the next turn can start from the kept state."""
+        """Return why the next turn cannot start from the state stored here, or None if it can."""
         one, pool, me = self._kept.get((borrower, id_)), self._roster.pools.get(type_), self._context.me.name
         if self._roster.has_turn(borrower, id_):
             return Unavailable(ANOTHER_TURN)
@@ -125,7 +125,7 @@ class Conversations(Service):
         return Unavailable(f"{me} no longer has the conversation: {rule}", gone=True)
 
     def turn_ended(self, run: Run, state: bytes | None, now: Instant, out: Outbox, size: int = 0) -> bool:
-        """Keep the new state, or else that of the turn before. Return False if there is neither."""
+        """Store the state of an ended turn, or else keep the previous state. Return False if there is neither."""
         before = self.held(run.borrower, run.order.conversation) if run.order.resumes else None
         if state is None and before is not None:
             state, size = before.state, before.size
@@ -180,7 +180,7 @@ class Conversations(Service):
         self._context.timers.set(("announce to", borrower), now + pause, again)
 
     def after(self, run: Run, state: bytes | None, now: Instant) -> Conversation:
-        """The conversation of a run, as it is after this turn."""
+        """Build the record of a run's conversation as it is after this turn."""
         agent = run.loan.agent
         return Conversation(
             borrower=run.borrower,

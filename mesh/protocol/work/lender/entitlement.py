@@ -53,12 +53,12 @@ class Entitlement:
         return not loan.agent.retired and self.may_borrow(loan.borrower, loan.agent.pool)
 
     def is_named(self, swarm: SwarmId, names: Sequence[str]) -> bool:
-        """Return True if a list of the configuration has the swarm's id, or a name that only this swarm ever had."""
+        """Return True if `names` has the swarm's id, or a name that only this swarm has ever had."""
         name = self._context.name_of(swarm)
         return swarm.hex() in names or (name in names and not self._is_reused(name))
 
     def warnings(self) -> Iterator[str]:
-        """Names in the configuration that admit nobody, because they have changed hands."""
+        """Yield a warning for each configured name that admits nobody, because another swarm had it before."""
         for pool in self._roster.pools.values():
             for name in dict.fromkeys((*pool.lend_to, *(pool.move_to or ()))):
                 member = self._context.chain.state.membership.by_name(name)
@@ -112,7 +112,7 @@ class Entitlement:
         return min(wanted_s, DEFAULT_DURATION_S if decided_ms is None else max(1, decided_ms // 1000))
 
     def decided(self, peer: PeerId, request: LeaseRequest, now: Instant) -> Allocation | None:
-        """Return the unused part of the queens' allocation to `peer`. Only `lend_to` overrules such a decision."""
+        """Return the unused part of the queens' allocation to `peer`. None if the pool is not lent to `peer`."""
         directive = self._context.chain.standing.directives.get(request.decision or b"")
         if directive is None or self.refusal(peer, request.type, None):
             return None

@@ -32,15 +32,15 @@ from mesh.protocol.work.usage import DAY_MS, KEEP_DAYS
 from wire import cbor
 from wire.time import Instant
 
-MAX_ENTRIES = 10_000  # of one borrower, so that none can push out the others
-MAX_NAMES = 32  # models of one entry, and hosts
+MAX_ENTRIES = 10_000  # per borrower, so that one borrower cannot push out the entries of others
+MAX_NAMES = 32  # the most models, and the most hosts, in one entry
 SUMMARY = 200  # characters of an input, and of an error
 
 
 @operation("lent/list")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LentList(ServiceOperation):
-    """The runs on this node's agents, the newest last: all that work now, and 90 days of those with a gateway."""
+    """List the runs on this node's agents, newest last: all current runs, and those with a gateway from 90 days."""
 
     swarm: Type | None = None
     type: Type | None = None
@@ -79,7 +79,7 @@ class Entry(Struct, frozen=True, array_like=True, kw_only=True):
 
 
 class History(Service):
-    """The entries of 90 days."""
+    """Keeps the entries of the last 90 days, and answers `lent/list`."""
 
     name = "lent"
 
@@ -115,7 +115,7 @@ class History(Service):
             self._write(self._entry_of(run, now), out)
 
     def used(self, run: Run, report: RunUsage, now: Instant, out: Outbox) -> None:
-        """Record a run's usage. Its gateway forgets the names when a move fails, so they are merged here."""
+        """Record a run's usage. Merge its models and hosts here, since the gateway forgets them if a move fails."""
         if (entry := self._entries.get(run.entry)) is not None:
             models, hosts = _joined(entry.models, report.models), _joined(entry.hosts, report.hosts)
             self._change(entry, now, out, usage=run.spent, models=models, hosts=hosts)
@@ -126,7 +126,7 @@ class History(Service):
             self._change(entry, now, out, outcome=outcome, error=error[:SUMMARY])
 
     def shown(self, run: Run, now: Instant) -> dict[str, object]:
-        """A run that works now, as the API shows it."""
+        """Return the API row of a run that has not ended."""
         return _shown(self._entries.get(run.entry) or self._entry_of(run, now), running=True)
 
     def _entry_of(self, run: Run, now: Instant) -> Entry:
@@ -182,7 +182,7 @@ class History(Service):
 
 
 def _summary(order: TaskOrder) -> str:
-    """The beginning of the input; of a JSON string, its text."""
+    """Return the beginning of the input. If the input is a JSON string, decode it first."""
     text = order.input[: 4 * SUMMARY].decode(errors="replace")
     if not order.raw and order.input.startswith(b'"'):
         with suppress(msgspec.MsgspecError, UnicodeDecodeError):

@@ -1,4 +1,4 @@
-"""Task keys as agents see them: two borrowers never share one.
+"""Makes task keys unique per borrower before agents see them.
 
 Agents save their progress under a task's key, and two borrowers may both say `--key nightly`. The first swarm to use
 a key with a pool keeps it as it is. Any other swarm gets the key with a suffix of its own, the same each time.

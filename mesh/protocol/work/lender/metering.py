@@ -28,12 +28,12 @@ class _Meter:
 
     @property
     def pool(self) -> Pool:
-        """The pool as it is configured now: a new quota binds running tasks too."""
+        """The pool as it is configured now, so that a new quota applies to running tasks too."""
         return self.run.loan.agent.pool
 
 
 class Metering:
-    """One meter for each run that the runtime has."""
+    """Tracks the spending of each run that the runtime works on."""
 
     def __init__(self, context: Context, ledger: Ledger, availability: Availability) -> None:
         self._ledger = ledger
@@ -48,7 +48,7 @@ class Metering:
         """Start to count. Return the quota of the run's borrower."""
         quota = self._availability.quota(run.borrower, run.loan.agent.pool, now)
         self._meters[run.name] = _Meter(run, quota)
-        if quota is not None:  # a run that opens the gateway again must not bring back the day before
+        if quota is not None:  # update the other runs too, so that none restores the previous day's quota
             self.share(now, out)
         return quota
 

@@ -27,10 +27,10 @@ from wire.ids import PeerId
 from wire.time import MILLISECOND, Instant, seconds
 from wire.types import MessageType
 
-HEAD_START = seconds(0.05)  # of a borrower over the next in rank
+HEAD_START = seconds(0.05)  # the delay of offers for each rank that a waiting borrower is behind
 OFFERS_PAUSE = seconds(2)  # between two reports of free agents to a member that does not wait
 LISTINGS_BYTES = 24 * 1024  # of hosts, tools and models, in all offers together
-ABOUT_BYTES = 13 * 1024  # likewise
+ABOUT_BYTES = 13 * 1024  # of the `about` texts, in all offers together
 LOOK_AT_CLOCK = seconds(60)  # while a pause lasts: the wall clock may be set, and the machine may sleep
 
 
@@ -71,7 +71,7 @@ class OwnOffers:
         self._waiting.setdefault(peer, {})[request.type] = min(request.priority, len(PRIORITIES) - 1)
 
     def served(self, peer: PeerId, type_: str) -> None:
-        """Note a grant. Requests that may be on their way count too, or the nearest borrower would always win."""
+        """Record a grant, and raise the rank of waiting and invited borrowers. Else the nearest would always win."""
         others = self._invited.pop(type_, {}) | dict.fromkeys(self._waiters(type_))
         self._passed_over.update((other, type_) for other in others)
         self._passed_over.pop((peer, type_), None)
@@ -148,7 +148,7 @@ def unmet_by(pool: Pool, order: TaskOrder) -> str:
 
 
 def _listing(names: Sequence[str], room: int) -> tuple[str, ...]:
-    """The first names, as many as fit into `room` bytes."""
+    """Return as many names as fit into `room` bytes, followed by "..." if the list is cut."""
     for number, name in enumerate(names):
         room -= len(name.encode()) + 3
         if room < 0 or len(name) > 512:

@@ -71,7 +71,7 @@ class LiveOutput:
         self._ended: list[_Stream] = []
 
     def write(self, run: Run, lines: Iterable[tuple[str, str]], now: Instant, out: Outbox) -> None:
-        """Take what an agent wrote."""
+        """Buffer the lines that an agent wrote, and send them unless a message is in flight."""
         if self._direct.reaches(run.borrower) and not self._direct.knows(run.borrower, Feature.LIVE_OUTPUT):
             return
         if run.name not in self._open:
@@ -95,7 +95,7 @@ class LiveOutput:
             self._send(stream, now, out)
 
     def linked(self, peer: PeerId, now: Instant, out: Outbox) -> None:
-        """Repeat what the last link may have lost."""
+        """Resend the unacknowledged lines to `peer`, since its previous link may have lost them."""
         for stream in (*self._ended, *self._open.values()):
             if stream.borrower == peer:
                 self._send(stream, now, out)
@@ -104,7 +104,7 @@ class LiveOutput:
         return bool(self._streams_of(name))
 
     def on_ack(self, peer: PeerId, ack: OutputAck, now: Instant, out: Outbox) -> None:
-        """Forget what the borrower has, and send what came since."""
+        """Drop the acknowledged lines, and send the newer ones."""
         for stream in self._streams_of(run_name(peer, ack.run)):
             if stream.id == ack.stream:
                 stream.drop_before(ack.next)

@@ -21,7 +21,7 @@ from wire.ids import PeerId
 from wire.time import Instant, seconds
 from wire.types import KIB, MessageType
 
-AGAIN = seconds(2)  # and as much more for each 64 KiB of a question
+AGAIN = seconds(2)  # the pause before a question is repeated; as much is added for each 64 KiB of its size
 MAX_OPEN_CALLS = 64  # of one run
 
 
@@ -79,18 +79,18 @@ class Questions:
             out.add(Instruct(order=order))
 
     def linked(self, peer: PeerId, now: Instant, out: Outbox) -> None:
-        """Repeat what the last link may have lost."""
+        """Resend the open questions to `peer`, since its previous link may have lost them."""
         for name, questions in self._open.items():
             for question in questions.values() if borrower_of(name) == peer else ():
                 self._send(peer, question, now, out)
 
     def close(self, run: Run) -> None:
-        """Ask no more for a run that is over here."""
+        """Drop the open questions of a run that has ended or moved away."""
         for number in self._open.pop(run.name, ()):
             self._context.timers.cancel(("question", number))
 
     def _number(self) -> int:
-        """Random, so that no question looks like a repetition after a move or a restart."""
+        """Return a random question number, so that no question looks like a repeat after a move or a restart."""
         return 1 + self._context.rng.randbelow(1 << 62)
 
     def _refusal(self, run: Run, call: TaskCall) -> str:

@@ -23,7 +23,7 @@ from wire.ids import PeerId
 from wire.time import Instant, seconds
 from wire.types import MessageType
 
-WRITE_AFTER = seconds(0.1)  # a result that is not acknowledged by then
+WRITE_AFTER = seconds(0.1)  # write a result to disk if it is not acknowledged within this time
 GATHER = seconds(0.01)
 LOOK_FOR_OLD = seconds(3600)
 KEEP_MS = 7 * 24 * 3600 * 1000

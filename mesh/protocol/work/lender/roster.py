@@ -55,11 +55,11 @@ class Agent:
     dependencies: tuple[str, ...] = ()
     epoch: int = 1  # rises when a run comes from elsewhere: the runtime refuses orders of a lower one
     ready: bool = False
-    worked: bool = False  # since it was ready
+    worked: bool = False  # it has started a run since it last became ready
     retired: bool = False  # it is no longer in the configuration
     problem: str = ""  # why it cannot work
     loan: LentLease | None = None
-    counter: int = 0  # of its leases
+    counter: int = 0  # the number of leases granted on it
     conversation: tuple[PeerId, str] | None = None  # of its last run, with the borrower: its process may be warm
     used: int = 0  # the number of that run; 0 if it leaves no warm process
 
@@ -114,7 +114,7 @@ class Run:
     awaited: int = 0  # directories that have not arrived
     started: bool = False
     checkpoint: bytes | None = None  # the checkpoint from another node that it resumes from
-    moved: TaskMoved | None = None  # tells the borrower so
+    moved: TaskMoved | None = None  # the message that tells the borrower of the move
     spent_before: Usage = NO_USAGE  # at other nodes
     spent: Usage = NO_USAGE  # here
     permille: int = 0
@@ -122,7 +122,7 @@ class Run:
     row: dict[str, object] = field(default_factory=dict)  # in the list of recent runs
     admitted: Instant = 0
     entry: int = 0  # its number in the lender's history; 0: it has none
-    saved: list[Checkpoint] = field(default_factory=list)  # its latest ones, which the borrower may fetch
+    saved: list[Checkpoint] = field(default_factory=list)  # its latest checkpoints, which the borrower may fetch
 
     @property
     def borrower(self) -> PeerId:
@@ -190,12 +190,12 @@ class Roster:
         return [agent for agent in self.agents.values() if agent.pool.type == type_ and not agent.retired]
 
     def free(self, type_: str, borrower: PeerId, conversation: str) -> list[Agent]:
-        """The free agents of a pool, the best first: the one of this conversation, then the longest unused."""
+        """Return a pool's free agents, the best first: the one with this conversation, then the longest unused."""
         free = (agent for agent in self.of_type(type_) if agent.free)
         return sorted(free, key=lambda agent: (agent.conversation != (borrower, conversation), agent.used))
 
     def disk_limit(self, type_: str) -> int:
-        """The bytes of the largest directory that a pool takes."""
+        """Return the size limit, in bytes, for a directory that is sent to a pool."""
         pool = self.pools.get(type_)
         return pool.disk_mib * MIB if pool is not None and pool.disk_mib else MAX_SIZE
 
@@ -254,7 +254,7 @@ class Roster:
 
 
 def run_name(borrower: PeerId, run: str) -> str:
-    """The name of a run here and in the runtime. No other borrower can take it."""
+    """Return the name that this node and its runtime use for a run. It is unique across borrowers."""
     return f"{run}@{borrower}"
 
 

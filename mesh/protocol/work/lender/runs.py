@@ -155,7 +155,7 @@ class Runs(Service):
                 self._conclude_turn(turn, RunEnded(run=turn.name, lost=True), now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Repeat what a borrower may have missed. It ignores reports on a moved run before TASK_MOVED."""
+        """Resend what a borrower may have missed. TASK_MOVED goes first: earlier reports would be ignored."""
         peer, results = link.peer, self._results.of(link.peer)
         runs = [run for run in self._roster.runs.values() if run.borrower == peer]
         for moved in [*(run.moved for run in runs), *(kept.moved for kept in results.values())]:
@@ -171,7 +171,7 @@ class Runs(Service):
     # for leases and moves
 
     def recent(self) -> list[dict[str, object]]:
-        """The last runs, for people."""
+        """Return the recent runs as rows for display."""
         return [dict(row) for row in self._recent]
 
     def knows(self, name: str) -> bool:
@@ -190,7 +190,7 @@ class Runs(Service):
         return self._results.has(name := run_name(peer, run)) or name in self._roster.stopping
 
     def report(self, peer: PeerId, run: str, why_unknown: str, now: Instant, out: Outbox) -> None:
-        """Repeat the result of a run, or say that the run is lost. Nothing is said while it works."""
+        """Resend the result of a run, or report an unknown run as lost. Send nothing while the run is under way."""
         name = run_name(peer, run)
         if not self._results.repeat(name, now, out) and not self._under_way(name):
             self._direct.send(peer, MessageType.TASK_RESULT, TaskResult(run, None, why_unknown, lost=True), now, out)
@@ -359,7 +359,7 @@ class Runs(Service):
         if order.works_on:
             order = self._lender.drafts.prepare(peer, order, pool, now, out)
         run = Run(order, loan, pool, self._lender.keys.for_agent(peer, pool.type, order.key, now), awaited=len(roots))
-        # It inherits this now: a run can end or move before it starts, and its conversation is then written anew.
+        # Inherit `confined` now: a run can end or move before it starts, and that rewrites its conversation.
         before = self._lender.conversations.held(peer, order.conversation) if order.resumes else None
         run.confined = before is not None and before.confined
         self._context.counters["runs_started"] += 1
@@ -372,7 +372,7 @@ class Runs(Service):
             self._context.timers.set(("on its way", run.name), now + SECOND, partial(self._run_progress, run, slow))
 
     def _refusal(self, loan: LentLease, order: TaskOrder, now: Instant) -> TaskResult | None:
-        """Check again what was checked for the lease: a borrower may hold one for hours."""
+        """Return a result that refuses the order, or None. Repeats the lease's checks, which may be hours old."""
         peer, pool = loan.borrower, loan.agent.pool
         later = partial(TaskResult, order.run, None, lost=True, trouble=True)
         if not _TASK_ID.fullmatch(order.task):
@@ -385,7 +385,7 @@ class Runs(Service):
             return _fitting(instead)
         one_at_a_time = pool.coding_agent or pool.works_on
         if one_at_a_time and order.conversation and self._roster.has_turn(peer, order.conversation):
-            return later(ANOTHER_TURN)  # which may end last, and leave the older history
+            return later(ANOTHER_TURN)  # the other turn could end later, and leave the older history
         needs_state = order.resumes and (order.checkpoint is None or order.checkpoint.state is None)
         absent = self._lender.conversations.absent(peer, order.conversation, pool.type) if needs_state else None
         if absent is not None:
@@ -424,7 +424,7 @@ class Runs(Service):
     # reports from agents
 
     def _of_run(self, handle: Callable[[Run, Any, Instant, Outbox], None]) -> OnNotice:
-        """Drop reports about runs that are over."""
+        """Wrap a handler so that it gets the notice's run. Notices about ended runs are dropped."""
 
         def on_notice(notice: Any, now: Instant, out: Outbox) -> None:
             if (run := self._roster.runs.get(notice.run)) is not None:
@@ -485,7 +485,7 @@ class Runs(Service):
         self._lender.metering.close(notice.run, now, out)
 
     def _agent_is_idle(self, notice: AgentReady | AgentGone, now: Instant, out: Outbox) -> None:
-        """Conclude the stopping runs of an idle agent. It reports their end first, so their work is gone."""
+        """Report an idle agent's stopping runs as lost. If it had saved their work, it would have said so first."""
         for turn in self._unfinished.stopping():
             if turn.conversation.agent == notice.agent:
                 self._conclude_turn(turn, RunEnded(run=turn.name, lost=True), now, out)
@@ -493,7 +493,7 @@ class Runs(Service):
     # the end of a run
 
     def _conclude_turn(self, turn: Turn, ended: RunEnded, now: Instant, out: Outbox) -> None:
-        """Send the work of a run that has no lease any more. If it got as far as an answer, that counts."""
+        """Send the result and checkpoint of a run whose lease has ended. If the agent gave an answer, it counts."""
         borrower, run = turn.conversation.borrower, turn.conversation.run
         result = TaskResult(run, None, turn.why, lost=True, log=ended.log, others_wait=True, usage=turn.usage)
         if ended.value is not None or (turn.expired and ended.error and not ended.lost):
@@ -512,7 +512,7 @@ class Runs(Service):
         self._results.flush(now, out)
 
     def _finish(self, run: Run, ended: RunEnded, now: Instant, out: Outbox) -> None:
-        """Keep the result until the borrower has it, and begin the next task that waits."""
+        """End a run: keep its result until the borrower has it, and start the next task of the backlog."""
         if stopped := self._stopped.get((run.borrower, run.order.task)):
             ended = replace(ended, value=None, error=stopped, lost=False, trouble=False, out_of_tokens=False)
         loan, result = run.loan, _fitting(self._result(run, ended, now))
@@ -542,7 +542,7 @@ class Runs(Service):
     def _reviewed(
         self, draft: Draft | None, ended: RunEnded, result: TaskResult, now: Instant, out: Outbox
     ) -> TaskResult:
-        """Hand a change to this node's project to its owner."""
+        """If the run worked on this node's project, open a review of its change. Return the result to send."""
         if draft is not None:
             result = self._lender.reviews.turn_ended(draft, ended, result, now, out)
         return result if result.proposal is None else _fitting(result)
@@ -618,7 +618,7 @@ def _heard(ended: RunEnded) -> tuple[str, ...]:
 
 
 def _with_checkpoint(result: TaskResult, turn: Turn, ended: RunEnded) -> TaskResult:
-    """Add the work that a run has left, as far as it could be saved."""
+    """Return the result with a checkpoint of the work that the run could save."""
     if ended.files is None and ended.state is None:
         return result
     return replace(

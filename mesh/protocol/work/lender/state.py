@@ -20,7 +20,7 @@ from mesh.protocol.work.usage import Ledger
 
 
 class LenderState:
-    """Each member is built only from those before it."""
+    """Builds the parts that a lender's services share. Each part depends only on those before it."""
 
     def __init__(self, context: Context, direct: Direct, files: Files, ledger: Ledger) -> None:
         self.files = files

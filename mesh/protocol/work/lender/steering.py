@@ -2,8 +2,8 @@
 
 Nothing here is on disk. The borrower repeats all remarks of a task, and the agent takes each id once.
 
-An agent asks only while somebody is attached, and the borrower must say so again and again. The clock of a run stands
-still while a question waits. Each lease has `MAX_WAITING_S` for that; then its agent decides alone.
+An agent asks only while a client is attached, which the borrower must confirm regularly. A run's time limit pauses
+while a question waits. Each lease allows `MAX_WAITING_S` of waiting in total; after that its agent decides alone.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class Steering:
             self._dialogues[run.name] = _Dialogue(run, remarks, len(remarks), attached_until=until)
 
     def start(self, run: Run, duration_s: int, now: Instant) -> tuple[tuple[Words, ...], bool]:
-        """Return the words that the agent begins with, and whether somebody can answer it."""
+        """Return the remarks that the agent starts with, and whether a client can answer its questions."""
         if (dialogue := self._dialogues.get(run.name)) is None:
             return (), False
         dialogue.ends, dialogue.attended = now + duration_s * SECOND, self._plan_look(dialogue, now)
@@ -73,7 +73,7 @@ class Steering:
         return list(dialogue.remarks.values())
 
     def on_steer(self, peer: PeerId, steer: TaskSteer, now: Instant, out: Outbox) -> None:
-        """Take the remarks that are new. An answer does not wait for the attachments of earlier words."""
+        """Pass new remarks on to the agent. An answer does not wait for the attachments of earlier remarks."""
         if (dialogue := self._dialogues.get(run_name(peer, steer.run))) is None:
             return
         for remark in steer.remarks:
@@ -87,7 +87,7 @@ class Steering:
         self._look(dialogue, now, out)
 
     def on_output(self, run: Run, lines: Iterable[tuple[str, str]], now: Instant, out: Outbox) -> None:
-        """See whether the agent waits for an answer."""
+        """Scan a run's events to track whether its agent waits for an answer."""
         if (dialogue := self._dialogues.get(run.name)) is None:
             return
         before = dialogue.question
@@ -102,7 +102,7 @@ class Steering:
     def _tell_words(self, dialogue: _Dialogue, fetched: int, error: str, now: Instant, out: Outbox) -> None:
         """Give the agent the remarks in order. After an error, the next TASK_STEER tries again.
 
-        An answer follows as words with its id. The agent skips them if its question was still open.
+        An answer is also sent as a plain remark with its id. The agent skips that if its question was still open.
         """
         run, dialogue.fetching = dialogue.run, False
         if error or self._dialogues.get(run.name) is not dialogue:
@@ -133,7 +133,7 @@ class Steering:
             out.add(Instruct(order=TellRun(run=run.name, attended=attended, duration_s=max(1, left // SECOND))))
 
     def _plan_look(self, dialogue: _Dialogue, now: Instant) -> bool:
-        """Return True if somebody can answer, and look again when that may end."""
+        """Return True if a client can answer, and set a timer for when that may end."""
         until, patience = dialogue.attached_until, _patience(dialogue.run)
         if until <= now or not patience:
             return False

@@ -43,14 +43,14 @@ class Turn(Struct, frozen=True, array_like=True, kw_only=True):
 
 
 class Unfinished:
-    """The turns, by the names of their runs."""
+    """Keeps the unfinished turns of coding agents, by the names of their runs."""
 
     def __init__(self, roster: Roster) -> None:
         self._roster = roster
         self._turns: dict[str, Turn] = {}
 
     def restore(self, body: bytes) -> None:
-        """Load a turn from disk. No run outlives its node, so it is stopping."""
+        """Load a turn from disk, and mark it as stopping: no run survives a restart of its node."""
         turn = cbor.decode_as(body, Turn)
         self._forget(turn.name)
         if not turn.over:

@@ -88,7 +88,7 @@ class Departures:
     def choose(
         self, request: MoveRequest, offers: Iterable[tuple[PeerId, Offer]], tried: Mapping[PeerId, str], now: Instant
     ) -> tuple[PeerId | None, str]:
-        """Return the next node to ask, those with free agents first; or None, and why each is out."""
+        """Return the next node to ask, preferring those with free agents; or None, and why no node fits."""
         reasons = list(tried.values())
         for peer, offer in sorted(offers, key=lambda row: -row[1].free):
             if peer != self._context.me.peer and peer not in tried and self._direct.reaches(peer):
@@ -163,7 +163,7 @@ class Departures:
 def _needs(request: MoveRequest, permit: Permit | None) -> list[Feature]:
     """Return the features that a destination needs. An old node drops the permit, and so ignores a budget.
 
-    It could pass the task on at any cost: only `--to` accepts that risk.
+    Such a node could pass the task on at any cost. That risk is accepted only if `--to` names the swarms.
     """
     only_a_budget = permit is not None and permit.swarms is None and permit.budget_milli is not None
     used = {

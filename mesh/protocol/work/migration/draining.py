@@ -127,7 +127,7 @@ class Draining(Service):
         self._reply(request_id, out)
 
     def _look(self, now: Instant, out: Outbox) -> None:
-        """Start the moves that are due, and answer those who wait for the end."""
+        """Start the moves that are due. Once the drain is complete, answer the requests that wait for it."""
         self._lender.offers.publish(now, out)
         everything: list[Work] = [*self._lender.roster.runs.values(), *self._lender.conversations.between_turns()]
         self._attempts = {
@@ -171,7 +171,7 @@ class Draining(Service):
             attempts.pause = min(2 * attempts.pause, LAST_RETRY)
 
     def _moving(self) -> int:
-        """Moves that are under way in either direction, or wait for their turn."""
+        """Count the moves that are under way in either direction, or that wait for their turn."""
         queued = sum(one.move is None and not one.obstacle for one in self._attempts.values())
         coming = sum(loan.state is LentState.RESERVED for loan in self._lender.roster.loans.values())
         return queued + coming + sum(move.state is MoveState.MOVING for move in self._moves.all())

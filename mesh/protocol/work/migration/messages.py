@@ -38,7 +38,7 @@ class MoveRequest(Struct, frozen=True, array_like=True):
     dependencies: Annotated[tuple[Annotated[str, Meta(max_length=128)], ...], Meta(max_length=64)] = ()
     state: Bytes32 | None = None  # of the conversation after its last whole turn
     idle_s: Delay = 0  # not 0: a conversation between two turns, which ends after this time
-    confined: bool = False  # it may quote a lender's project: it moves on only to swarms that `move_to` names
+    confined: bool = False  # it may quote a lender's project, so it moves only to swarms that `move_to` names
     asleep: bool = False  # the source does not reach the borrower either
     budget_milli: Natural | None = None  # of the lease's request, for a run without a permit
 
@@ -56,7 +56,7 @@ class MoveAnswer(Struct, frozen=True, array_like=True):
 
 
 class MoveCopy(Struct, frozen=True, array_like=True):
-    """Fetch this directory. `final`: the agent has stopped, and will go on from it."""
+    """Asks the destination to fetch a copy. `final`: the agent has stopped, and will resume from this copy."""
 
     move: Bytes16
     root: Bytes32
@@ -88,7 +88,7 @@ class MoveActive(Struct, frozen=True, array_like=True):
 
 
 class MoveAbort(Struct, frozen=True, array_like=True):
-    """The agent stays at the source."""
+    """Aborts a move. The agent stays at the source."""
 
     move: Bytes16
     reason: Sentence

@@ -1,6 +1,6 @@
-"""Restarts a move that a broken carried link ended, once the link is back.
+"""Restarts a move that was aborted because a relayed link broke, once the link is back.
 
-A broken link ends a move before HANDOFF, and the agent goes on at the source. But a carried link also breaks when its
+A broken link ends a move before HANDOFF, and the agent goes on at the source. But a relayed link also breaks when its
 relay restarts, which says nothing about the destination. So the source starts a new move, as its operator would. The
 chunks that have arrived are not sent again.
 """
@@ -25,7 +25,7 @@ AGAIN = "it begins again if the link is back within two minutes"
 
 
 class MoveRetries(Service):
-    """Starts moves again. It must hear of a lost link before `Moves` does."""
+    """Restarts aborted moves. This service must be told of a lost link before `Moves` is."""
 
     def __init__(self, context: Context, moves: Moves, departures: Departures) -> None:
         self._context = context

@@ -66,7 +66,7 @@ from wire.types import MessageType
 
 ANSWER = seconds(10)  # until a node has said whether it takes an agent
 PATIENCE = seconds(120)  # without a sign of the destination; then the agent goes on at the source
-OWN_COPY = seconds(1200)  # for the disk of the source
+OWN_COPY = seconds(1200)  # the longest time that the source may need to make a copy
 AGAIN = seconds(2)  # between two HANDOFFs without an answer
 UNSURE = seconds(60)  # without an answer to HANDOFF; then the move is UNCERTAIN
 KEEP = 200  # the most ended moves that are remembered
@@ -163,7 +163,7 @@ class Move:
 
 
 class Moves(Service):
-    """The agents that leave this node."""
+    """Runs the source's side of the moves away from this node."""
 
     name = "moves"
 
@@ -241,8 +241,8 @@ class Moves(Service):
                 self._hand_over(move, now, out)
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Before HANDOFF a broken link ends the move, and the agent goes on here. If nothing was copied yet, another
-        node is asked first."""
+        """Abort the moves to this peer that are not handed off; their agents resume here. If nothing was copied yet,
+        ask another node first."""
         for move in list(self._moves.values()):
             if move.destination == link.peer and move.state is MoveState.MOVING and move.handoff is None:
                 self._give_up(move, f"the link to {move.to} broke", now, out)
@@ -308,7 +308,7 @@ class Moves(Service):
         return self._departures.choose(request, self._offers(request, wanted), tried, now)
 
     def _offers(self, request: MoveRequest, wanted: str | None) -> list[tuple[PeerId, Offer]]:
-        """Pools of the type that are lent to the borrower by name, or to this node."""
+        """Return the pools of the request's type that are lent to its borrower by name, or to this node."""
         offers = self._destinations.lending_to(PeerId(request.borrower), request.type)
         offers.update(self._borrowing.offers(Requirements("", request.type)))
         return [row for row in offers.items() if wanted in (None, self._context.name_of_peer(row[0]))]
@@ -395,7 +395,7 @@ class Moves(Service):
 
     def _on_copied(self, peer: PeerId, copied: MoveCopied, now: Instant, out: Outbox) -> None:
         move = self._moves[copied.move]
-        if move.handoff is not None and move.handoff.over:  # the sender's disk has lost that it took the agent
+        if move.handoff is not None and move.handoff.over:  # the sender has lost its record of the handoff
             self._direct.send(
                 peer, MessageType.MOVE_ABORT, MoveAbort(move=move.id, reason="the move is over"), now, out
             )
@@ -548,7 +548,7 @@ class Moves(Service):
                 self._on_active(peer, MoveActive(move=handoff.move), now, out)
 
     def back(self, request: MoveRequest, out: Outbox) -> None:
-        """Stop sending the borrower elsewhere: its agent is here again."""
+        """Stop forwarding the borrower to another node, because its agent has moved back here."""
         for handoff in self.handoffs(request):
             self._stop_forwarding(handoff)
             if not handoff.back:
@@ -573,7 +573,7 @@ class Moves(Service):
         move.waiters.clear()
 
     def row(self, move: Move) -> dict[str, object]:
-        """A move for people and programs."""
+        """Return a move as a row for the API."""
         return {
             "id": move.id.hex(),
             "agent": move.agent,
@@ -613,7 +613,7 @@ class Moves(Service):
         out.reply(request_id, Success(result=self.row(move)))
 
     def _reclaim(self, request_id: int, operation: ReclaimMove, now: Instant, out: Outbox) -> None:
-        """Take the operator's word that the destination will never run the agent. The node cannot find that out."""
+        """Abort an UNCERTAIN move. Only the operator can know that its destination will never run the agent."""
         move = self._find(request_id, operation.move, out)
         if move is None:
             return

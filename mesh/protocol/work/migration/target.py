@@ -4,9 +4,9 @@
         └─── the link breaks, or ABORT ───────┴──► it does not come
 
 An agent is reserved first. Until HANDOFF this node asks the source now and then whether the move goes on, since an
-ABORT may be lost with a link. It starts the agent after HANDOFF alone, and that is durable before the source may
-forget the agent. When HANDOFF comes late, the borrower may have given the agent up and begun its task anew, so it has
-to ask for the agent first.
+ABORT may be lost with a link. It starts the agent only after HANDOFF, which it stores before the source may forget
+the agent. If HANDOFF comes late, the borrower may have restarted the task elsewhere. Then the agent starts only
+after the borrower has asked for it here.
 
 Only the borrower can have an agent work for it. Its permit says so in advance. A run without one (its borrower or an
 earlier lender is too old) starts only when the borrower asks for it here.
@@ -107,7 +107,7 @@ class Arrival:
     staged: Staged | None = None
     stage: Stage | None = None
     has_extras: bool = False  # the directories that the request names are here
-    fresh_until: Instant = 0  # until then, nobody can have given it up
+    fresh_until: Instant = 0  # until then, the borrower cannot have given up the run
     wanted: bool = False  # the borrower has asked for it on the current link
     state_size: int = 0  # bytes of the history that it brings
 
@@ -122,7 +122,7 @@ class Arrival:
 
 
 class Arrivals(Service):
-    """The agents and conversations that come to this node."""
+    """Runs the destination's side of the moves to this node."""
 
     name = "arrivals"
 
@@ -183,7 +183,7 @@ class Arrivals(Service):
                 self._ask_later(arrival, now)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Ask what became of the agents that this source announced."""
+        """Ask this peer whether its pending moves to this node go on."""
         for arrival in self._arrivals.values():
             if arrival.source == link.peer:
                 self._ask(arrival, now, out)
@@ -196,7 +196,7 @@ class Arrivals(Service):
             self._forget(arrival, "the link to its source broke", now, out)
 
     def under_way(self) -> Iterator[tuple[PeerId | None, str]]:
-        """Each agent that has not come yet: its source, and a sentence on it."""
+        """Yield the source and a description of each move that has not been handed off to this node yet."""
         for arrival in self._arrivals.values():
             if not arrival.ours:
                 yield arrival.source, f"an agent waits for {arrival.request.order.run}, which has not come"
@@ -218,7 +218,7 @@ class Arrivals(Service):
             or order.resumes != (request.state is not None)
         ):
             return False
-        if not order.permit:  # only old nodes lose a permit, and with it all that they do not know
+        if not order.permit:  # only old nodes drop a permit, and they drop all newer fields with it
             old = not all(self._direct.knows(node, Feature.PERMITS) for node in (peer, PeerId(request.borrower)))
             return old and not (order.needs() or order.conversation or request.idle_s)
         permit = self._permit(request)
@@ -287,7 +287,7 @@ class Arrivals(Service):
         return fitting[0] if fitting else f"all agents of type {request.type} are {other}"
 
     def _refusal(self, request: MoveRequest, now: Instant) -> str:
-        """Apply the borrower's demands, and the rules that hold for any lease here."""
+        """Say why the borrower's permit, or this node's rules for leases, forbid the move. Empty if none does."""
         borrower, permit = PeerId(request.borrower), self._permit(request)
         entitlement, availability = self._lender.entitlement, self._lender.availability
         if why := entitlement.refusal(borrower, request.type, request.budget_milli):
@@ -377,8 +377,8 @@ class Arrivals(Service):
             self._direct.send(arrival.source, MessageType.MOVE_COPIED, copied, now, out)
 
     def _ask_later(self, arrival: Arrival, now: Instant) -> None:
-        """Ask again after a while; or give the agent up, if its source cannot be reached. By then its borrower has
-        given it up as well, and its task starts again."""
+        """Ask the source again after a while. If it is unreachable then, drop the arrival: by that time the borrower
+        has given up the run too, and restarts its task."""
 
         def ask(then: Instant, out: Outbox) -> None:
             if self._direct.reaches(arrival.source):
@@ -390,7 +390,7 @@ class Arrivals(Service):
         self._context.timers.set(("arrival", arrival.request.move), now + PATIENCE, ask)
 
     def _late(self, arrival: Arrival, now: Instant, out: Outbox) -> None:
-        """Free the agent. A staged conversation stays: its source may have handed it over, and deleted its copy."""
+        """End an overdue arrival. Keep a staged conversation: its source may have handed it off and deleted it."""
         if arrival.ours:
             return
         forget = partial(self._forget, arrival, "it did not come in time")
@@ -437,7 +437,7 @@ class Arrivals(Service):
         self._direct.send(peer, MessageType.MOVE_ACTIVE, MoveActive(move=handoff.move), now, out)
 
     def _take_conversation(self, arrival: Arrival, staged: Staged, now: Instant, out: Outbox) -> None:
-        """Keep the state of the last whole turn. If a turn that moved with it is lost, it begins anew from there."""
+        """Store the state of the last complete turn. If the turn that moved is lost, it restarts from that state."""
         request, conversations = arrival.request, self._lender.conversations
         if request.state is None or conversations.held(arrival.borrower, request.order.conversation):
             return

@@ -1,1 +1,1 @@
-"""Tasks that run after other tasks, and plans of them."""
+"""Tasks that run after other tasks or compare their results, and plans made of such tasks."""

@@ -3,7 +3,7 @@
     it is ready ──► its attempts, as subtasks ──► MeasureResult ──► their checks ──► it ends with the winner's result
 
 Such a task needs no agent, and is QUEUED until it ends. To a plan and to `--after` it is a task like any other. Its
-table is a part of its record, so a restart goes on from there.
+comparison is stored in its record, so it continues after a restart.
 
 An attempt that changes tests is checked twice: with those changes, and without them.
 """
@@ -55,16 +55,16 @@ _RESULT = (
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskCheck(ServiceOperation):
     """Check the results of tasks in this node's closed sandbox, once they have ended. Returns a new task, which ends
-    with the smallest result that passes. A task that compares others stands for those."""
+    with the smallest result that passes. A task that compares others is replaced by its candidates."""
 
     tasks: Annotated[tuple[Id, ...], Meta(min_length=1, max_length=MAX_BEST_OF)]
     setup: Command | None = None  # None: as the first task was submitted
-    check: Command | None = None  # likewise
-    key: Key | None = None  # a repeated one returns the same task
+    check: Command | None = None  # the same for the check
+    key: Key | None = None  # a repeated key returns the same task
 
 
 class BestOf(Service):
-    """Makes the attempts, has each result checked, and chooses."""
+    """Creates the attempts, has each result checked, and chooses the winner."""
 
     def __init__(
         self,
@@ -81,7 +81,7 @@ class BestOf(Service):
         self._tasks = tasks
         self._answers = answers
         self._checks = checks
-        self._waiting: dict[str, dict[str, Task]] = {}  # by each attempt or check that they wait for
+        self._waiting: dict[str, dict[str, Task]] = {}  # the comparing tasks, by the attempt or check that they await
         self._to_measure: dict[tuple[str, str], MeasureResult] = {}  # the first MEASURING of them are under way
 
     def commands(self) -> Mapping[type, OnCommand]:
@@ -158,7 +158,7 @@ class BestOf(Service):
         self._tasks.may_begin(now, out)
 
     def _lenders(self, task: Task, type_: str) -> list[str]:
-        """The lenders of a type. Those with a free agent come first, then the cheap ones."""
+        """Return the lenders of a type: those with a free agent first, then the cheapest first."""
         found = self._offers.candidates(requirements_of(replace(task, type=type_)))
         return [*sorted(found, key=lambda peer: (not found[peer].free, self._offers.terms(peer, type_)))] or [""]
 
@@ -169,7 +169,7 @@ class BestOf(Service):
             self._advance(task, now, out)
 
     def _advance(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Do all that can be done now. It may be called at any time."""
+        """Advance a comparison as far as possible now. It is safe to call this at any time."""
         if (comparison := task.comparison) is None or task.ended:
             return
         if not comparison.candidates:
@@ -200,7 +200,7 @@ class BestOf(Service):
     def _take_result(
         self, task: Task, comparison: Comparison, one: Candidate, attempt: Task, now: Instant, out: Outbox
     ) -> None:
-        """Unfinished work is small, and must not win for that. What its lender says of the check does not count."""
+        """Measure an ended attempt for our own check. Skip unfinished work, which could win by being small."""
         assert task.project is not None, "it has a check"
         one.swarm, one.usage, one.verdict = attempt.at, attempt.usage, Verdict.CHECKING
         if attempt.check is not None and attempt.project == task.project:
@@ -257,7 +257,7 @@ class BestOf(Service):
                 task.warning = "; ".join(filter(None, (task.warning, _doubt(comparison, winner))))
                 break
             winner.verdict, winner.why = Verdict.NO_RESULT, "its task was removed"
-        if task.subtask_tokens:  # its attempts ran for it
+        if task.subtask_tokens:  # the usage of its attempts counts as its own
             task.usage = sum((one.usage for one in comparison.candidates), NO_USAGE)
             task.subtask_tokens = task.subtask_micro_usd = 0
         if winner is not None:

@@ -27,7 +27,7 @@ NO_SANDBOX = "this machine has no closed sandbox: "  # begins the error of a che
 
 
 class Checks(Service):
-    """Makes the tasks of checks, and has the runtime start their pool."""
+    """Creates the tasks that run checks, and has the runtime start their pool."""
 
     def __init__(self, context: Context, store: TaskStore, tasks: Tasks) -> None:
         self._context = context

@@ -4,9 +4,9 @@
        └──one has failed or was cancelled──► ends likewise, and says why
 
 An earlier task that has changed its lender's project counts once the owner has accepted the change, perhaps that of a
-later turn. If she does not, it counts as failed.
+later turn. If the owner does not accept it, the task counts as failed.
 
-To a client all of these are QUEUED. Only `Task.blocked` is stored: after a restart the rest is worked out again.
+A client sees all these states as QUEUED. Only `Task.blocked` is stored: a restart computes the rest again.
 """
 
 from __future__ import annotations
@@ -58,8 +58,8 @@ class Dependencies(Service):
         self._tasks = tasks
         self._checks = checks
         self.on_release: Callable[[Task], None] = lambda task: None  # may limit a task, or raise Stopped
-        self._waiting: dict[str, dict[str, Task]] = {}  # by each earlier task that they wait for
-        self._open: dict[str, set[str]] = {}  # by task: those earlier tasks
+        self._waiting: dict[str, dict[str, Task]] = {}  # the blocked tasks, by each earlier task that they await
+        self._open: dict[str, set[str]] = {}  # the earlier tasks that each blocked task awaits
         self._ready: dict[str, Task] = {}
         self._combining: dict[str, tuple[Task, list[Task]]] = {}
 
@@ -72,7 +72,7 @@ class Dependencies(Service):
         }
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """The owner that a task waits for may have left."""
+        """Recheck the tasks that wait for a review, since the project's owner may have left the federation."""
         self._look_again([id_ for id_ in self._waiting if self._store.active(id_) is None], now, out)
 
     def begin(self, now: Instant, out: Outbox) -> None:
@@ -128,7 +128,7 @@ class Dependencies(Service):
         return turns
 
     def unaccepted(self, owner: str, review: Review) -> str:
-        """Say why a change will never be accepted, to follow the word "which". Empty if it is, or may be."""
+        """Say why a change will never be accepted, as a clause after "which". Empty if it is or may be accepted."""
         if review.state is ReviewState.WAITING and self._context.swarm_of(PeerId(review.lender)) is None:
             return f"waits for {owner}, who has left the federation"
         why = {
@@ -157,7 +157,7 @@ class Dependencies(Service):
         return task
 
     def _release(self, now: Instant, out: Outbox) -> None:
-        """Give the ready tasks their data, as far as there is room."""
+        """Give the ready tasks the outcomes of their earlier tasks, as far as memory has room."""
         while self._ready and len(self._combining) < COMBINING:
             if self._store.load_in_memory()[1] >= MAX_BYTES and self._tasks.queue:
                 self._context.timers.set("dependencies", now + LOOK_AGAIN, self._release)
@@ -230,7 +230,7 @@ class Dependencies(Service):
             self._tasks.terminate(task, TaskState.DONE, "", now, out)
 
     def _check_of_merge(self, task: Task, combined: ResultsCombined, now: Instant, out: Outbox) -> Task | None:
-        """Changes that merge cleanly may still break each other."""
+        """Return the task that checks a merge, if there is a check. A clean merge may still break the code."""
         if combined.changes is None or task.project is None or not task.project.check:
             return None
         try:
@@ -241,7 +241,7 @@ class Dependencies(Service):
     def _earlier(self, turn: Task, diff: bytes, room: int) -> Earlier:
         """Return an earlier task's answer and diff, cut to `room` bytes.
 
-        Each gets half, and what the other leaves.
+        Answer and diff get half of the room each, plus what the other does not use.
         """
         try:
             whole = self._store.whole(turn)

@@ -35,15 +35,15 @@ from wire import cbor
 from wire.errors import StoreError
 from wire.time import SECOND, Instant
 
-KEPT = 100  # plans that have ended
-MAX_SHARING = 1000  # steps under one budget: each that starts looks at all others
-LEAST_MICRO_USD = 100  # that a step can start with
+KEPT = 100  # the most ended plans that are kept
+MAX_SHARING = 1000  # the most steps under one budget, since the start of each step scans all others
+LEAST_MICRO_USD = 100  # the smallest budget that a step can start with
 
 
 class Step(Struct, array_like=True, kw_only=True):
     """One step. The fields from `state` on are set when its task has ended.
 
-    If words came too late for that task, or its change is sent back, the next turn becomes the step's task.
+    If a remark came too late for that task, or its change is sent back, the next turn becomes the step's task.
     """
 
     name: str
@@ -132,7 +132,7 @@ class Plans(Service):
             self._open[plan.name] = {step.task: step for step in plan.open}
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """The owner that a step waits for may have left."""
+        """Recheck the steps that wait for a review, since the project's owner may have left the federation."""
         self._look_at(lambda step: step.review is ReviewState.WAITING, now, out)
 
     def has_dropped(self, task: Task) -> bool:
@@ -201,7 +201,7 @@ class Plans(Service):
         self._answers.reply(request_id, self._row(plan), now, out)
 
     def _stop(self, steps: list[Step], why: str, now: Instant, out: Outbox) -> None:
-        """Cancel those that wait first, so that none of them takes a freed agent."""
+        """Cancel the tasks of these steps. Queued tasks go first, so that none of them takes a freed agent."""
         tasks = [(task, step) for step in steps if (task := self._store.active(step.task)) is not None]
         for task, step in sorted(tasks, key=lambda pair: pair[0].state is TaskState.RUNNING):
             self._tasks.terminate(task, TaskState.CANCELLED, why, now, out)
@@ -225,7 +225,7 @@ class Plans(Service):
             self._file(name, task, now, out)
 
     def _file(self, name: str, task: str, now: Instant, out: Outbox) -> None:
-        """Keep the step that had `task` under its present task, or drop it if it has ended."""
+        """Update the index of open steps: file the step of `task` under its current task, or drop it if it ended."""
         steps = self._open[name]
         if (step := steps.pop(task)).state not in ENDED:
             steps[step.task] = step

@@ -1,1 +1,1 @@
-"""Conversations as their borrower sees them: their list, and words and answers for their agents."""
+"""The borrower's side of conversations: listing them, steering their agents, and following reviews."""

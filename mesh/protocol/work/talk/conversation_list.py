@@ -24,7 +24,7 @@ from mesh.protocol.work.commands import Cursor, Id
 from wire.time import Instant
 from wire.types import MIB
 
-MAX_TURNS = 10_000  # the newest of one conversation that count
+MAX_TURNS = 10_000  # only this many of a conversation's newest turns are read
 TURNS_BYTES = 16 * MIB  # of prompts and results in one answer
 TITLE = 80  # characters
 PAGE = 64  # tasks of one search
@@ -43,7 +43,7 @@ class ListConversations(ServiceOperation):
 @operation("conversation/show")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShowConversation(ServiceOperation):
-    """One conversation with its turns, by the beginning of the id of any of them."""
+    """Return one conversation with its turns. `conversation` is a prefix of the id of any of its turns."""
 
     conversation: Id
     after: Id | None = None  # only the turns after this one
@@ -90,7 +90,7 @@ class ConversationList(Service):
         self._answers.reply(request_id, self._row(turns, now) | {"turns": rows[::-1]}, now, out)
 
     def _turns_with(self, beginning: str) -> list[Task]:
-        """Return the turns of a conversation by any task's id. Its own full id outlives its first turn."""
+        """Return a conversation's turns by any task's id. Its full id works even after its first turn is removed."""
         if turns := self._turns(beginning):
             return turns
         task = self._answers.find(beginning)
@@ -99,7 +99,7 @@ class ConversationList(Service):
         raise Refused(FailureKind.USAGE, f"task {task.id[:8]} is in no conversation: see `zenmesh task show`")
 
     def _turns(self, id_: str) -> list[Task]:
-        """The oldest first. A first turn of an earlier version may not name its conversation."""
+        """Return a conversation's turns, oldest first. An old version's first turn may lack the conversation id."""
         turns = self._store.search(Search(conversation=id_), MAX_TURNS)[::-1]
         first = self._store.get(id_) if turns and turns[0].id != id_ else None
         return turns if first is None else [first, *turns]
@@ -126,6 +126,6 @@ class ConversationList(Service):
 
 
 def _is_listed(last_turn: Task) -> bool:
-    """Steps of plans, attempts and checks are no conversations, until somebody continues one."""
+    """Return False for plan steps, best-of attempts and checks. They are listed only once they are continued."""
     is_check = last_turn.comparison is not None and not last_turn.comparison.best_of
     return not (last_turn.in_plan or last_turn.is_attempt or is_check)

@@ -57,7 +57,7 @@ class AskedReviews(Service):
         self._tasks = tasks
         self._answers = answers
         self._steering = steering
-        self._is_dropped = is_dropped  # by its plan
+        self._is_dropped = is_dropped  # tells whether a task's plan no longer waits for its change
         self._waiting: dict[int, TaskReview] = {}  # by request
 
     def messages(self) -> Mapping[MessageType, Inbound]:
@@ -72,10 +72,10 @@ class AskedReviews(Service):
         return {TaskEnded: self._on_news, TaskReviewed: self._on_news}
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """The owner that a request waits for may have left."""
+        """Recheck the waiting requests, since the project's owner may have left the federation."""
         self._on_news(None, now, out)
 
-    # what the owner says
+    # decisions of the owner
 
     def _has_review(self, peer: PeerId, decision: ReviewDecision) -> bool:
         with suppress(StoreError):
@@ -104,7 +104,7 @@ class AskedReviews(Service):
             self._direct.send(peer, MessageType.REVIEW_ACK, ReviewAck(decision.review, task.review.note), now, out)
 
     def _take(self, task: Task, decision: ReviewDecision, now: Instant, out: Outbox) -> None:
-        """Note the decision. Raises Refused if the next turn finds no room for now."""
+        """Record the owner's decision. Raises Refused if the queue has no room for the next turn now."""
         assert task.review is not None, "the sender has its review"
         turn, note = self._store.get(decision.next_task), ""
         if decision.state == ReviewState.SENT_BACK:
@@ -127,13 +127,13 @@ class AskedReviews(Service):
         out.notify(TaskReviewed(task.id))
 
     def _link(self, task: Task, turn: Task, now: Instant) -> None:
-        """Let those who follow a task find a later turn. A lender may have named any task."""
+        """Link `turn` after the task's last turn, if it is a later turn of it. A lender could name any task."""
         last = self._store.whole(self._store.with_next_turns(task)[-1])
         if last and last.ended and turn.conversation == task.conversation and turn.number > last.number:
             last.next_turn = turn.id
             self._store.save(last, now)
 
-    # what the user asks
+    # commands of the user
 
     def _show(self, request_id: int, operation: TaskReview, now: Instant, out: Outbox) -> None:
         self._waiting[request_id] = operation
@@ -158,7 +158,7 @@ class AskedReviews(Service):
         return False
 
     def _may_change(self, turn: Task) -> bool:
-        """An owner who has left the federation decides nothing any more."""
+        """Return True if the turn or its review is still open. An owner who left the federation cannot decide."""
         return turn.is_open and (turn.review is None or bool(self._context.swarm_of(PeerId(turn.review.lender))))
 
     def _answer(self, request_id: int, now: Instant, out: Outbox) -> None:

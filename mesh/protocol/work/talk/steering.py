@@ -1,4 +1,4 @@
-"""Words and answers for a coding agent: `task/say`, `task/answer`, and TASK_STEER.
+"""Sends the user's remarks and answers to a coding agent: `task/say`, `task/answer`, and TASK_STEER.
 
     task/say ──► a remark of the task, on disk ──TASK, TASK_STEER──► the agent ──TASK_RESULT──► heard
                                                                                     └──► or the next turn
@@ -54,14 +54,14 @@ from wire.time import SECOND, Instant, seconds
 from wire.types import MessageType
 
 AGAIN = seconds(5)  # while the agent has not heard a remark
-REFRESH = seconds(5)  # a lender hears of an attached client at most so often
-RECENT_TURNS = 20  # in which a repeated `task/say` is recognised
+REFRESH = seconds(5)  # the shortest time between two reports of an attached client to a lender
+RECENT_TURNS = 20  # the turns in which a repeated `task/say` is recognised
 APPROVED = "The plan is approved. Carry it out."
 REJECTED = "The plan is not approved. Change nothing yet."
 
 
 class Steering(Service):
-    """Takes remarks, and brings them to the agent or into the next turn."""
+    """Delivers remarks to the running agent, or makes them the next turn."""
 
     def __init__(
         self,
@@ -119,7 +119,7 @@ class Steering(Service):
         self._answers.reply(request_id, self._answers.row(task, now, results=False), now, out)
 
     def _known(self, turns: list[Task], id_: str) -> Task | None:
-        """The turn that has a remark already."""
+        """Return the turn that already has the remark with this id, if any."""
         known = self._store.with_key(id_) or next((turn for turn in turns if turn.remark(id_)), None)
         if known is not None and known.next_turn and known.remark(id_) and id_ not in known.heard:
             return self._store.get(known.next_turn) or known
@@ -142,7 +142,7 @@ class Steering(Service):
         self._answers.reply(request_id, self._answers.row(task, now, results=False), now, out)
 
     def _judge_later(self, last: Task, operation: TaskAnswer, now: Instant, out: Outbox) -> Task:
-        """Make the judgement of a plan the next turn. A turn with no client attached ends with its plan."""
+        """Start a turn that approves or rejects a plan. Without an attached client, a turn ends with its plan."""
         id_, short = self._id(last, operation.key), last.id[:8]
         words = "\n\n".join(filter(None, (APPROVED if operation.approve else REJECTED, operation.text)))
         if (known := self._store.with_key(id_)) is not None:
@@ -154,7 +154,7 @@ class Steering(Service):
         return self._take(last, Remark(id_, words), not operation.approve, now, out)
 
     def _id(self, turn: Task, key: str | None) -> str:
-        """The id of a remark. It is also the key of a turn that begins with the remark."""
+        """Return the id for a new remark. The id is also the key of a turn that begins with the remark."""
         unique = f"{turn.conversation or turn.id}/{key}".encode() if key else self._context.rng.bytes(16)
         return sha256(unique)[:16].hex()
 

@@ -1,6 +1,6 @@
 """Drafts: the work of a borrower's conversation on a project of this node (`Pool.works_on`).
 
-The borrower sends only words. This node adds the files: the base that the runtime packed for the first turn, and all
+The borrower sends only text. This node adds the files: the base that the runtime packed for the first turn, and all
 changes since. Neither they nor the agent's history ever go to the borrower.
 """
 
@@ -26,9 +26,9 @@ from wire import cbor
 from wire.ids import PeerId
 from wire.time import Instant, seconds
 
-MAX_DRAFTS = 50  # of one borrower; the one that ends first makes room, unless its change waits
+MAX_DRAFTS = 50  # per borrower; the one that expires first is dropped, unless its change awaits a review
 MAX_REQUEST = 16_000  # characters of one request that are kept
-MAX_REQUESTS = 64_000  # of all: the first one, and the newest
+MAX_REQUESTS = 64_000  # characters of all requests together; the first one and the newest are kept
 LOOK_FOR_OLD = seconds(600)
 SENT_BACK = b"The owner of this project has reviewed your change, and sends it back with this comment:\n\n"
 ASKED_BEFORE = b"You have changed the files in your working tree, because of these requests:\n\n"
@@ -36,7 +36,7 @@ ANEW = "it no longer had the earlier changes of this conversation, so this turn 
 
 
 class Request(Struct, frozen=True, array_like=True):
-    """Words to the agent: the prompt of a turn, or a remark."""
+    """A message to the agent: the prompt of a turn, or a remark."""
 
     id: str
     text: str
@@ -59,7 +59,7 @@ class Draft(Struct, frozen=True, array_like=True, kw_only=True):
     changes: Bytes32 | None = None
     requests: tuple[Request, ...] = ()
     usage: Usage = NO_USAGE  # of all turns
-    comment: str = ""  # with which the owner has last sent it back
+    comment: str = ""  # the owner's comment when the change was last sent back
     waits: bool = False  # for a review
 
     @property
@@ -67,7 +67,7 @@ class Draft(Struct, frozen=True, array_like=True, kw_only=True):
         return self.borrower, self.conversation
 
     def asked(self, id_: str, text: str) -> Draft:
-        """Add a request, unless an earlier attempt has brought it."""
+        """Return the draft with this request added, unless an earlier attempt has added it."""
         request = Request(id_, text[:MAX_REQUEST] + "…" * (len(text) > MAX_REQUEST), text == self.comment != "")
         requests = [*self.requests, *([] if request in self.requests else [request])]
         while sum(len(one.text) + 256 for one in requests) > MAX_REQUESTS:
@@ -106,7 +106,7 @@ class Drafts(Service):
         return {one.conversation for one in self._of(borrower) if self._roster.has_turn(*one.key)}
 
     def of_run(self, run: Run) -> Draft | None:
-        """The draft that a run works on. The name of a run cannot tell: its borrower may use it again."""
+        """Return the draft that a run works on, by conversation: a borrower may use the name of a run again."""
         return self._drafts.get((run.borrower, run.order.conversation)) if run.order.works_on else None
 
     def of_turn(self, turn: Conversation) -> Draft | None:
@@ -115,7 +115,7 @@ class Drafts(Service):
         return draft if draft is not None and (draft.type, draft.run) == (turn.type, turn.run) else None
 
     def prepare(self, borrower: PeerId, order: TaskOrder, pool: Pool, now: Instant, out: Outbox) -> TaskOrder:
-        """Note the request of a run. Return its order with this node's files."""
+        """Add an order's request to its draft. Return the order with this node's files added."""
         draft = self._drafts.get((borrower, order.conversation))
         if draft is None or (draft.type, draft.repo) != (pool.type, pool.works_on):
             draft = Draft(borrower=borrower, conversation=order.conversation, type=pool.type, repo=pool.works_on)
@@ -141,7 +141,7 @@ class Drafts(Service):
         )
 
     def told(self, run: Run, remarks: Iterable[Remark], out: Outbox) -> None:
-        """Note what the borrower has said to a run."""
+        """Add the borrower's remarks during a run to the requests of its draft."""
         if (before := self.of_run(run)) is None:
             return
         draft = before
@@ -163,7 +163,7 @@ class Drafts(Service):
         return draft, replace(result, files=None, checkpoint=None, conversation_s=0, room=0, warning=warning)
 
     def reviewed(self, key: tuple[PeerId, str], waits: bool, comment: str, now: Instant, out: Outbox) -> None:
-        """Record that a change begins or ceases to wait. `comment` is that of a send-back."""
+        """Record whether a draft's change waits for a review. `comment` is set if the owner sent it back."""
         if (draft := self._drafts.get(key)) is not None:
             self._keep(replace(draft, waits=waits, comment=comment or draft.comment), now, out)
 

@@ -35,7 +35,7 @@ REVIEWS = Transitions[ReviewState](
 
 
 class Review(Struct, frozen=True, array_like=True, kw_only=True):
-    """The body of a REVIEW record. The fields before `state` say what the owner judges, and never change."""
+    """The body of a REVIEW record. The fields before `state` describe the change under review, and never change."""
 
     id: Bytes16
     swarm: str  # the borrower's name at that time
@@ -47,14 +47,14 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
     since_ms: Natural
     expires_ms: Natural
     state: ReviewState = ReviewState.WAITING
-    result: TaskResult | None = None  # for a borrower that missed it; None once he has the decision
+    result: TaskResult | None = None  # for a borrower that missed it; None once the decision is acknowledged
     decided_ms: Natural = 0
     comment: str = ""
     branch: str = ""
     commit: str = ""
     next_task: str = ""  # the turn that replaced it
     replaced_by: Bytes16 | None = None  # the review of that turn
-    note: str = ""  # of the borrower's node
+    note: str = ""  # from the borrower's node, or the error of a failed branch
 
     @property
     def is_open(self) -> bool:
@@ -62,7 +62,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
 
     @property
     def is_owed(self) -> bool:
-        """True while the borrower lacks its decision."""
+        """True if the review is decided, and the borrower has not acknowledged the decision yet."""
         return not self.is_open and self.result is not None
 
     @property
@@ -84,7 +84,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
         return Proposal(self.id, self.expires_ms, *counts, diff, change.cut or diff != change.diff, change.check)
 
     def row(self, *, with_diff: bool = True) -> dict[str, object]:
-        """The review for people and programs (`zenmesh.results.Review`)."""
+        """Return the review as a row of `zenmesh.results.Review`."""
         draft, change = self.draft, self.change
         return {
             "id": self.id.hex(),
@@ -127,7 +127,7 @@ def digest_of(change: Change, files: bytes) -> bytes:
 
 
 def answer_of(value: bytes | None) -> str:
-    """The beginning of an agent's answer; of a JSON string, its text."""
+    """Return the beginning of an agent's answer. If the answer is a JSON string, decode it first."""
     with suppress(msgspec.MsgspecError, UnicodeError):
         return msgspec.json.decode(value or b'""', type=str)[:MAX_ANSWER]
     return (value or b"")[:MAX_ANSWER].decode(errors="replace")

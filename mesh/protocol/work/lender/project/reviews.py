@@ -3,8 +3,8 @@
     a turn ends with a change ──► waiting ──review/accept──► accepting ──MakeBranch──► accepted
                                      └──► rejected, sent back, expired, or replaced by a later turn
 
-A review is one change, and never another: the owner accepts exactly what she saw. Only her local commands decide.
-`accepting` is on disk before git is asked, and a start asks again, so a crash neither loses nor doubles the branch.
+The change in a review is immutable, so the owner accepts exactly what she saw. Only her local commands decide.
+`accepting` is saved before git runs, and a restart runs git again, so a crash neither loses nor doubles the branch.
 REVIEW_DECISION is repeated until the borrower has it on his disk.
 """
 
@@ -42,10 +42,10 @@ from wire.ids import PeerId
 from wire.time import MILLISECOND, SECOND, Instant, seconds
 from wire.types import MessageType
 
-MAX_WAITING = 20  # of one borrower; his further tasks wait
-MAX_DECIDED = 100  # of one borrower that are kept
+MAX_WAITING = 20  # open reviews per borrower; further tasks of that borrower wait
+MAX_DECIDED = 100  # decided reviews that are kept per borrower
 MAX_KEPT = 64 * 1024  # bytes of an answer that a review can repeat whole
-TELL_AGAIN = seconds(2)  # and twice as long each time
+TELL_AGAIN = seconds(2)  # the first pause before a decision is repeated; it doubles each time
 LOOK_AT_CLOCK = seconds(600)
 
 
@@ -103,7 +103,7 @@ class Reviews(Service):
     # for runs
 
     def instead(self, borrower: PeerId, order: TaskOrder, pool: Pool) -> TaskResult | None:
-        """Return the answer to an order that must not run: a refusal, or the result that its task has already."""
+        """Return a refusal if the order must not run, or its task's stored result if there is one; else None."""
         me, later = self._context.me.name, partial(TaskResult, order.run, None, lost=True, trouble=True)
         if order.works_on != bool(pool.works_on):
             return later(f"its {pool.type} agents {'now' if pool.works_on else 'no longer'} work on its project")
@@ -121,7 +121,7 @@ class Reviews(Service):
         return None
 
     def turn_ended(self, draft: Draft, ended: RunEnded, result: TaskResult, now: Instant, out: Outbox) -> TaskResult:
-        """Open the review of a good turn that worked on this node's project. Return what its borrower gets."""
+        """Open a review if a successful turn changed this node's project. Return the result for the borrower."""
         draft, result = self._drafts.ended(draft, ended, result, now, out)
         unchecked = ended.change is not None and ended.change.check and ended.check is None  # a plan was rejected
         if draft.base is None or ended.files is None or result.error or result.lost or unchecked:
@@ -163,7 +163,7 @@ class Reviews(Service):
             result=replace(result, usage=NO_USAGE, log="", others_wait=False),
         )
 
-    # what the owner says
+    # commands of the owner
 
     def _list(self, asked: ListReviews, now: Instant, out: Outbox) -> Outcome:
         reviews = (review for review in self._reviews.values() if asked.all or review.is_open)
@@ -260,7 +260,7 @@ class Reviews(Service):
         return review
 
     def _expire(self, now: Instant, out: Outbox) -> None:
-        """End the reviews whose time is over. A clock that has jumped ahead ends none."""
+        """Expire the reviews whose time is over, unless this node's clock seems to be wrong."""
         wall_ms = self._context.wall_ms(now)
         for review in list(self._reviews.values()):
             if review.state is ReviewState.WAITING and review.expires_ms <= wall_ms and self._context.clock_agrees():
