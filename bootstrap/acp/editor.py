@@ -27,8 +27,8 @@ def text_content(text: str) -> schema.ContentToolCallContent:
 
 
 class Editor:
-    """Queues updates until `flush`. `has_forms` and `has_labels` say whether the editor shows forms and button
-    labels.
+    """Sends updates and questions to the editor, and queues updates until `flush`. `has_forms` and `has_labels` say
+    whether the editor shows forms and button labels.
     """
 
     def __init__(self, connection: acp.Client, session: str, *, has_forms: bool, has_labels: bool = True) -> None:
@@ -54,7 +54,7 @@ class Editor:
         self.end_message()
 
     def user_said(self, text: str) -> None:
-        """Add an earlier message of the user. It may quote anything."""
+        """Add an earlier message of the user. It is escaped, since it may quote untrusted text."""
         self.end_message()
         self.update(schema.UserMessageChunk(content=schema.TextContentBlock(text=markdown.document(text))))
 
@@ -79,7 +79,7 @@ class Editor:
         self._waiting.append(update)
 
     async def flush(self) -> None:
-        """Send all updates. If the editor has gone, the end of its input ends this process."""
+        """Send all queued updates. Ignore a lost editor: this process ends when its standard input closes."""
         async with self._sending:
             while self._waiting:
                 with suppress(ConnectionError):
@@ -94,7 +94,7 @@ class Editor:
     async def permission(
         self, title: str, kind: str, allow: Sequence[str], reject: str, content: Sequence[Content] = ()
     ) -> tuple[str, int | None]:
-        """Show a tool call, and ask. Return its id, and which of `allow` was chosen. None: the call has failed."""
+        """Ask permission for a tool call. Return its id and the chosen index of `allow`, or None if refused."""
         paths = [one.path for one in content if isinstance(one, schema.FileEditToolCallContent)]
         locations = [schema.ToolCallLocation(path=path) for path in paths]
         fields: dict[str, Any] = {"content": [*content] or None, "locations": locations or None}

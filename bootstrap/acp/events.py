@@ -18,7 +18,7 @@ from mesh.protocol.task_events import Action, escaped
 if TYPE_CHECKING:
     from zenmesh.results import TaskEvent, TaskInfo
 
-MAX_OPEN = 100  # calls; a lender may end none
+MAX_OPEN = 100  # the most open tool calls, since a lender may never end them
 MAX_PARTS = 50  # of one call
 OUTPUT_LINES = 40  # of a set-up or a check
 
@@ -45,7 +45,7 @@ class _Wait:
 
 
 class TurnView:
-    """Takes the events of one task in order. `question` is the question or plan that is open."""
+    """Shows the events of one task, in order. `question` is the question or plan that is open."""
 
     def __init__(self, editor: Editor, directory: Path) -> None:
         self.after = 0
@@ -58,7 +58,7 @@ class TurnView:
         self._reason = ""
 
     def take(self, event: TaskEvent, *, replay: bool = False) -> None:
-        """Show the next event. In a `replay`, the editor does not have the user's own words yet."""
+        """Show the next event. In a `replay`, also show the user's own messages, which the editor lacks."""
         editor, text, self.after = self._editor, event["text"], event["seq"]
         match event["kind"]:
             case "text":
@@ -98,7 +98,7 @@ class TurnView:
             self._wait("agent", reason, over=not reason)
 
     def end(self, info: TaskInfo) -> None:
-        """Close the turn. Its answer is shown if no event had it."""
+        """Close the turn, and show its answer unless an event has already shown it."""
         self.close()
         passed = (check := info.get("check")) is not None and check["status"] == "passed"
         for call in self._checks[: -1 if passed else None]:

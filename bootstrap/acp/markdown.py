@@ -17,19 +17,19 @@ _SPAN = re.compile(r"(?<![`\\])(`{1,9})(?!`)(.+?)(?<!`)\1(?!`)")
 _LINK = re.compile(r"!?\[([^\[\]]{0,500})\]\(([^()\s]{0,2000})\)")
 _URL = re.compile(r"((?:[a-z][a-z0-9+.-]{0,31}://|www\.)[^\s`|<>\[\]()\"'*\\]*(?<![.,:;!?]))", re.IGNORECASE)
 _ACTIVE = re.compile(r"`|<(?!=?\s)|&(?=#?\w{1,32};)|(?<=\])[(:]|~(?=~~)")
-_SETTLED = re.compile(r"(?:(?:[^\s`\[\]<&\\~|]|`[^`|<\]&]++`(?!`))*+[ \t])*")  # words that the rest cannot change
+_SETTLED = re.compile(r"(?:(?:[^\s`\[\]<&\\~|]|`[^`|<\]&]++`(?!`))*+[ \t])*")  # a prefix that later text can't change
 _ESCAPES = {"`": "&#96;", "<": "&lt;", "&": "&amp;", "(": "\\(", ":": "\\:", "~": "&#126;"}
 
 
 class Message:
-    """One message that comes line by line."""
+    """Rewrites one Markdown message that arrives line by line."""
 
     def __init__(self) -> None:
         self._fence, self._indent = "", 0
         self._begun = ""  # the part of the next line that the editor already has
 
     def begin(self, text: str) -> str:
-        """Take the beginning of the next line. Return the new words that the editor can have already."""
+        """Take the beginning of the next line. Return the new part of it that is already safe to show."""
         found = None if self._fence else _SETTLED.match(escaped(text))
         words = _inline(found[0]) if found and any(map(str.isalpha, found[0])) else ""
         if not words.startswith(self._begun):
@@ -44,7 +44,7 @@ class Message:
         return lines[len(begun) :] if lines.startswith(begun) else f"\n{lines}"
 
     def end(self) -> str:
-        """Return what closes an open line or block of code."""
+        """Return the text that closes an unfinished line or code block."""
         rest = "\n" if self._begun else self._fence and f"{self._fence}\n"
         self._fence = self._begun = ""
         return rest

@@ -1,7 +1,7 @@
 """Remembers the conversation and the options of each session, below `$XDG_STATE_HOME`.
 
-An editor needs the id of a session before the first turn, which names the conversation. A conversation that began
-elsewhere is the session with its own id.
+An editor needs a session id before the first turn has given the conversation an id. For a conversation that began
+elsewhere, the session id is the conversation's id.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from zenmesh.files import origins
 
 @dataclass(slots=True)
 class Note:
-    """One session. `chosen` has the values of its options, as chosen after `turn` was sent."""
+    """The stored state of one session. `chosen` has its option values, as chosen after `turn` was sent."""
 
     conversation: str | None = None
     chosen: dict[str, str] = field(default_factory=dict)

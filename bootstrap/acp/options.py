@@ -20,7 +20,7 @@ MODES = {
 
 
 class Options:
-    """`chosen` has the values. The value of `lender` is a type of agent, with `@SWARM` unless any swarm will do."""
+    """A session's options, with their values in `chosen`. `lender` is `TYPE@SWARM`, or `TYPE` for any swarm."""
 
     def __init__(self, chosen: dict[str, str]) -> None:
         self.chosen = chosen
@@ -43,7 +43,7 @@ class Options:
         return self.chosen.get("lender", "").partition("@")[2]
 
     def look(self, client: Client) -> None:
-        """Ask the node for its coding agents. An older lender does not mark them, so a named type counts too."""
+        """Fetch the offers of coding agents. An old lender does not mark them, so also fetch the chosen type."""
         offers: list[Offer] = []
         with suppress(Rejected):
             offers += coding_offers(client)

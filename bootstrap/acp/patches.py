@@ -26,9 +26,9 @@ from zenmesh.files.other_work import name_other_work
 from zenmesh.files.patch import Patch, describe
 from zenmesh.files.working_tree import working_tree
 
-MAX_FILE = 512 * KIB  # of one version that is shown
+MAX_FILE = 512 * KIB  # bytes of one version of a file that is shown
 MAX_SHOWN = 8 * MIB
-MAX_FILES = 200  # that are shown, or named
+MAX_FILES = 200  # the most files that are shown or named
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""Paths in the session's directory. An editor opens the paths that it is told, so none may lead out."""
+"""Checks the paths that an editor is told. It opens them, so none may lead out of the session's directory."""
 
 from __future__ import annotations
 
@@ -19,6 +19,6 @@ def local_path(directory: Path, named: str) -> str | None:
 
 
 def inside(directory: Path, path: Path) -> str | None:
-    """Return where `path` leads, relative to `directory`. None: it leads out."""
+    """Resolve `path`, and return it relative to `directory`. Return None if it is outside."""
     real, top = Path(os.path.realpath(path)), os.path.realpath(directory)
     return str(real.relative_to(top)) if real.is_relative_to(top) else None

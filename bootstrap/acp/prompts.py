@@ -1,7 +1,7 @@
-"""Turns the blocks of an editor's prompt into words and attached files.
+"""Turns the blocks of an editor's prompt into text and attached files.
 
-Some editors add the open file to each prompt. So a file that would not travel with the repository needs the user's
-permission. A file that travels is only named. Text from the editor goes along: it may be a selection, or unsaved.
+Some editors add the open file to each prompt. So a file that is not sent with the repository needs the user's
+permission. Other files are only named. Text from the editor is included: it may be a selection, or unsaved.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from zenmesh.files.errors import explained
 from zenmesh.files.paths import in_git
 from zenmesh.files.survey import Survey
 
-MAX_INLINE = 16_000  # characters of resources in the words; more are attached
+MAX_INLINE = 16_000  # characters of resources inside the prompt's text; further ones are attached
 
 
 @dataclass(slots=True)
@@ -127,7 +127,7 @@ def _uri_of(block: object) -> str:
 
 
 def _file_of(uri: str) -> Path | None:
-    """Some editors send a plain path for a URI."""
+    """Return the file that a URI names, or None for other URIs. Some editors send a plain path instead."""
     if not uri.lower().startswith(("file:", "/")):
         return None
     try:
@@ -155,7 +155,7 @@ def _decoded(data: str) -> bytes:
 
 
 def _joined(words: Sequence[str]) -> str:
-    """A mention stands inside a sentence. Other blocks begin a new line."""
+    """Join the blocks of a prompt. Start a new line between two, unless a space or punctuation separates them."""
     text = ""
     for word in words:
         text += "\n" * bool(text and word and not text[-1].isspace() and word[0] not in " \t\n.,;:!?)") + word

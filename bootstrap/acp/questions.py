@@ -49,7 +49,7 @@ async def _plan_permission(editor: Editor) -> Answer:
 
 
 async def _question_form(editor: Editor, event: TaskEvent) -> Answer:
-    """The form has numbers where the agent has names and labels, since those are rewritten for the editor."""
+    """Ask a question in a form. Fields and options go by number, since their labels are escaped for the editor."""
     properties: dict[str, object] = {}
     for number, part in enumerate(event["fields"]):
         title = label(part["text"])

@@ -28,7 +28,7 @@ MENU_S = 0.2  # Zed drops an update that comes too soon after the answer that op
 _CAPABILITIES = {
     "loadSession": True,
     "promptCapabilities": {"image": True, "embeddedContext": True},
-    "sessionCapabilities": {"list": {}},  # without `close`: it must cancel, and Zed sends it when a window closes
+    "sessionCapabilities": {"list": {}},  # no `close`: it would have to cancel; Zed sends it as a window closes
 }
 
 
@@ -53,7 +53,7 @@ class Agent:
     ) -> schema.InitializeResponse:
         forms = client_capabilities and client_capabilities.elicitation
         self._has_forms = forms is not None and forms.form is not None
-        # CodeCompanion calls every button that allows "Accept", and gives all of them one key.
+        # CodeCompanion labels every allow button "Accept", and gives all of them the same key.
         self._has_labels = not (client_info and client_info.name.startswith("CodeCompanion"))
         return schema.InitializeResponse(
             protocol_version=acp.PROTOCOL_VERSION,
@@ -156,7 +156,7 @@ async def _send_menu(editor: Editor) -> None:
 
 @contextmanager
 def _as_request_error() -> Iterator[None]:
-    """Turn an error into the answer, which the editor shows. It may quote a lender."""
+    """Turn a ZenmeshError into an error reply for the editor. Escape its text, since it may quote a lender."""
     try:
         yield
     except ZenmeshError as error:
@@ -165,7 +165,7 @@ def _as_request_error() -> Iterator[None]:
 
 
 def serve(connect: Connect, chosen: Mapping[str, str]) -> None:
-    """Speak on standard input and output until the editor closes them. All else that is printed goes to the log."""
+    """Serve ACP on standard input and output until the editor closes them. Other output goes to standard error."""
 
     async def run() -> None:
         reader, writer = await acp.stdio_streams(limit=acp.core.DEFAULT_STDIO_BUFFER_LIMIT_BYTES)

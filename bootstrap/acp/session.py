@@ -26,7 +26,7 @@ Connect = Callable[..., Client]  # takes `on_warning`
 
 
 class Session:
-    """Several prompts may be under way: one shows the turn, and the others steer it. Methods raise ZenmeshError."""
+    """One editor session. Of concurrent prompts, one shows the turn and the others steer it. Raises ZenmeshError."""
 
     def __init__(self, id: str, directory: Path, note: notes.Note, editor: Editor, connect: Connect) -> None:
         self.id, self.editor, self.options = id, editor, Options(note.chosen)
@@ -39,7 +39,7 @@ class Session:
         self._acting = asyncio.Lock()  # a send, a review or a command
         self._showing = asyncio.Lock()
         self._sent: asyncio.Future[Task] | None = None  # the last send; a cancel must wait for it
-        self._stopping: asyncio.Task[None] | None = None  # the last cancel; later words must wait for it
+        self._stopping: asyncio.Task[None] | None = None  # the last cancel; later messages must wait for it
         self._listed: list[Any] = []  # the options as the editor has them
 
     @property
@@ -47,7 +47,7 @@ class Session:
         return bool(self._prompts)
 
     async def open(self) -> list[Any]:
-        """Find the conversation, and return the options. A new session opens also if it cannot work yet."""
+        """Load the conversation, and return the options. A new session opens even if no agent is available yet."""
         if self._note.conversation is not None:
             await self._load(self._note.conversation)
         with suppress(ZenmeshError):
@@ -56,7 +56,7 @@ class Session:
         return self._list_options()
 
     def choose(self, name: str, value: object) -> list[Any]:
-        """Set an option, and return all."""
+        """Set an option, and return all options."""
         self.options.choose(name, value)
         return self._list_options()
 
@@ -196,7 +196,7 @@ class Session:
         while True:
             if turn.id not in self._turns.shown:
                 await self._turns.follow(turn)
-            async with self._acting:  # no words slip in between the last turn and the review
+            async with self._acting:  # so that no message is sent between the last turn and the review
                 if (later := await in_thread(lambda: next(turns, None))) is None:
                     return await self._conclude(turn)
             turn = later

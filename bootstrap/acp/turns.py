@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class Turns:
-    """`shown` has the ids of the turns that are fully shown. `on_mode` is told whether a plan waits for approval."""
+    """Shows turns. `shown` has the ids of the fully shown ones. `on_mode` is told whether a plan awaits approval."""
 
     def __init__(self, editor: Editor, directory: Path, on_mode: Callable[[bool], None]) -> None:
         self.shown: set[str] = set()
@@ -90,7 +90,7 @@ class Turns:
         return self._views.setdefault(turn.id, TurnView(self._editor, self._directory))
 
     def _end(self, turn: TaskInfo) -> None:
-        """Say who has worked, and what the turn has cost."""
+        """Close a turn, and show its lender and its cost."""
         self._views.pop(turn["id"]).end(turn)
         self._count(turn)
         usage, cost = turn.get("usage"), turn.get("cost")

@@ -1,6 +1,6 @@
-"""The chat as a whole: its keys, and the user's lines, which it carries out one after the other.
+"""The chat application: binds the keys, and runs the user's lines one after the other.
 
-prompt_toolkit runs on asyncio. Calls to the node run in threads, so the keys always answer.
+prompt_toolkit runs on asyncio. Calls to the node run in threads, so the keyboard stays responsive.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class Chat:
         self._bind_keys()
 
     async def run(self, resume: bool, id_: str | None, first: str | None) -> None:
-        """Return when the user leaves. Raises ZenmeshError if there is no agent or conversation to begin with."""
+        """Run the chat until the user leaves. Raises ZenmeshError if there is no agent or conversation to start."""
         application = self._screen.application
         for number in (signal.SIGHUP, signal.SIGTERM):
             asyncio.get_running_loop().add_signal_handler(number, self._leave)
@@ -85,7 +85,7 @@ class Chat:
                 self._screen.refresh()
 
     async def _finish(self, work: asyncio.Task[None]) -> None:
-        """Words that the user has entered still go to the node, also if the terminal is gone."""
+        """Shut the chat down. First send the lines that the user has entered, even if the terminal is gone."""
         self._view.close()
         if self._is_open and not work.done():
             await self._actions.join()
@@ -116,7 +116,7 @@ class Chat:
             self._actions.put_nowait(partial(self._send, line))
 
     async def _command(self, line: str, command: Command, argument: str) -> None:
-        if not (line.startswith(("/plan", "/new", "/clear")) and argument):  # the turn shows these words
+        if not (line.startswith(("/plan", "/new", "/clear")) and argument):  # else the turn shows the line
             self._view.print(BLANK, prompt(line))
         await command.run(self._talk, argument)
 

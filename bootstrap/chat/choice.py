@@ -21,7 +21,7 @@ class Option(NamedTuple):
 
 
 class Choice:
-    """`answer` gets the indexes of the chosen options, or other text. `other` allows such text, and names it."""
+    """A menu. `answer` gets the chosen indexes, or typed text. `other` allows typed text, and describes it."""
 
     def __init__(
         self,
@@ -42,11 +42,11 @@ class Choice:
         self._at = (self._at + step) % max(1, len(self.options))
 
     def toggle(self) -> None:
-        """Mark the selected option as one of several, or take the mark away."""
+        """Toggle the mark of the selected option, in a choice that allows several."""
         self._marked ^= {self._at}
 
     def close(self) -> None:
-        """Give the empty answer."""
+        """Close the choice with an empty answer."""
         if not self.answer.done():
             self.answer.set_result([])
 

@@ -1,4 +1,4 @@
-"""The slash commands. Any other line goes to the agent, also one of the agent's own commands."""
+"""The slash commands of the chat. Any other line goes to the agent, including the agent's own commands."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from zenmesh._submission import MAX_ATTACHMENTS
 from zenmesh.files import Change, Conflict
 
 MAX_PATCH = 16 << 20  # bytes
-FILES = 40  # that /apply and /undo name
+FILES = 40  # the most files that /apply and /undo name
 
 EXITS = ("/exit", "/quit")
 KEYS = {
@@ -133,7 +133,7 @@ async def _attach(talk: Talk, name: str) -> None:
 
 
 def _file(name: str) -> Path:
-    """Find the file. A terminal quotes the name of a file that is dropped on it."""
+    """Return the path of a typed file name. A terminal adds quotes or escapes if a file is dropped on it."""
     for spelling in (name, name.strip("'\""), name.replace("\\ ", " ")):
         if (path := Path(spelling).expanduser()).is_file():
             return path
@@ -163,7 +163,7 @@ async def _help(talk: Talk, _: str) -> None:
 
 
 class Command(NamedTuple):
-    """`run` gets the rest of the line."""
+    """A slash command. `run` gets the rest of the line."""
 
     run: Callable[[Talk, str], Awaitable[None]]
     argument: str

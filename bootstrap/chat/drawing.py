@@ -1,6 +1,6 @@
-"""Turns what rich can render into lines for the terminal.
+"""Draws rich renderables as lines for the terminal.
 
-All output of the chat passes `Canvas.draw`. It keeps characters and colours, and no control character and no link.
+All output of the chat passes `Canvas.draw`. It keeps text and colours, and removes control characters and links.
 """
 
 from __future__ import annotations
@@ -98,7 +98,7 @@ def prompt(text: str, most: int = 30) -> Marked:
 
 
 def of_row(row: Row) -> RenderableType:
-    """Return a row of `EventView`. The first of two pieces is its mark."""
+    """Convert a row of `EventView` to a renderable. If it has two pieces, the first is its mark."""
     if len(row) != 2:
         return Text.assemble(*(plain(text, style) for text, style in row), overflow="fold")
     (mark, mark_style), (text, style) = row

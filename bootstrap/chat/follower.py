@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from zenmesh.files import Change
     from zenmesh.results import TaskEvent, TaskInfo, Turn
 
-LOOK_S = 1.0  # between two looks for a turn from elsewhere, or for a node that has gone
-EARLIER_TURNS = 10  # that a continued conversation shows
+LOOK_S = 1.0  # between two polls for turns from other clients, or for a node that is down
+EARLIER_TURNS = 10  # the most earlier turns that a resumed conversation shows
 CHANGES = 8  # files that the end of a turn names
 CHECK_LINES = 20
 
@@ -41,8 +41,8 @@ class Follower:
         self.turn: TaskInfo | None = None  # the current or the last turn
         self.transcript: Transcript | None = None  # while that turn is read
         self.sent: list[tuple[str, str]] = []  # id and prompt of turns that were sent, and are not shown yet
-        self.changes: list[Change] = []  # that are not applied
-        self._named: list[Change] = []  # at the end of the last turn
+        self.changes: list[Change] = []  # the changes that are not applied
+        self._named: list[Change] = []  # the changes that were listed at the end of the last turn
         self.offline = False
         self._spent: dict[str, tuple[int, float | None]] = {}  # tokens and dollars, by turn
         self._seq = 0
@@ -62,7 +62,7 @@ class Follower:
         return sum(tokens for tokens, _ in self._spent.values()), sum(dollars) if dollars else None
 
     def expect(self, task: Task, text: str) -> None:
-        """Look for news at once, because this task has got the user's words."""
+        """Record that `task` has received the user's message, and poll for news at once."""
         if task.id not in self._spent and all(task.id != id_ for id_, _ in self.sent):
             self.sent.append((task.id, text))
         elif self.turn is not None and self.turn["id"] == task.id and not self.turn["ended_ms"]:
@@ -70,7 +70,7 @@ class Follower:
         self._news.set()
 
     async def run(self) -> None:
-        """Show each turn. A node that has gone is waited for."""
+        """Show each turn. If the node is down, wait until it is back."""
         try:
             while True:
                 self._news.clear()
@@ -89,7 +89,7 @@ class Follower:
             self._stop_asking()
 
     async def look_at_changes(self) -> None:
-        """Find out what is not applied. `/diff` says what is wrong if that fails."""
+        """Refresh the list of unapplied changes. Ignore errors here: `/diff` reports them."""
         try:
             self.changes = await in_thread(self._conversation.changes)
         except ZenmeshError:
@@ -117,7 +117,7 @@ class Follower:
                 await self._read(turn["id"], self.transcript)
 
     async def _news_of_turns(self) -> list[Turn]:
-        """Return the later turns. A decision of the owner is shown first, since it may have begun one."""
+        """Return the new turns. First show a review's decision, since it may have started one of them."""
         turns = await self._later_turns()
         if (asked := self._in_review) is not None:
             turn = await in_thread(lambda: self._client.task(asked).info)
@@ -198,7 +198,7 @@ class Follower:
         self._view.screen.refresh()
 
     async def _ask(self, task: Task, question: TaskEvent) -> None:
-        """Ask again if the node does not take the answer. That ends when the question is closed."""
+        """Ask the user a question until the node accepts the answer. Cancelled when the question is closed."""
         while True:
             try:
                 await ask(self._view, task, question)

@@ -16,7 +16,7 @@ KEPT = 1000
 
 
 class PromptHistory(History):
-    """Several chats may write at once. The chat works without the file."""
+    """Stores the prompt history in a file. Several chats may write at once, and file errors are ignored."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__()

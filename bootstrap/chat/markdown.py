@@ -1,4 +1,4 @@
-"""An agent's Markdown, as it arrives line by line. HTML stays text, and a link or an image shows its target."""
+"""Renders an agent's Markdown as it arrives line by line. HTML stays text; links and images show their target."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class _Document(markdown.Markdown):
 
 @dataclass(frozen=True)
 class Markdown:
-    """Markdown that keeps the ends of its lines."""
+    """A renderable for Markdown that keeps its line breaks."""
 
     text: str
 
@@ -100,6 +100,6 @@ class Blocks:
         return "\n".join([*self._lines, partial]).rstrip()
 
     def close(self) -> str:
-        """Return the rest."""
+        """Return the incomplete text, and clear it."""
         rest, self._lines = self.open(), []
         return rest

@@ -1,4 +1,4 @@
-"""A patch for people: each file with its counts, and its lines in colour."""
+"""Renders a patch: each file with its counts of changed lines, and its lines in colour."""
 
 from __future__ import annotations
 

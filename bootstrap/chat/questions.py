@@ -17,7 +17,7 @@ _YES, _NO = ("y", "yes", "ok", "approve"), ("n", "no", "reject")
 
 
 async def ask(view: View, task: Task, event: TaskEvent) -> None:
-    """Return once the node has the answer, or the user has closed the choice."""
+    """Ask the user a question or plan. Return once the node has the answer, or the user has closed the choice."""
     if event["kind"] == "plan":
         given = await view.choose(Choice("Carry out this plan?", _VERDICTS, other="what to change", of_agent=True))
         if not given:

@@ -36,7 +36,7 @@ from bootstrap.chat.drawing import BLANK, Canvas
 
 INPUT_LINES = 10
 FRAME_S = 0.02
-ESCAPE_S = 0.05  # in which the rest of a key's code must follow an Esc
+ESCAPE_S = 0.05  # the time in which the rest of a key's code must follow an Esc
 
 _STYLE = Style.from_dict(
     {
@@ -67,7 +67,7 @@ class _Output(Vt100_Output):
 
 
 class Screen:
-    """Asks `above` and `footer` for each frame. Use it only from the thread of the event loop."""
+    """Draws the terminal, and calls `above` and `footer` for each frame. Use it only in the event loop's thread."""
 
     def __init__(self, above: Parts, footer: Parts, history: History, completer: Completer) -> None:
         self._above, self._footer = above, footer

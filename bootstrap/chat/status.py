@@ -18,7 +18,7 @@ _OPTIONS = 12  # visible options of a choice
 
 
 def above(talk: Talk, unsent: list[str]) -> Iterator[RenderableType]:
-    """Yield the parts between the scrollback and the input. `unsent` are the user's words that the node lacks."""
+    """Yield the parts between scrollback and input. `unsent` has the user's messages that the node lacks."""
     view, follower, turn = talk.view, talk.follower, talk.follower.turn
     words = [text for _, text in follower.sent] + unsent
     if follower.transcript is not None and turn is not None:

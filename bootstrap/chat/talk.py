@@ -25,7 +25,7 @@ RESUMABLE = 200  # conversations in the list
 
 
 class Talk:
-    """Holds one conversation at a time."""
+    """Holds the chat's current conversation, and sends the user's messages to it."""
 
     def __init__(self, view: View, client: Client, wishes: Wishes) -> None:
         self.view, self.client, self.wishes = view, client, wishes
@@ -60,7 +60,7 @@ class Talk:
             return await in_thread(lambda: coding_offers(self.client, type_, several(self.wishes.options.get("to"))))
 
     async def begin(self) -> bool:
-        """Go to a new conversation. Return False if the user chooses no agent."""
+        """Start a new conversation. Return False if the user chooses no agent."""
         offers = await self.offers(self.wishes.type or self.conversation.type)
         lenders = {one.type: [offer.swarm for offer in offers if offer.type == one.type] for one in offers}
         options = [Option(type_, f"at {', '.join(swarms)}") for type_, swarms in sorted(lenders.items())]
@@ -74,7 +74,7 @@ class Talk:
         return True
 
     async def resume(self, id_: str | None) -> bool:
-        """Go to an earlier conversation. Without an id the user picks one; return False if she does not."""
+        """Resume an earlier conversation. Without an id the user picks one; return False if none is picked."""
         if (found := id_ or await self._pick()) is None:
             return False
         conversation = await in_thread(lambda: self.wishes.resumed(self.client, found))
@@ -86,7 +86,7 @@ class Talk:
         return True
 
     async def send(self, text: str) -> None:
-        """Send the user's words: as the next turn, or into the turn that runs."""
+        """Send the user's message: as the next turn, or to the turn that runs."""
         steers, wishes = self.follower.runs, self.wishes
         plan, attach = self.plans and not steers, list(wishes.attach)
         with self.view.busy("Sending" if steers or wishes.only_words else "Sending your files"):

@@ -1,4 +1,4 @@
-"""The events of one turn, as parts that stay in the scrollback and parts that still change.
+"""Renders the events of one turn, as parts that stay in the scrollback and parts that still change.
 
 `EventView` shows tool calls, to-do lists and waits, as for `task wait`. This adds Markdown and the dialogue.
 """
@@ -22,7 +22,7 @@ _OF_THE_MODEL = ("partial", "text", "thought", "tool", "question", "plan")
 
 
 class Transcript:
-    """Takes the events of one task in order."""
+    """Turns the events of one task, in order, into parts for the screen."""
 
     def __init__(self) -> None:
         self._view = EventView(styled=True, live=True)
@@ -31,8 +31,8 @@ class Transcript:
         self._speaks = False  # the last part of the scrollback was the agent's text
         self.has_words = False
         self.open_plan: TaskEvent | None = None  # neither approved nor rejected yet
-        self._unread: dict[str, str] = {}  # words by id: the agent has them, but a running call holds up its model
-        self._call_ended = False  # since those words came; until then, the model may have chosen a call without them
+        self._unread: dict[str, str] = {}  # by id: messages that the agent has, but that its model has not read yet
+        self._call_ended = False  # since those messages came; before that, the model may have acted without them
         self._interrupt_view()
 
     def take(self, event: TaskEvent) -> list[RenderableType]:
@@ -46,11 +46,11 @@ class Transcript:
         return [*(self.take_as_read() if went_on else ()), *self._take(event)]
 
     def unread(self, turn: TaskInfo) -> list[str]:
-        """Return the user's words that the model has not reacted to yet."""
+        """Return the user's messages that the model has not reacted to yet."""
         return [one["text"] for one in turn.get("words", ()) if not one["said"] or one["id"] in self._unread]
 
     def take_as_read(self) -> list[RenderableType]:
-        """Return the user's words that were unread until now."""
+        """Mark the user's unread messages as read, and return the parts that show them."""
         if not self._unread:
             return []
         self._interrupt_view()
@@ -79,12 +79,12 @@ class Transcript:
         return [*self._end_words(), *parts] if parts or event["kind"] == "tool_start" else []
 
     def close(self) -> list[RenderableType]:
-        """Return all that is left."""
+        """End the turn, and return the parts that are not printed yet."""
         complete = self._words(self._blocks.add(self._partial))
         return [*complete, *self._end_words(), *map(of_row, self._view.close())]
 
     def changing(self) -> list[RenderableType]:
-        """Return the words that are not complete, the running calls and the latest thoughts."""
+        """Return the parts that still change: incomplete text, running calls and the latest thought."""
         text = self._blocks.open(self._partial)
         words: list[RenderableType] = [BLANK, Marked("  " if self._speaks else "● ", Markdown(text))] if text else []
         rows = self._view.running() + [((f"  {self._thought}", "dim italic"),)] * bool(self._thought)

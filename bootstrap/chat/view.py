@@ -26,7 +26,7 @@ class Activity(NamedTuple):
 
 
 class View:
-    """Only `soon` may be called from other threads."""
+    """Prints to the screen, and holds the open choices. Only `soon` may be called from other threads."""
 
     def __init__(self, screen: Screen) -> None:
         self.screen = screen
@@ -49,7 +49,7 @@ class View:
         self.print(BLANK, note(text, style))
 
     def give_back(self, text: str) -> None:
-        """Put words that did not arrive into the input, before what is typed there."""
+        """Put an undelivered message back into the input field, before the text that is typed there."""
         typed = self.screen.input.text
         self.screen.input.document = Document(f"{text}\n{typed}" if typed else text)
 
@@ -87,12 +87,12 @@ class View:
 
 
 class Warnings(io.StringIO):
-    """Takes the place of standard error, where the client's warnings would tear the screen."""
+    """Replaces standard error, and shows the client's warnings in the chat. Raw output would corrupt the screen."""
 
     def __init__(self, view: View) -> None:
         super().__init__()
         self._view = view
-        self._about_files: set[str] = set()  # these come again with each turn
+        self._about_files: set[str] = set()  # warnings that repeat with each turn, and are shown once
 
     def write(self, text: str) -> int:
         line = text.removeprefix("zenmesh: ").rstrip()

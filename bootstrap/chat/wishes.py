@@ -12,7 +12,7 @@ from zenmesh import Client, Conversation, TaskOptions
 class Wishes:
     """The options of the command."""
 
-    directory: Path  # that a new conversation sends
+    directory: Path  # the directory that a new conversation sends
     type: str | None = None
     options: TaskOptions = field(default_factory=TaskOptions)  # `repo` only if the user has named it
     plan: bool = False
@@ -29,7 +29,7 @@ class Wishes:
     def resumed(self, client: Client, id_: str) -> Conversation:
         """Return an existing conversation.
 
-        If the node lost its files, send `directory`, provided that the names match.
+        If the node has lost its files, send `directory` instead, if that has the repository's name.
         """
         conversation = Conversation(client, id_, type=self.type, **self.options)
         info = conversation.info()

@@ -1,6 +1,6 @@
 """The bridge's loop. Each round reads the hive and the node, and writes what differs.
 
-No round depends on the one before, but for the journal of requests. So the bridge, the node and the hive can each
+Only the journal of requests carries state between rounds. So the bridge, the node and the hive can each
 stop at any moment, and a write that the hive overwrote is made again.
 """
 
@@ -22,7 +22,7 @@ from zenmesh import Client, NotRunning, ZenmeshError
 from zenmesh.results import Agents, OpenProposal
 
 ROUND_S = 1.0
-_DECISIONS = 100  # the newest ones go to the hive
+_DECISIONS = 100  # this many of the newest decisions go to the hive
 _MAX_TYPES = 64  # in an announcement
 _TYPE = re.compile(r"[\w.-]{1,64}", re.ASCII)
 # The hive's commands print values as they are: no control characters, and nothing that hides text from a reader.
@@ -132,7 +132,7 @@ class Bridge:
 
     @contextmanager
     def _part(self) -> Iterator[None]:
-        """A part of a round that fails does not hold up the others, unless the node has gone."""
+        """Turn an error in one part of a round into a warning, so that the others run. NotRunning ends the round."""
         try:
             yield
         except NotRunning:

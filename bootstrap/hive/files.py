@@ -1,4 +1,4 @@
-"""Careful access to a hive's files. Its own programs use them at the same time, and know nothing of the bridge."""
+"""Reads and writes a hive's files safely. Its own programs use them at the same time, unaware of the bridge."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def has_table(db: sqlite3.Connection, path: Path, table: str, columns: str) -> b
 
 
 def read_bytes(path: Path) -> bytes | None:
-    """Return None if there is no such file."""
+    """Return a file's content, or None if there is no such file."""
     return path.read_bytes() if path.is_file() else None
 
 
@@ -74,7 +74,7 @@ def read_json(path: Path, kind: type[T]) -> T:
 def replace_if_unchanged(path: Path, old: bytes | None, new: bytes) -> None:
     """Replace a file that claude-flow rewrites in place and without a lock. If both write, claude-flow wins.
 
-    The old file keeps a second name during the swap. If a write to it began meanwhile, it gets its place back.
+    The old file keeps a hard link during the swap. If claude-flow wrote to it meanwhile, the old file is restored.
     """
     path = path.resolve()
     path.parent.mkdir(exist_ok=True)

@@ -47,7 +47,7 @@ class Hive(ABC):
     stores: Sequence[Store]
 
     def entries(self) -> list[Entry]:
-        """Return what the hive itself has stored, oldest first. A key can have several entries: the last counts."""
+        """Return the entries that the hive itself stored, oldest first. Of several for one key, the last counts."""
         found = [entry for store in self.stores for entry in store.entries() or () if not entry.ours]
         found.sort(key=lambda entry: entry.written_ms)
         newest = {entry.place: entry for entry in found}  # ruflo stores in both of its files, but deletes in one
@@ -83,7 +83,7 @@ class _Config(Struct):
 
 
 class ClaudeFlow(Hive):
-    """Hive Mind v2.0 keeps swarms, agents and decisions in one database."""
+    """A hive of claude-flow 2, which keeps swarms, agents and decisions in one database."""
 
     kind = "claude-flow 2"
     MAIN = ".hive-mind/hive.db"
@@ -127,7 +127,7 @@ class ClaudeFlow(Hive):
         return self._recorded(proposal) or self._counted(proposal, ballots)
 
     def _recorded(self, proposal: str) -> Choice | None:
-        """Look among the decisions that `hive-mind consensus` lists."""
+        """Return the decision on a proposal that `hive-mind consensus` has recorded, if any."""
         with database(self._path) as db:
             if not has_table(db, self._path, "consensus_decisions", "topic decision"):
                 return None
@@ -136,7 +136,7 @@ class ClaudeFlow(Hive):
         return _CHOICES.get(row[0]) if row else None
 
     def _counted(self, proposal: str, ballots: Mapping[str, str]) -> Choice | None:
-        """Count by the hive's rule. claude-flow 2 has no command for votes, and its `daa_consensus` draws lots."""
+        """Count the ballots by the hive's rule. claude-flow 2 has no vote command; its `daa_consensus` is random."""
         config = self._config()
         rule = config.consensus or _Rule(config.defaults.consensus_algorithm)
         votes, voters = [], 0

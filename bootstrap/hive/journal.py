@@ -12,7 +12,7 @@ from zenmesh import Busy, StorageError
 
 Answer = dict[str, Any]
 
-KEEP_S = 90 * 24 * 3600  # after the hive has deleted a request. It may still cancel or continue its task
+KEEP_S = 90 * 24 * 3600  # after the hive has deleted a request, since it may still cancel or continue the task
 
 
 class Journal:
@@ -33,23 +33,23 @@ class Journal:
             raise
 
     def get(self, id_: str) -> Answer | None:
-        """Return None for a new request."""
+        """Return the stored answer of a request, or None for a new request."""
         rows = self._execute("SELECT answer FROM answers WHERE id = ?", id_)
         return json.loads(rows[0][0]) if rows else None
 
     def put(self, id_: str, answer: Answer) -> None:
-        """Return once the answer is on disk."""
+        """Store the answer of a request. It is on disk when this returns."""
         self._execute("INSERT OR REPLACE INTO answers VALUES (?, ?)", id_, json.dumps(answer))
 
     def prune(self, stored: Iterable[str], now: float) -> None:
-        """Forget the requests that have been missing from `stored` for KEEP_S. A stored one would run again."""
+        """Forget requests that have been missing from `stored` for KEEP_S. Keep the others: they would run again."""
         self._execute("INSERT OR IGNORE INTO deleted SELECT id, ? FROM answers", now)
         self._execute("DELETE FROM deleted WHERE id IN (SELECT value FROM json_each(?))", json.dumps(list(stored)))
         self._execute("DELETE FROM answers WHERE id IN (SELECT id FROM deleted WHERE since < ?)", now - KEEP_S)
         self._execute("DELETE FROM deleted WHERE since < ?", now - KEEP_S)
 
     def close(self) -> None:
-        """Let another bridge start."""
+        """Close the journal and release its lock, so that another bridge can start."""
         self._db.close()
 
     def _execute(self, statement: str, *values: str | float) -> list[Any]:

@@ -54,7 +54,7 @@ class Submit(_Request):
 
 
 class Step(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """A step of a plan. Unlike a step in a file, it can send no other files than a task of the hive."""
+    """A step of a plan. Unlike a step in a plan file, it can send only the hive's own repository."""
 
     text: str
     type: str | None = None
@@ -121,7 +121,7 @@ class Requests:
         return {key: answer for key, text in requests.items() if (answer := self._journal.get(_id_of(key, text)))}
 
     def advance(self, key: str, text: str) -> None:
-        """Begin a new request, or look at the task of a pending one. Raises what a later try may mend."""
+        """Start a new request, or poll a pending one. Raises only errors that a later try may overcome."""
         id_ = _id_of(key, text)
         known = self._journal.get(id_)
         if known and known["state"] not in PENDING:
@@ -186,7 +186,7 @@ class Requests:
         return PlanFile(self._directory / id_, {"name": id_, "steps": steps, **budget})
 
     def _answer_of(self, task: Task) -> Answer:
-        """A task that changes a lender's project is RUNNING until the owner has decided."""
+        """Build a task's answer. A task that changes a lender's project is RUNNING until the owner has decided."""
         if not task.info.get("works_on"):
             return _answer_of(task)
         found = self._node.call("task/review", {"task": task.id, "wait_s": 0})

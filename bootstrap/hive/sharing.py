@@ -1,4 +1,4 @@
-"""Memory between the hive and the federation.
+"""Shares memory between the hive and the federation.
 
 A key of a shared namespace is the swarm's own entry `hive/NAMESPACE/KEY`. A key of the global namespace is the shared
 value `hive/KEY`.
@@ -22,7 +22,7 @@ _PREFIX = "hive/"
 
 
 class Sharing:
-    """Copies in both directions. It keeps no state but a cache."""
+    """Copies entries between the hive and the shared memory, in both directions. Its only state is a cache."""
 
     def __init__(self, node: Client, shared: Sequence[str], warn: Callable[[str], None]) -> None:
         self._memory, self._shared, self._warn = node.memory, shared, warn

@@ -30,7 +30,7 @@ from bootstrap.hive.files import UnknownSchema, database, has_table, parse, read
 Place = tuple[str, str]  # namespace, key
 Values = dict[Place, str]
 
-FEDERATION, SWARM = "federation:", "swarm:"  # the bridge writes only to namespaces that begin so
+FEDERATION, SWARM = "federation:", "swarm:"  # the bridge writes only to namespaces with these prefixes
 _SETTLED_NS = 2 * 10**9  # a younger file can change again without a new time stamp
 
 
@@ -74,7 +74,7 @@ def _changes(entries: Sequence[Entry], wanted: Values, taken: Collection[Entry])
 
 
 class Store(ABC):
-    """The bridge's namespaces and the `shared` ones, in one file."""
+    """One memory file of a hive, limited to the bridge's namespaces and the `shared` ones."""
 
     def __init__(self, path: Path, shared: Sequence[str]) -> None:
         self.path = path
@@ -83,7 +83,7 @@ class Store(ABC):
         self._entries: list[Entry] | None = None
 
     def entries(self) -> list[Entry] | None:
-        """Return None if the hive has not made this store yet. The file is opened only after it changed."""
+        """Return the entries, or None if the hive has not created this store. Reads the file only after a change."""
         stamp = []
         for path in (self.path, Path(f"{self.path.resolve()}-wal")):
             with suppress(FileNotFoundError):
@@ -94,7 +94,7 @@ class Store(ABC):
         return self._entries
 
     def mirror(self, wanted: Values, taken: Collection[Entry] = ()) -> None:
-        """Make the bridge's entries equal to `wanted`. Entries of the hive stay, but for those in `taken`."""
+        """Make the bridge's entries equal to `wanted`. Keep the hive's own entries, except those in `taken`."""
         entries = self.entries()
         if entries is not None and any(_changes(entries, wanted, taken)):
             self._write(wanted, taken)

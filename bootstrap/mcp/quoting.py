@@ -1,4 +1,4 @@
-"""Text of other swarms on its way into a model's context: labelled as data, and capped."""
+"""Quotes text from other swarms for a model's context: labels it as data, and limits its size."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def quoted(value: object, offset: int | None = None, max_bytes: int = MAX_BYTES)
 
 
 def _visible(character: str) -> str:
-    """A person who reads along must see all that the model sees."""
+    """Replace an invisible character by "?", so that a person who reads along sees all that the model sees."""
     if "\ufe00" <= character <= "\ufe0d" or "\U000e0000" <= character <= "\U000e0fff":  # selectors can carry bytes
         return "?"
     return "?" if unicodedata.category(character) in ("Cc", "Cf", "Cs") and character not in "\t\n" else character

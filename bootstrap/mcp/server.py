@@ -39,7 +39,7 @@ _warnings: ContextVar[list[str]] = ContextVar("warnings")  # of one call
 
 
 def make_server(target: str | None, credentials: str | None, root: Path) -> MCPServer:
-    """Return the server of one node. It starts without that node, and each tool then says how to start it."""
+    """Build the MCP server for one node. If the node is not running, each tool says how to start it."""
     node = Client(
         target,
         credentials=credentials,

@@ -18,7 +18,7 @@ from zenmesh.files import git, origins
 from zenmesh.results import PlanInfo
 
 MAX_WAIT_S = 40  # clients give up on a tool after 45 to 60 s
-ANSWER_S = 300  # for the model, which may ask its user first
+ANSWER_S = 300  # the time that the model has for an answer, since it may ask its user first
 _MISSING = object()
 
 
@@ -272,7 +272,7 @@ class Tools:
         return "Done."
 
     def _own_turn(self, name: str) -> Task:
-        """Find a task. The files of its conversation's last turn must be from here, since a new turn takes them."""
+        """Return a task, if its files and those of the last turn were sent from here. A new turn reuses them."""
         task = self._node.task(name)
         turns = [task]
         with suppress(UsageError):  # an older node, or a task that is no turn
