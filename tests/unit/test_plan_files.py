@@ -1,4 +1,4 @@
-"""Plan files are checked as a whole, and the steps of each repository end in one."""
+"""Plan files are validated as a whole, and the steps of each repository lead to a single final step."""
 
 import json
 

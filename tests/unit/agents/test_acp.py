@@ -1,4 +1,4 @@
-"""The ACP adapter as the node sees it, around the smallest agent. `make interop` has the real ones."""
+"""The ACP adapter as the node sees it, with a minimal ACP agent. `make interop` tests the real agents."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Adapter(subprocess.Popen):
         assert json.loads(self.stdout.readline()) == {"op": "ready", "version": "acp:small", "state": True}
 
     def order(self, **order):
-        """Return the answer, or None if the agent waits or the adapter exits. `shown` has the live output."""
+        """Send an order. Return the answer, or None if the agent waits or exits. Put live output in `shown`."""
         self.stdin.write(json.dumps(order) + "\n")
         self.stdin.flush()
         self.shown = []

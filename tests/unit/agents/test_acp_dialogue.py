@@ -1,4 +1,4 @@
-"""Words, questions, plans and choices, between the adapter and the smallest agent, and on their way through a run."""
+"""Steering messages, questions, plans and choices pass between a run, the ACP adapter and a minimal agent."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Adapter(subprocess.Popen):
         self.tell(words={"id": id_, "text": "a reply that came too late"})
 
     def until(self, what):
-        """Return the next event of this kind, or the line of these words, or else the end of the task."""
+        """Return the next event of kind `what`, the next line with that text, or the task's final line."""
         for line in map(json.loads, self.stdout):
             self.lines.append(line)
             if line["op"] == "event" and line["kind"] == what:

@@ -1,4 +1,4 @@
-"""In every mode a run has exact input and output, live lines, a repository, state, and a socket."""
+"""Runs in every agent mode have byte-exact input and output, live output, a repository, state and a socket."""
 
 from __future__ import annotations
 

@@ -204,7 +204,7 @@ for line in heard():
 
 
 async def test_an_agent_in_python_need_not_flush(tmp_path: Path) -> None:
-    """Otherwise the agent would wait for "start" while the node waits for "ready"."""
+    """If the agent's output were buffered, it would wait for "start" while the node waits for "ready"."""
     code = """
 import json, sys
 print('{"op": "ready"}')
@@ -219,7 +219,7 @@ for line in map(json.loads, sys.stdin):
 
 
 async def test_the_end_of_no_task_that_it_has_is_an_error(tmp_path: Path) -> None:
-    """Otherwise its result would be ignored, and the task would wait for its two-hour limit."""
+    """A result without a task id must fail the task. If it were ignored, the task would wait for two hours."""
     code = """
 last = ""
 for line in heard():
@@ -280,7 +280,7 @@ async def test_a_disk_that_refuses_costs_the_agent_alone(tmp_path: Path) -> None
 
 @pytest.mark.parametrize("place", ["test-standby", "test-standby/1"])
 async def test_a_disk_that_refuses_spare_processes_costs_nothing_else(tmp_path: Path, place: str) -> None:
-    """The node must keep running."""
+    """The agent still does its tasks if the directory of a standby process cannot be created."""
     (tmp_path / "agents" / place).parent.mkdir(parents=True)
     (tmp_path / "agents" / place).touch()
     async with working(tmp_path, speaker(ECHO, standby=1)) as driver:
@@ -389,7 +389,7 @@ def processes_in(directory: Path) -> list[int]:
 
 
 async def test_code_of_one_borrower_leaves_nothing_for_the_next(tmp_path: Path) -> None:
-    """Otherwise its process could read the next task's directory, and answer for that task."""
+    """Each task gets a new process and directory. An old process could read the next task, or answer for it."""
     code = """
 for line in heard():
     if line["op"] == "task":

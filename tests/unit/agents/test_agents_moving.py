@@ -78,7 +78,7 @@ async def test_an_agent_that_moves_on_at_once_takes_along_what_it_came_with(tmp_
 
 
 async def test_what_an_agent_brought_ends_with_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The agent ignored the drain and was killed during a write. A process that read the torn file would crash."""
+    """Files that came with a move are deleted when the agent dies. A half-written one would crash each restart."""
     code = """
 for line in heard():
     if line["op"] == "task" and os.path.exists("state"): json.load(open("state"))
@@ -104,7 +104,7 @@ for line in heard():
 
 
 async def test_an_agent_may_end_its_task_while_it_is_drained(tmp_path: Path) -> None:
-    """Then there is nothing to move, and it is free for the next task."""
+    """If the task ends during the drain, nothing is copied, and the agent is free for the next task."""
     async with working(tmp_path, speaker(LAST_STEP)) as driver:
         await driver.heard(AgentReady)
         run = driver.begin("test-1")
@@ -143,7 +143,7 @@ async def said_by(driver: AgentDriver, agent: str, script: str) -> Any:
 @pytest.mark.parametrize("standby", [0, 1])
 @pytest.mark.parametrize(("state", "seen"), [(False, "source"), (True, "host")])
 async def test_neither_agent_loses_files_by_a_move(tmp_path: Path, state: bool, seen: str, standby: int) -> None:
-    """An agent that reports a `state` does not take its working directory along."""
+    """Both agents keep their own files. With `state`, only the state directory moves, not the working one."""
     code = SPEAKER.replace("version=1", f"state={state}") + SCRIPTS
     async with working(tmp_path, python(code, mode=Mode.LINES, count=2, standby=standby)) as driver:
         await said_by(driver, "test-2", "touch host")

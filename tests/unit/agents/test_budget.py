@@ -25,7 +25,7 @@ def amount(size: int, priced: bool = True) -> Usage:
 
 
 class Day:
-    """A borrower's tasks at one gateway, and a node that hears of their spending late."""
+    """A borrower's tasks under one daily quota at a gateway. The node learns of their spending with a delay."""
 
     def __init__(self, quota: Limits, of_a_task: Limits, nursery: trio.Nursery) -> None:
         self.account, self.quota, self.of_a_task = Account(), quota, of_a_task
@@ -78,7 +78,7 @@ class Day:
 
 
 async def play(day: Day, chance: random.Random) -> None:
-    """Tasks send bursts of requests, most of which cost all that they reserve."""
+    """Run random requests, answers and task endings. Most requests spend all that they reserve."""
     for _ in range(20):
         task = chance.randrange(3)
         match chance.choice(["ask", "ask", "answer", "answer", "hear", "end"]):

@@ -1,4 +1,4 @@
-"""`allow_hosts`. The guard gets an injected resolver and connects nowhere; the proxy reaches the test's servers."""
+"""Tests of `allow_hosts`. The guard uses a fake resolver and never connects. The proxy uses local servers."""
 
 from __future__ import annotations
 

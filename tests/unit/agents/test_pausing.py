@@ -1,4 +1,4 @@
-"""A paused process stands still, or is ended."""
+"""A paused process can be resumed or killed. A process that arranges to be woken is ended."""
 
 from __future__ import annotations
 

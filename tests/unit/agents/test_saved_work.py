@@ -43,7 +43,7 @@ async def begun(driver, tmp_path, **fields):
 
 
 async def go_on(driver, tmp_path, changes, state):
-    """Return what the next attempt saw, and all that its agent was ever told."""
+    """Run the next attempt from a checkpoint. Return what it saw in its files, and its agent's history."""
     run = await driver.start("test-1", LOOK, task="task", **order(driver, tmp_path, changes=changes, state=state))
     ended = await driver.ended(run)
     found = contents(driver, ended.files, tmp_path)

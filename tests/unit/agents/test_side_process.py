@@ -1,4 +1,4 @@
-"""A large tree is written in a side process, which fails as the node would, and ends with it."""
+"""A subprocess writes large trees. It raises the same errors as the node would, and ends with the node."""
 
 import signal
 import subprocess

@@ -1,4 +1,4 @@
-"""A coding agent's process waits for the next turn of its conversation, and for nothing else."""
+"""A coding agent's process stays alive after a turn, and is reused only for the same conversation."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class Talk:
         return await self.driver.start(agent, prompt, **order | fields)
 
     async def end(self, run):
-        """Return what the agent saw."""
+        """Wait for the end of the run. Return what the agent wrote to the file `seen`."""
         self.last = self.sent, (ended := await self.driver.ended(run))
         files.remove(target := self.source.with_name("unpacked"))
         files.restore(ended.files, self.driver.chunks, target)

@@ -19,7 +19,7 @@ INSTALL = Project(setup="mkdir -p deps $ZENMESH_STATE/.local/bin; cat /proc/sys/
 
 
 def sent(driver, tmp_path, **more):
-    """Return the root of the project. A file's time grows with its length, so that an edit makes it newer."""
+    """Snapshot the project, and return its root hash. Longer files get later mtimes, so edits look newer."""
     source = tmp_path / "source"
     files.remove(source)
     for name, text in (SHOP | more).items():

@@ -383,7 +383,7 @@ async def test_a_server_that_dies_midway_is_reported(path: Path, answer: bytes, 
 
 
 async def test_a_socket_that_was_removed_is_opened_anew(control: FakeControl, tmp_path: Path) -> None:
-    """A cleaner of old files may remove it. Existing connections are not affected."""
+    """The server recreates its socket file if a temp-file cleaner removes it. Open connections keep working."""
     path = tmp_path / "place" / "control.sock"
     asked = [trio.Event(), trio.Event()]
 

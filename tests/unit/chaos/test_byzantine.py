@@ -212,7 +212,7 @@ def test_an_old_view_begins_again_as_it_was_or_with_another_number(group: Faulty
 
 
 def test_an_unbound_view_forgets_her_own_lock_and_is_believed(group: FaultyGroup) -> None:
-    """This works only if she alone has the lock. She cannot hide the lock of a quorum."""
+    """The faulty leader can hide a lock from her NEW_VIEW only if she alone holds it, not if a quorum does."""
     assert group.elections().open(opened(group.beginning(), NewView)).forced == block_hash(group.block)
     ((word,),) = set(group.says(ByzantineFault.UNBOUND_VIEW, group.beginning()))
     assert group.elections().open(opened(word, NewView)).forced is None
@@ -236,7 +236,7 @@ def test_accusations_are_authentic_and_of_anybody(group: FaultyGroup) -> None:
 
 
 def test_certificates_that_she_shows_are_no_certificates_of_that(group: FaultyGroup) -> None:
-    """A false lock comes with one of three proofs: her real lock, the last decision, or none."""
+    """The faulty queen backs a false lock with the certificate of her real lock, of the last decision, or none."""
     said = group.says(ByzantineFault.FALSE_LOCK, group.change(group.rules(), locked=True))
     shown = [opened(word, ViewChange).certificate for (word,) in said]
     assert None in shown

@@ -1,4 +1,4 @@
-"""The checkers decided, certified, tallied, convicted, alone and prompt, each with a valid and a violating trace."""
+"""Valid and violating traces for `decided`, `certified`, `tallied`, `convicted`, `alone` and `prompt`."""
 
 from __future__ import annotations
 
@@ -244,7 +244,7 @@ DONE, REFUSED = Success(), Failure(kind=FailureKind.NO_QUORUM, message="alone")
 
 @dataclass(frozen=True, slots=True)
 class Hears:
-    """A host handled a message of another one, at a time in seconds."""
+    """A trace step in which `host` handles a message from `source` at the time `at_s`."""
 
     host: str
     source: str

@@ -1,5 +1,5 @@
-"""The checker of durable reads: a node starts only from durable data, and signs nothing while its disk is
-in doubt.
+"""The checker of durable reads: a node starts only from durable data, and signs nothing while it suspects that its
+disk lost data.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ THIRD, FOURTH, FIFTH = (batch_of("s1", number) for number in (3, 4, 5))
 
 @dataclass(frozen=True, slots=True)
 class Writes:
-    """A file of s1 is written, and synced or not."""
+    """A trace step in which s1 writes a file, with or without fsync."""
 
     name: str
     synced: bool
@@ -50,7 +50,7 @@ class Writes:
 
 
 def doubts(doubt: Doubt = Doubt.TAIL) -> Happening:
-    """s1 is in doubt about its disk. NONE means that the doubt is resolved."""
+    """Return a trace step in which s1 suspects that its disk lost data. `Doubt.NONE` clears the suspicion."""
     return Steps("s1", {"in_doubt": True, "store": SimpleNamespace(doubt=doubt)})
 
 

@@ -38,7 +38,7 @@ def test_what_promises_nothing_counts_nothing() -> None:
 
 
 class Closed(CheckerHarness):
-    """A harness on whose chain term 1 of s2 ended with batch 4."""
+    """A harness whose chain says that term 1 of s2 ended with batch 4."""
 
     def __init__(self) -> None:
         super().__init__(Fenced)

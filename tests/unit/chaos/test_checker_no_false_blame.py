@@ -29,7 +29,7 @@ def closed(whom: str, reason: str = "not-a-member") -> Effect:
 
 @dataclass(frozen=True, slots=True)
 class Linked:
-    """After 20 s, `s1` and `s2` have a link whose probes were last lost at the time `disturbed`."""
+    """A trace step that waits 20 s and links `s1` and `s2`. The link last lost a probe at the time `disturbed`."""
 
     disturbed: int
 
@@ -44,7 +44,7 @@ class Linked:
 
 @dataclass(frozen=True, slots=True)
 class Slowed:
-    """Slow round trips have multiplied the timeouts of `s1` by this factor."""
+    """A trace step that multiplies the timeouts of `s1` by `times`, as slow round trips do."""
 
     times: float
 

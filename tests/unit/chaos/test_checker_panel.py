@@ -26,7 +26,7 @@ EFFECT = Halt(reason="enough")
 
 
 class Listening(Checker):
-    """A checker that records its calls, and reports what the test sets."""
+    """A checker that records its calls, and reports the violations that the test puts in `says`."""
 
     name = "listening"
     judges = (Halt,)
@@ -75,7 +75,7 @@ class Panelled:
         self.world.now = 1_500_000
 
     def holds(self, *rows: Row) -> None:
-        """`s1` holds these rows and no others, under a root of its own."""
+        """Replace the rows and the state root of `s1`, and report a step to the panel."""
         actor = self.harness.actors["s1"]
         actor.rows = {one.author: one for one in rows}
         actor.root = sha256(repr(rows).encode())

@@ -1,4 +1,4 @@
-"""The checkers durable-first, acknowledged, bounds and convergence, each with a valid and a violating trace."""
+"""Valid and violating traces for the checkers `durable-first`, `acknowledged`, `bounds` and `convergence`."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-"""The checkers agreement, authentic, monotone, one-chain, once and punctual, each with a valid and a
-violating trace.
+"""Valid and violating traces for the checkers `agreement`, `authentic`, `monotone`, `one-chain`, `once` and
+`punctual`.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ NOBODY = "the queen of s2 is gone, and after 13.0 s no backup took over"
 
 
 class Palace(CheckerHarness):
-    """A connected core that includes the backup of s2, but not its queen."""
+    """A harness in which the queen of s2 is down, while her backup and the other members are connected."""
 
     def __init__(self, profile: ProfileName = ProfileName.LAN) -> None:
         super().__init__(Succession, Scenario(seed=1, swarms=4, govern=True, backups=("s2",), profile=profile))

@@ -1,4 +1,4 @@
-"""The checkers one-vote, vote-first, onward and bound, each with a valid and a violating trace."""
+"""Valid and violating traces for the checkers `one-vote`, `vote-first`, `onward` and `bound`."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def changed(view: int, who: str = "s1", locked: bytes | None = None) -> Signed:
 
 
 def begun(view: int, leader: str, *changes: Signed, locked: bytes | None = None) -> Signed:
-    """A NEW_VIEW over these changes."""
+    """Return a NEW_VIEW that contains these VIEW_CHANGE messages."""
     headers = tuple(cbor.decode_as(change.body, ViewChange).header for change in changes)
     rules = mind(leader)
     rules.view = view
@@ -115,7 +115,7 @@ ONE_VOTE = {
 
 
 def kept_as(signed: Signed, **changes: bytes | None) -> Signed:
-    """The same message with a changed journal record."""
+    """Return a copy of `signed` whose journal record has these fields changed."""
     assert signed.record is not None
     record = replace(cbor.decode_as(signed.record, Record, 1 << 22), **changes)
     return Signed(signed.message, signed.body, cbor.encode_struct(record))

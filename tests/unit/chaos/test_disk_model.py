@@ -24,7 +24,7 @@ def dice(count: int = 1_000) -> list[Rng]:
 
 
 def halfway() -> SimulatedDisk:
-    """A log with `synced` durable and `-and-more` in the page cache, and a file whose name is not durable."""
+    """Return a disk with unsynced data: the log's tail `-and-more`, and the directory entry of the file `new`."""
     disk = SimulatedDisk.holding({"log": b""}, Rng(1))
     handle = disk.open_append(LOG)
     disk.write(handle, b"synced")

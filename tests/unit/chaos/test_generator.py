@@ -1,4 +1,4 @@
-"""The generator: a seed is a scenario, swarm testing, two phases, a core with a quorum, and files with garbage."""
+"""The scenario generator: repeatable seeds, swarm testing, two phases, a surviving quorum, and invalid files."""
 
 from __future__ import annotations
 
@@ -362,8 +362,8 @@ def test_hostile_and_frail_hosts_leave_a_quorum(members: int, most: int) -> None
 
 
 def test_where_a_majority_decides_no_disk_forgets_a_vote() -> None:
-    """Two majorities may share only one queen, so a forgotten vote would void all guarantees and make the run
-    useless.
+    """With majority quorums, no disk is lost or rolled back. Two majorities may share only one queen, so one
+    forgotten vote would void all guarantees.
     """
     for govern, robbed in ((True, False), (False, True)):
         scenarios = [generate(seed, 3, govern=govern) for seed in range(60)]

@@ -42,7 +42,7 @@ def publish(world: World, name: str, *messages: bytes) -> None:
 
 
 def soon(world: World) -> None:
-    """Run long enough for the mesh to deliver, but not for a heartbeat to repeat anything."""
+    """Run long enough for the gossip mesh to deliver, but stop before a heartbeat repeats any message."""
     world.run(world.now + HEARTBEAT // 20)
 
 

@@ -177,7 +177,7 @@ def test_flapping_lets_through_what_waits_each_time_it_is_open() -> None:
 
 @pytest.mark.parametrize("channel", [Channel.MESH, Channel.SYNC], ids=["one that drops", "one that drops nothing"])
 def test_a_lane_into_a_cut_is_full_some_time(channel: Channel) -> None:
-    """A full lane either drops the excess or breaks."""
+    """When a partition fills a lane's queue, the mesh lane drops new messages. Other lanes close the link."""
     world = pair()
     perform(world, Cut(at_ms=0, sources=("s1",), targets=("s2",), for_ms=3_000))
     say(world, "s1", "s2", *[b"x"] * (MAX_WAITING + 1), channel=channel)
@@ -369,7 +369,7 @@ def test_a_dead_link_gives_way_to_a_new_connection() -> None:
 
 
 def carried() -> World:
-    """`s1` and `s2`, which nobody can dial, are linked through `s3`."""
+    """Return a world in which `s1` and `s2` accept no connections, and are linked through `s3`."""
     world = quiet(3, closed=("s1", "s2"))
     meet(world, "s1", "s3")
     meet(world, "s2", "s3")

@@ -17,7 +17,7 @@ from mesh.protocol.events import InEvent, WallClock
 
 
 class Watching(Panel):
-    """All checkers, and how often each host handled an event and released an effect."""
+    """A panel of all checkers that also records each handled event and each released effect."""
 
     def __init__(self) -> None:
         super().__init__([checker() for checker in ALL])
@@ -126,7 +126,7 @@ def test_a_clean_stop_is_announced_and_leaves_a_marker() -> None:
     ids=lambda action: f"{type(action).__name__} {action.host}",
 )
 def test_what_makes_no_sense_does_nothing(action: AnyAction) -> None:
-    """`s1` runs, `s2` is down, nobody has a twin."""
+    """An action that does not apply changes nothing. Here `s1` runs, `s2` is down, and no host has a twin."""
     world, _ = running()
     perform(world, Crash(at_ms=0, host="s2"))
     world.run(world.now + SECOND)

@@ -44,7 +44,7 @@ def chaos(*arguments: str) -> Ran:
 
 
 def result_of(*arguments: str, code: int = 0) -> Any:
-    """The one object that `--json` prints, which conforms to its schema."""
+    """Run a chaos command with `--json`, check its exit code and schema, and return its output."""
     ran = chaos(*arguments, "--json")
     assert ran.code == code, ran
     assert ran.err == ""
@@ -53,7 +53,7 @@ def result_of(*arguments: str, code: int = 0) -> Any:
 
 
 def typed(line: str) -> Ran:
-    """Type a command that was printed."""
+    """Run a `zenmesh` command line that another command printed."""
     words = shlex.split(line)
     assert words[0] == "zenmesh"
     return command(*words[1:])

@@ -203,7 +203,7 @@ def test_output_that_nobody_takes_is_no_traceback(arguments: tuple[str, ...], he
 
 
 def test_a_user_who_has_no_home_directory_is_told_to_name_a_home() -> None:
-    """This happens in a container whose user has no name, and with an unknown user name."""
+    """`~` cannot be expanded for an unknown user, as in a container whose user has no name."""
     ran = command("status", "--home", "~no-such-user/node")
     assert (ran.code, "name another place with --home" in ran.err) == (2, True)
 

@@ -34,7 +34,7 @@ PRIORITY = ("propose", "PRIORITY_CHANGE", "--action", "set_priority", "--details
 
 @pytest.fixture(scope="module")
 def sim() -> SimFederation:
-    """Three queens that approve every proposal, but leave weights to their operators."""
+    """Three queens that reject `set_policy`, leave `set_weight` to their operators, and approve the rest."""
     return sim_of(3, set_weight=None, set_policy=Choice.REJECT)
 
 
@@ -261,7 +261,7 @@ def test_where_the_creator_governs_nothing_is_proposed(tmp_path: Path) -> None:
 
 
 class Asleep(Client):
-    """A node that knows nothing of a decision, or is gone."""
+    """A client whose every call raises `failure`."""
 
     def __init__(self, failure: Exception) -> None:
         self.failure = failure

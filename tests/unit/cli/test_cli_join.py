@@ -26,7 +26,7 @@ FEDERATION = "ab" * 32
 
 @pytest.fixture(autouse=True)
 def wall(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """The machine's wall clock: that of the small world, until a test sets it."""
+    """Patch the wall clock to the simulation's start time. A test sets it through the returned list."""
     now = [WALL_START_MS]
     monkeypatch.setattr("mesh.runtime.clock.wall_ms", lambda: now[0])
     return now
@@ -179,9 +179,7 @@ def test_without_root_key_and_certificate_nobody_knows_whose_home_it_is(
 
 @pytest.fixture
 def asking(tmp_path: Path) -> Iterator[tuple[Machine, SimFederation]]:
-    """beta's node runs without a federation. alpha, the only queen, admits by ticket or by its operator's
-    approval.
-    """
+    """Yield beta, which has not joined yet, and a federation of alpha, which admits by ticket or by vote."""
     sim = SimFederation("alpha", "beta", params=Params(admission="vote"))
     sim.form(["alpha"])
     sim.world.start(sim["beta"])

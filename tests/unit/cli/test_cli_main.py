@@ -81,7 +81,7 @@ def test_what_is_published_names_what_there_is() -> None:
 
 
 def test_no_command_but_run_imports_libp2p(tmp_path: Path) -> None:
-    """Run all command lines in one new interpreter, each until it asks the node."""
+    """Run many commands in one new interpreter, with no node running, and watch their imports."""
     home = ["--home", str(machine(tmp_path, "alpha").home.path)]
     archive = str(tmp_path / "alpha.tar")
     lines = [
@@ -128,7 +128,6 @@ def test_no_command_but_run_imports_libp2p(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("line", ["version", "status", "peers", "memory get k", "members", "proposals"])
 def test_a_short_command_imports_little(tmp_path: Path, line: str) -> None:
-    """Each import slows down every command."""
     watch = "import sys; from bootstrap.cli.main import main; main(sys.argv[1:]); print(*sys.modules)"
     home = machine(tmp_path, "alpha").home.path
     done = subprocess.run(

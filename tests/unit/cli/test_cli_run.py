@@ -1,4 +1,4 @@
-"""`run` turns its options into an order for a new process, and that process's end into an exit code."""
+"""`run` passes its options to a new process, and turns the way that process ends into an exit code."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from wire.errors import ConfigError, CorruptLog
 
 
 class Executed(BaseException):
-    """Records a call of `execv` instead of making it."""
+    """Raised in place of `execv`, with the arguments of the call."""
 
 
 @pytest.fixture
@@ -44,7 +44,7 @@ def execv(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def runs(monkeypatch: pytest.MonkeyPatch) -> list[tuple[Home, RunOptions]]:
-    """The nodes that were run; each ended at once."""
+    """Replace the daemon with a stub. Return the list that records the home and options of each start."""
     made: list[tuple[Home, RunOptions]] = []
     monkeypatch.setattr("mesh.runtime.stubs.import_libp2p_lean", lambda: None)
     monkeypatch.setattr("bootstrap.daemon.daemon.run_daemon", lambda home, options: made.append((home, options)))
@@ -52,7 +52,7 @@ def runs(monkeypatch: pytest.MonkeyPatch) -> list[tuple[Home, RunOptions]]:
 
 
 def order_of(alpha: Machine, *arguments: str) -> str:
-    """The text that the new process is given."""
+    """Call `zenmesh run`, and return the encoded options that it passes to the node's process."""
     with pytest.raises(Executed) as caught:
         alpha("run", *arguments)
     path, words = caught.value.args
@@ -233,7 +233,7 @@ def test_ctrl_c_while_the_node_opens_its_network(
 
 
 def test_an_order_is_plain_text(alpha: Machine, execv: None) -> None:
-    """It is passed as an argument that every local user can read, so it must hold no secret."""
+    """The options go in a command-line argument that every local user can read, so they must hold no secret."""
     order = Order(home=str(alpha.home.path), options=RunOptions(), log_format=None, as_json=False)
     with pytest.raises(Executed) as caught:
         node_process.become_node(order)

@@ -153,7 +153,7 @@ def test_live_draws_a_bar_once_it_knows_how_far(sync: dict[str, int], bar: bool)
 
 
 class Starting(FakeControl):
-    """A node that cannot answer yet, and then becomes OPERATIONAL from one status to the next."""
+    """A fake node that fails the first status request, and then advances to OPERATIONAL request by request."""
 
     async def execute(self, operation: Operation) -> Outcome:
         steps = [status(), status(addresses=[ADDRESS]), status(addresses=[ADDRESS], **READY)]

@@ -23,7 +23,7 @@ ODD = "a 100%h $HOME ${USER} $$ \"q\" 'r' ; é \\"
 
 @pytest.fixture(autouse=True)
 def programs(tmp_path, monkeypatch):
-    """An empty home, and a directory for the programs that stand in for service managers."""
+    """Put failing fakes of the service managers on PATH. Return a function that replaces one with a script."""
     (directory := tmp_path / "bin").mkdir()
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("PATH", f"{directory}:{os.environ['PATH']}")

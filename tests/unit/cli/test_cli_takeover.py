@@ -50,7 +50,7 @@ def requested(machine: Machine, path: Path) -> str:
 
 
 def signed(request: str, key: str, to: str) -> str:
-    """Sign by a command without a home, as on a machine without a node."""
+    """Sign a takeover request without a home, as on a machine that has no node. Return the output file."""
     ran = command("takeover", "sign", request, "--root-key", key, "--output", to)
     assert ran.code == 0, ran
     return to
@@ -112,7 +112,7 @@ def test_unreachable_members_are_asked_first(sim: SimFederation, machines: list[
 
 
 def test_the_root_key_of_the_home_will_do(machines: list[Machine], tmp_path: Path) -> None:
-    """The homes of this test have their own root keys, which belong to no member."""
+    """`sign` uses the home's root key by default. Here that key belongs to no member, so it is refused."""
     ran = machines[0]("takeover", "sign", requested(machines[0], tmp_path))
     assert ran.code == FailureKind.USAGE
     assert "this is not the root key of a member of meadow: nothing was signed" in ran.err

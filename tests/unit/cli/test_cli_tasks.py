@@ -22,7 +22,7 @@ POOL = Pool(type="indexer", command=("x",), count=2, mode=Mode.LINES, cost_milli
 
 @pytest.fixture(scope="module")
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Machine, Machine, SimulatedAgents]]:
-    """Alpha has work, beta has two agents."""
+    """Yield the borrower alpha, the lender beta, and beta's two simulated agents."""
     sim = SimFederation("alpha", "beta")
     agents = SimulatedAgents(sim, {"beta": (POOL,)})
     agents.fails = lambda run: "no such \x1b[2Jbook" if run.order.input == b'"lost"' else ""

@@ -28,7 +28,7 @@ class Files(NamedTuple):
 
 
 def handed_over(directory: Path, seed: int = 1) -> Files:
-    """The files that prove an expulsion. Its proposer has since left."""
+    """Export the genesis and a decision to expel a member. The decision's proposer has since left."""
     sim = sim_of(4, seed=seed)
     decided = result(propose(sim, "alpha", "expel", swarm=swarm_hex(sim, "beta"), reason="bedrückend “falsch”"))
     result(sim.world.ask(sim["alpha"], Leave()))
@@ -85,7 +85,7 @@ def test_no_byte_can_be_another(files: Files) -> None:
 
 
 def test_no_byte_of_the_last_certificate_can_be_another_in_both_places(files: Files) -> None:
-    """The file has it twice: on its own, and in the proof."""
+    """Tampering is detected even if both copies of the certificate, alone and in the proof, change alike."""
     document = json.loads(files.decision.read_text())
     certificate = bytes.fromhex(document["certificate"])
     random = Random(6)

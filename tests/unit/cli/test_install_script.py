@@ -28,7 +28,7 @@ esac"""
 
 @pytest.fixture
 def programs(tmp_path, monkeypatch):
-    """A machine with a shell's basics alone, so nothing can be fetched. The function adds a program."""
+    """Leave only basic tools on PATH, so nothing can be downloaded. Return a function that adds a program."""
     (directory := tmp_path / "bin").mkdir()
     for name in BASICS:
         (directory / name).symlink_to(shutil.which(name))

@@ -1,4 +1,4 @@
-"""A model reads nothing of other swarms that a person cannot see."""
+"""MCP results pass no invisible text from other swarms to the model."""
 
 from bootstrap.mcp.quoting import quoted
 

@@ -23,7 +23,7 @@ DESCRIPTION = f"<root>{SERVICE.format('PPPConnection:1', '/idle')}{SERVICE.forma
 
 
 async def udp_server(nursery, answer, sender=None):
-    """Return the port of a server on loopback that sends back the packets of `answer`."""
+    """Start a UDP server on loopback that replies with the packets in `answer(packet)`. Return its port."""
     channel = trio.socket.socket(type=trio.socket.SOCK_DGRAM)
     await channel.bind(("127.0.0.1", 0))
 
@@ -39,7 +39,7 @@ async def udp_server(nursery, answer, sender=None):
 
 
 class Igd:
-    """A gateway device. `fault` may refuse a new mapping by its port and lease."""
+    """A fake UPnP gateway. `fault(port, lease)` returns the error code for a new mapping, or 0."""
 
     def __init__(self, description=DESCRIPTION, location="http://127.0.0.1:{}/d", fault=lambda port, lease: 0):
         self.description, self.location, self.fault = description, location, fault
@@ -202,7 +202,7 @@ async def test_nat_pmp_refuses_bad_answers(nursery, mock_clock, answer, said):
 
 
 class Network:
-    """A mapper whose router is a few attributes, and sends nothing."""
+    """Runs a `PortMapper` against a fake router that the test controls. It sends no packets."""
 
     def __init__(self, nursery, listening="/ip4/0.0.0.0/tcp/4150", outside="11.0.0.1", route=HOME, renew_s=1800):
         self.outside, self.route, self.announced, self.asked, self.open = outside, route, (), [], set()

@@ -45,7 +45,7 @@ class Scripted:
 
 
 class EchoNode:
-    """Ends the newest task first, and holds at most `room` results that nobody fetched."""
+    """A fake node that echoes inputs, ends the newest tasks first, and holds at most `room` unfetched results."""
 
     def __init__(self, room: int) -> None:
         self.room = room
@@ -190,6 +190,6 @@ def test_every_method_can_be_awaited(name: str) -> None:
 
 
 def test_the_client_needs_only_the_standard_library() -> None:
-    """That keeps its import quick, and lets an agent use it with any Python."""
+    """Without dependencies, the client imports quickly, and an agent can use it with any Python."""
     root = Path(zenmesh.__file__).parents[1]
     subprocess.run([sys.executable, "-S", "-c", "import zenmesh; zenmesh.connect('.')"], cwd=root, check=True)

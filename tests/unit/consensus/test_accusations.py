@@ -1,4 +1,4 @@
-"""Accusations: the valid accusers, when an accusation counts, and when a swarm is suspended."""
+"""Accusations: who may accuse, when an accusation counts, and when a swarm is suspended."""
 
 from __future__ import annotations
 

@@ -129,7 +129,7 @@ def test_what_counts_as_a_change_of_voters(
 
 @pytest.mark.parametrize("away", ["alpha", "beta"])
 def test_the_last_voter_stays(away: str) -> None:
-    """Without it no decision is possible, because learners and quarantined members cannot vote."""
+    """The last voter can neither leave nor be quarantined, because no decision would be possible afterwards."""
     harness = ReplicaHarness(2)
     last = next(name for name in harness.order if name != away)
     harness.grow(harness.block(1, harness.builder.join("guest")))

@@ -42,7 +42,7 @@ def test_a_view_that_is_bound_has_something_to_decide(harness: ReplicaHarness) -
 
 @pytest.mark.parametrize(("height", "place"), [(63, 2), (64, 3)])
 def test_a_view_is_begun_by_who_leads_it_at_the_height_that_comes_next(height: int, place: int) -> None:
-    """A planned rotation also changes who sends the NEW_VIEW."""
+    """After a planned rotation of leaders, the leader of the next height sends the NEW_VIEW."""
     harness = ReplicaHarness(at=place)
     harness.grow_to(height)
     for name in harness.others[:2]:

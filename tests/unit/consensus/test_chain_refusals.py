@@ -111,7 +111,7 @@ def test_two_certified_blocks_of_one_height_are_a_fork_of_the_chain() -> None:
 
 
 def counted(builder: ChainBuilder) -> tuple[Chain, list[bytes]]:
-    """Return a copy of the chain, and a list of the messages that it verifies from now on."""
+    """Return a copy of the chain, and a list that records each message whose signature the copy verifies."""
     checked: list[bytes] = []
 
     def verify(public: bytes, message: bytes, signature: bytes) -> bool:
@@ -126,7 +126,7 @@ def counted(builder: ChainBuilder) -> tuple[Chain, list[bytes]]:
 
 
 def test_a_lie_about_the_past_does_not_make_anyone_live_it_again(builder: ChainBuilder) -> None:
-    """Any peer can send such a block, so it must not cost a replay of the whole chain."""
+    """Any peer can send a forged block for a past height, so rejecting it must not replay the whole chain."""
     for name in ("gamma", "delta", "epsilon"):
         builder.order(builder.join(name))
     chain, checked = counted(builder)

@@ -253,7 +253,7 @@ def test_a_course_does_not_pass_the_anchor() -> None:
 
 
 def test_a_synced_chain_proves_an_anchor_by_the_ends_of_epochs() -> None:
-    """The server lacks the earlier blocks. If the anchor ended an epoch, the last blocks of the epochs lead to it."""
+    """The server lacks the earlier blocks. It proves an anchor that ended an epoch by each epoch's last block."""
     story = told()
     server = caught_up(story.fresh(), story)
     way = server.course(0, 7, 1 << 30)
@@ -333,7 +333,7 @@ def test_a_fork_after_the_state_sync_is_proven() -> None:
 
 
 def test_a_promotion_by_a_block_before_the_state_sync_is_taken_from_a_quorum() -> None:
-    """Right after a state sync, the chain lacks the blocks that the promotion names. A voting chain has them."""
+    """A chain cannot check a promotion right after a state sync, since it lacks the named block. Voters have it."""
     story = Story(epochs=0, calm=2)
     gone, harness = story.harness.order[-1], story.harness
     builder = harness.builder

@@ -1,4 +1,4 @@
-"""A chain that resumes from a checkpoint on its disk equals a full replay, or refuses the checkpoint."""
+"""A chain that resumes from a checkpoint on disk has the state of a full replay, or refuses the checkpoint."""
 
 from __future__ import annotations
 

@@ -50,7 +50,7 @@ def test_a_member_that_is_not_active_neither_votes_nor_counts(members: int, stat
 
 @pytest.mark.parametrize(("members", "silent"), [(2, 1), (3, 1), (4, 1), (5, 0), (6, 0)])
 def test_a_member_that_is_suspended_counts_in_a_federation_of_up_to_four(members: int, silent: int) -> None:
-    """In a small federation, an absent member must not lower the quorum, because each has a large share."""
+    """Suspending a member of a small federation must not lower the quorum, since each member has a large share."""
     voters = became(federation(*[1] * members), SUSPENDED, "b").validators(1)
     assert (len(voters), voters.silent, voters.total) == (members - 1, silent, members - 1 + silent)
 

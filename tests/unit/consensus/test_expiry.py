@@ -182,8 +182,8 @@ def test_what_would_leave_too_few_is_refused_whatever_it_is() -> None:
 
 
 def test_a_new_term_ends_what_a_stolen_key_can_do() -> None:
-    """KEY_UPDATE is a TERM_BUMP. The root key certifies it, and it is ordered without the thief, whatever he signs
-    later.
+    """A TERM_BUMP (KEY_UPDATE) revokes a stolen queen key. The root key certifies it, and it is ordered without the
+    thief, whatever he signs later.
     """
     fed = Queens()
     fed.harness.wall_ms = CREATED_MS + 1_000_000

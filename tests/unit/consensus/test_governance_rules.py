@@ -70,7 +70,7 @@ def lasting(**changes: Any) -> Make:
 
 
 def ordered(tx: Make, *txs: Make) -> Make:
-    """`tx`, after a block with the others."""
+    """Return a maker of `tx` that first appends a block with `txs`."""
 
     def make(harness: ReplicaHarness) -> bytes:
         harness.grow(harness.block(1, *(other(harness) for other in txs)))
@@ -234,8 +234,8 @@ def test_a_convicted_member_loses_its_weight_and_still_belongs(harness: ReplicaH
 
 @pytest.mark.parametrize("guest", ["x1", "x2", "x3", "x4"])
 def test_nobody_hides_behind_a_swarm_that_names_the_same_key(guest: str) -> None:
-    """A root key can name any queen key. So an accomplice may name a voter's key, with a smaller or a greater swarm
-    id.
+    """Evidence convicts every swarm that names the key. An accomplice may name a voter's queen key, and its swarm id
+    may sort before or after the voter's.
     """
     builder = governed_builder(["alpha", "beta", "gamma", "delta"], Params(admission="open"))
     harness = ReplicaHarness(builder=builder)

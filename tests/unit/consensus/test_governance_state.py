@@ -98,7 +98,7 @@ def test_whatever_is_decided_shows_in_the_hash() -> None:
 
 
 def test_in_which_words_an_outcome_is_void_shows_nowhere_in_the_hash() -> None:
-    """These texts change between versions, and some come from a library."""
+    """The reason for a void outcome is not hashed. Its text changes between versions, and may come from a library."""
     worded, otherwise = (closed(void=void)(EMPTY).hash for void in ("its name is taken", "the name is taken"))
     assert worded == otherwise
 

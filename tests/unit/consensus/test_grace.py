@@ -20,8 +20,8 @@ READY = ("beta", "gamma", "delta")
 
 
 def handed_over(**ends_ms: int) -> ChainBuilder:
-    """The creator governs for over a year, and then all but eve support the handover. `ends_ms` sets certificate
-    ends.
+    """Return a chain that the creator governed for over a year, until all members but eve supported the handover.
+    `ends_ms` sets the expiry of their certificates.
     """
     builder = ChainBuilder()
     for name in (*READY, "eve"):

@@ -60,7 +60,7 @@ def test_any_two_of_three_queens_certify_after_it() -> None:
 
 
 def test_a_new_term_of_the_creator_is_certified_by_the_queens_once_they_govern() -> None:
-    """The creator's new queen can certify it alone only while the creator governs."""
+    """The creator's new queen can certify her own term only before the handover."""
     harness = ReplicaHarness(3)
     block = harness.block(1, harness.builder.bump(CREATOR, 2))
     with pytest.raises(RemoteError):
@@ -118,9 +118,7 @@ def test_the_states_hash_is_of_the_members_and_once_the_queens_govern_of_their_d
 @pytest.mark.parametrize("apart", [False, True], ids=["in one block", "in two"])
 @pytest.mark.parametrize("turned", [False, True], ids=["by id", "against it"])
 def test_proposals_are_tallied_by_height_and_within_a_block_by_id(apart: bool, turned: bool) -> None:
-    """If one block decides two proposals on the same subject, the later one wins. The order follows from hashed
-    state.
-    """
+    """If one block decides two conflicting proposals, the later one wins. Hashed state alone sets their order."""
     harness = ReplicaHarness()
     words = ("low", "high")
     opened = [

@@ -1,4 +1,4 @@
-"""A queen is shown her own earlier statements. She knows some, some do not bind her, and some reveal lost data."""
+"""Peers show a queen her own earlier statements. Each is either known, no longer binding, or proof of lost data."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Says = Callable[[ReplicaHarness, bytes], bytes]
 
 
 def voted(phase: Phase, **changes: object) -> Says:
-    """A vote of the harness's own queen on the block that is proposed, or on another one."""
+    """Return a maker of a vote by the harness's queen. `changes` override fields of the vote."""
 
     def says(harness: ReplicaHarness, block: bytes) -> bytes:
         return envelope(harness, phase, harness.core(block, **changes), harness.me)  # type: ignore[arg-type]

@@ -37,7 +37,7 @@ class Witness:
         return body
 
     def convicts(self) -> list[str]:
-        """Return the replicas that their own statements convict."""
+        """Return the names of the replicas that sent two conflicting statements."""
         return [
             name
             for name, said in self.said.items()

@@ -28,7 +28,7 @@ def leader() -> ReplicaHarness:
 
 
 def txs(harness: ReplicaHarness) -> list[tuple[bytes, ...]]:
-    """The transactions of the blocks that it just proposed."""
+    """Return the transactions of each block that the replica just proposed."""
     return [cbor.decode_as(block, Block).txs for block in harness.proposed()]
 
 

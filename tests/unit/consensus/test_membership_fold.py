@@ -58,7 +58,7 @@ def test_a_member_that_left_is_remembered_and_not_counted() -> None:
 
 
 def test_a_new_term_on_another_node_leaves_the_old_one_without_a_swarm() -> None:
-    """So a stolen node key becomes useless."""
+    """A stolen node key becomes useless once its swarm starts a new term on another node."""
     membership = THREE.bump(BUILDER.parsed("b", 2, peer=peer("spare")), (0, b""))
     assert membership.by_peer(peer("b")) is None
     assert membership.by_peer(peer("spare")) == membership.member(swarm("b"))

@@ -161,7 +161,7 @@ def changes(harness: ReplicaHarness, count: int = 3, **says: object) -> list[Vie
 
 
 def bound(harness: ReplicaHarness, **parts: bytes | None) -> NewView:
-    """A NEW_VIEW that a lock binds. `parts` override its fields."""
+    """Return a NEW_VIEW that carries a locked block. `parts` override its fields."""
     lock = harness.locked(harness.block(1))
     message = harness.new_view(2, [harness.change(2, name, lock) for name in harness.quorum()], lock)
     return msgspec.structs.replace(message, **parts)

@@ -34,7 +34,7 @@ def put(group: ReplicaGroup, number: int, choice: Choice = Choice.APPROVE) -> No
 
 
 def decided(group: ReplicaGroup, number: int) -> bool:
-    """Whether every running replica has the outcome."""
+    """Return True if every running replica has decided proposal `number`."""
     id_ = sha256(b"proposal %d" % number)[:16]
     return all(id_ in member.chain.standing.outcomes for member in group.members.values() if member.up)
 
@@ -44,7 +44,7 @@ def leader_of(group: ReplicaGroup) -> str:
 
 
 def agree(group: ReplicaGroup) -> bool:
-    """Check that each chain is a prefix of the longer ones."""
+    """Return True if each replica's chain is a prefix of the longest one."""
     chains = [[block for block, _ in member.chain.all_blocks()] for member in group.members.values()]
     longest = max(chains, key=len)
     return all(chain == longest[: len(chain)] for chain in chains)
@@ -220,8 +220,8 @@ def test_a_replica_that_abstains_signs_nothing_and_begins_once_it_may() -> None:
 
 
 def test_a_replica_that_is_alone_does_not_run_ahead_of_the_views_of_the_others() -> None:
-    """It asks for the next view only, until a quorum reaches that view. So it can vote as soon as it is
-    reconnected.
+    """An isolated replica asks for the next view only, until a quorum reaches that view. So it can vote as soon as it
+    is reconnected.
     """
     group = ReplicaGroup(4)
     alone, gone = [name for name in group.names if name != leader_of(group)][:2]
@@ -250,7 +250,7 @@ def test_a_leader_gets_its_whole_time_once_a_quorum_has_come_to_its_view() -> No
 
 @pytest.mark.parametrize("size", [4, 7])
 def test_what_was_told_to_one_alone_is_ordered_and_nobody_leaves_the_view(size: int) -> None:
-    """The sender is gone or malicious. Without forwarding, one message would make this queen leave the view."""
+    """A replica forwards a transaction that only it received. Otherwise a sender could make it leave the view."""
     group = ReplicaGroup(size)
     one = next(name for name in group.names if name != leader_of(group))
     tx, raw = proposal_tx(group.federation, group.names[0], 1, group.wall_ms)
@@ -262,7 +262,7 @@ def test_what_was_told_to_one_alone_is_ordered_and_nobody_leaves_the_view(size: 
 
 
 def test_nobody_leaves_a_view_for_what_can_be_no_more() -> None:
-    """A proposal that reached no leader before its deadline stays in the pools of the others."""
+    """Expired transactions trigger no view change. This one expires in the pools before it reaches the leader."""
     group = ReplicaGroup(4)
     lead = leader_of(group)
     group.partition(*[[name] for name in group.names])

@@ -18,7 +18,7 @@ NEW_VIEW = MessageType.NEW_VIEW
 
 
 def decide(harness: ReplicaHarness, block: bytes) -> None:
-    """The leader proposes, and all agree."""
+    """Deliver the PRE_PREPARE, PREPAREs and COMMITs that decide `block`."""
     harness.hear(PRE_PREPARE, harness.pre_prepare(block))
     core = harness.core(block)
     for phase in (Phase.PREPARE, Phase.COMMIT):

@@ -68,14 +68,14 @@ def test_which_member_may_decide_alone() -> None:
 
 @pytest.mark.parametrize("key", [queen("alpha"), queen("alpha", 2), root("beta")], ids=["old", "new", "another root"])
 def test_no_other_key_restores_the_only_one_that_votes(key: SigningKey) -> None:
-    """Even the new queen's key is refused, because a thief of that key could rewrite the federation's history."""
+    """Only the root key restores a sole voter. If the new queen key could, its thief could rewrite history."""
     builder = governed_builder(["alpha"])
     with pytest.raises(RemoteError):
         builder.chain.propose([restore(builder, "alpha")], builder.now_ms + 1000, key)
 
 
 def test_a_chain_accepts_one_of_two_homes_with_the_same_root_key() -> None:
-    """Both begin the same term, each with a queen of its own."""
+    """Two homes with one root key start the same term with different queen keys. The chain accepts only one."""
     builder = governed_builder(["alpha"])
     other = certificate(builder.federation, "alpha", 2, queen_key=queen("alpha", 9).public)
     bump = decode_tx(term_bump_tx(builder.federation, other, queen("alpha", 9), 0, bytes(32)))

@@ -1,4 +1,4 @@
-"""One Byzantine queen that keeps the rules can use only a bounded share of the others' time and chain."""
+"""A Byzantine queen that sends only valid messages can use only a bounded share of time and chain space."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_what_a_member_added_counts_for_an_hour() -> None:
 
 
 def test_large_proposals_of_one_queen_do_not_fill_the_chain(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each expires after a minute, and makes room for the next."""
+    """Each proposal expires after a minute, so the limit on open proposals alone would not bound the chain."""
     monkeypatch.setattr("consensus.bft.pool.PROPOSED", 20 * 16_000)
     group = ReplicaGroup(4)
     standing, refused = group.members["beta"].chain, 0
@@ -72,7 +72,7 @@ def test_a_beginning_with_more_changes_than_voters_is_refused_unread() -> None:
 
 
 def test_a_change_of_view_said_again_is_not_answered_again() -> None:
-    """The answer may hold a block of a MiB."""
+    """Repeated VIEW_CHANGEs are answered once a second, because the NEW_VIEW may hold a block of one MiB."""
     harness = ReplicaHarness()
     for name in harness.others:
         harness.call(1, name)
@@ -98,7 +98,7 @@ def test_what_was_added_more_than_an_hour_ago_is_forgotten() -> None:
 
 
 def test_a_block_by_which_a_member_adds_too_much_gets_no_vote(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A Byzantine leader may propose it. The view then ends, and the next leader proposes less."""
+    """A Byzantine leader may propose such a block. The view then ends, and the next leader proposes less."""
     harness = ReplicaHarness()
     block = harness.block()
     monkeypatch.setattr("consensus.bft.normal_case.ACCEPTED", 10)

@@ -193,8 +193,8 @@ def test_a_commit_whose_lock_is_lost_is_still_no_reason_to_commit_to_another_blo
 
 
 def test_a_journal_that_is_written_anew_still_says_what_was_left() -> None:
-    """The queen entered a later view only by its NEW_VIEW, and decided there. The views that she left must stay
-    closed.
+    """A rewritten journal keeps the last VIEW_CHANGE, so the queen never votes in a view that she left. Here she
+    entered a later view only by its NEW_VIEW, and decided a block there.
     """
     conscience = restored(journal(change(3)))
     conscience.entered(5)

@@ -249,8 +249,8 @@ def test_a_decision_releases_the_lock() -> None:
 
 
 def test_a_lock_binds_nobody_to_prepare_it_again() -> None:
-    """A quorum of VIEW_CHANGEs without the lock may start an unbound view. Then no replica can have decided the
-    block.
+    """A locked replica may prepare another block in a later view. If a quorum of VIEW_CHANGEs shows no lock, no
+    replica can have decided the locked block.
     """
     conscience = rules()
     vote(Phase.COMMIT)(conscience)

@@ -93,12 +93,12 @@ def test_two_takeovers_share_more_than_a_third_of_the_members() -> None:
 
 
 def supported_by_creator(builder: ChainBuilder) -> bytes:
-    """A takeover block that only the creator supports. The count requires no particular queen."""
+    """Return a takeover block that only the creator supports. A takeover needs no particular queen's support."""
     return draft_takeover(builder.chain, supports(builder, CREATOR))
 
 
 def test_a_weight_is_no_voice() -> None:
-    """Six of nine members are too few, although their queens have more than two thirds of the weight."""
+    """A takeover counts members, not weight. Six of nine are too few, even with over two thirds of the weight."""
     builder = ChainBuilder()
     names = [f"m{number}" for number in range(8)]
     for name in names:

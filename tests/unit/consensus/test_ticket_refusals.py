@@ -69,7 +69,7 @@ def test_a_ticket_is_read_as_mail_and_chat_programs_leave_it(dress: Callable[[li
 
 @pytest.mark.parametrize("text", ["zm1" + "2" * 120_000, "z m1" * 10_000, "zm1" + "2" * MAX_TEXT])
 def test_what_is_too_long_for_a_ticket_is_not_decoded(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its cost grows with the square of its length: 120,000 letters took 17 seconds."""
+    """Base58 decoding takes quadratic time: a ticket of 120,000 characters took 17 seconds."""
     monkeypatch.setattr(base58, "b58decode", lambda text: pytest.fail("it was decoded"))
     with pytest.raises(UsageError, match=rf"a ticket at most {MAX_TEXT}"):
         parse_ticket(text)

@@ -110,7 +110,7 @@ def test_nobody_leaves_a_view_in_which_it_is_alone(harness: ReplicaHarness) -> N
 
 
 def test_a_call_is_repeated_to_the_next_leader_and_more_and_more_rarely_to_all() -> None:
-    """A VIEW_CHANGE may contain a block, and every replica sends one to every other."""
+    """Retransmission is limited, since a VIEW_CHANGE may hold a block and every replica sends it to all."""
     harness = ReplicaHarness(at=2)
     harness.submit(harness.proposal_tx())
     harness.tick(0.9)
@@ -125,7 +125,7 @@ def test_a_call_is_repeated_to_the_next_leader_and_more_and_more_rarely_to_all()
 
 
 def test_nobody_calls_for_a_view_that_has_begun(harness: ReplicaHarness) -> None:
-    """Otherwise each receiver would answer with the NEW_VIEW."""
+    """A replica stops repeating its VIEW_CHANGE once the view starts, since each repeat costs a NEW_VIEW."""
     harness.time_out()
     for name in harness.others[:2]:
         harness.call(1, name)
@@ -198,7 +198,7 @@ UNPROVEN = [
 
 
 def elsewhere(c: ReplicaHarness) -> bytes:
-    """A quorum prepared that block, in that view, at another height."""
+    """Return a PREPARE certificate for the right block and view, but for the wrong height."""
     return c.certificate(Phase.PREPARE, c.core(c.block(), height=c.height + 1))
 
 
@@ -233,8 +233,8 @@ def test_a_call_that_no_honest_replica_makes_is_blamed_and_never_counts(change: 
 @pytest.mark.parametrize("blocks", [-1, 1])
 @pytest.mark.parametrize(("change", "why"), [*FORGED, *UNPROVEN])
 def test_such_a_call_does_not_count_from_another_height_either(change: Make, why: str, blocks: int) -> None:
-    """A sender that is ahead or behind must also prove its lock, because nothing checks it once the heights are
-    equal.
+    """A VIEW_CHANGE from another height must also prove its lock, because the lock is not checked again once the
+    heights are equal.
     """
     harness, liar = at_home(), at_home("beta")
     (harness if blocks < 0 else liar).grow(harness.block(9))
@@ -273,7 +273,7 @@ def test_a_call_from_another_height_counts_and_blocks_are_exchanged(
 def test_a_replica_that_calls_in_another_epoch_gets_blocks_or_is_asked_for_them(
     signer: str, later: int, answer: Callable[[ReplicaHarness], Effect]
 ) -> None:
-    """This replica need not know the voters and keys of that epoch."""
+    """A VIEW_CHANGE from another epoch only starts a block exchange, since its voters and keys may be unknown."""
     harness = at_home()
     change = harness.change(2, "beta", signer=signer, epoch=harness.chain.epoch + later)
     assert harness.hear(VIEW_CHANGE, cbor.encode_struct(change), "beta") == [answer(harness)]

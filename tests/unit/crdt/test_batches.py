@@ -35,7 +35,7 @@ def sealed(payload: bytes, content_type: str = ContentType.BATCH) -> bytes:
 
 
 def holding(ops: bytes) -> bytes:
-    """A batch of these ops, valid or not."""
+    """Return a signed batch with these encoded ops, which may be invalid."""
     fields = cbor.decode(cbor.encode_struct(HEADER))
     assert isinstance(fields, list)
     fields[6] = sha256(ops)

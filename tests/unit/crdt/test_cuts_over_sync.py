@@ -1,4 +1,4 @@
-"""Sync of ended logs: a replica recovers cut data from any peer that has it, and blames nobody for leftovers."""
+"""After a log is cut, a replica syncs the valid part from any peer that has it, and blames nobody for the rest."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_two_branches_that_were_cut_too_high_meet_at_the_fork(shown: int) -> Non
 
 
 def stranded_pair(common: int, apart: int = 2) -> tuple[Pair, LogWriter]:
-    """The left replica knows of a fork, but cannot rewind to before it."""
+    """Return a pair whose left replica knows of a fork but cannot rewind to it, and one branch's writer."""
     pair = Pair()
     one, other = parted(pair, common, apart)
     deliver(pair.left, one.batches)

@@ -17,8 +17,8 @@ Term = list[Op]
 
 
 def written(*terms: Term) -> LogWriter:
-    """Return the writer of the newest term, which has read all older ones. Each op is one batch, so clocks
-    advance.
+    """Write each list of ops in its own term, and return the last writer, which has read all earlier terms. Each op
+    is a batch of its own, so that the clocks advance.
     """
     ring = Ring()
     writer = LogWriter(ring)

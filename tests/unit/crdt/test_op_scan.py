@@ -29,7 +29,7 @@ def put_in(collection: str, key: str = "k", value: bytes = b"v") -> Op:
 
 
 def decoded(raw: bytes) -> tuple[bytes, bool] | None:
-    """The op's effect according to the decoder, or None if it is refused."""
+    """Decode an op. Return its path and whether it has an effect, or None if it is invalid."""
     try:
         op = decode_op(raw)
     except DecodeError:

@@ -1,4 +1,4 @@
-"""Logs end at forks and closed terms, with one rule per row. See also tests/laws/test_replica_laws.py."""
+"""Forks and closed terms cut a log. Each table row tests one rule. See also tests/laws/test_replica_laws.py."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Shared values at the edges: strange entries, clocks that are ahead, logs that are cut, counts under attack."""
+"""Edge cases of shared values: unusual entries, clocks that are ahead, cut logs, and attacks on counters."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def op(collection: str, kind: OpKind, value: bytes | None, key: str = KEY) -> Op
 
 
 def write(writer: LogWriter, *ops: Op, hlc: int | None = None) -> None:
-    """Write the ops unchanged. `LogWriter.write` would put other dots into removals."""
+    """Write the ops unchanged, since `LogWriter.write` would replace the observed dots of removals."""
     stamp = writer.stamp() if hlc is None else hlc
     writer.batches.append(writer.replica.compose(writer.author, ops, stamp, writer.key))
 

@@ -1,4 +1,4 @@
-"""A log survives as a snapshot. A damaged, forged or older snapshot changes nothing."""
+"""A log can be restored from its snapshot. A damaged, forged or older snapshot changes nothing."""
 
 from __future__ import annotations
 

@@ -44,7 +44,7 @@ def test_programs_are_found_in_the_home(home: Home, monkeypatch: pytest.MonkeyPa
 
 
 def test_a_script_that_is_missing_is_not_taken_from_the_borrower(home: Home) -> None:
-    """A plain program runs in the directory that came with the task."""
+    """A missing script is looked for in the home, because the working directory holds the borrower's files."""
     agents = str(home.agents)
     for command in (
         ["python3", "-u", "gone.py", "main.py"],

@@ -18,7 +18,7 @@ FEDERATION = FederationId(b"f" * 32)
 
 
 def ended(made: Machine, root: SigningKey) -> Success:
-    """The answer of the node of `made` when its certificate has expired."""
+    """Return the member list that this machine's node gives when its certificate has expired."""
     key = read_key(made.home.keys, queen(1)).public
     row = {
         "swarm": "alpha",

@@ -21,7 +21,7 @@ mkdir -p a/b; printf '\0\1' > a/b/logo.png; touch .gitignore app.pyc; git commit
 
 
 def forge(loan, script):
-    """Let a lender return whatever `script` makes in an empty directory."""
+    """Make the task's result a snapshot of what `script` creates in an empty directory, as a liar could."""
     loan.turn("true")
     files.empty(loan.task)
     sh(loan.task, script)

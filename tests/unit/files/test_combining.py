@@ -25,7 +25,7 @@ class Steps:
         return files.add_git(root, self.store, self.told.append, history=history)
 
     def run(self, name, script, *after):
-        """Do what a lender does."""
+        """Run `script` as a lender would, on the combined results in `after`. Return its changes."""
         files.remove(self.task)
         baseline = files.receive(self.sent, self.store, self.task, repo=True)
         changes = None

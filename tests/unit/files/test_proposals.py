@@ -26,7 +26,7 @@ class Store(MemoryChunks):
 
 
 class Lent:
-    """The branch main of a repository, in the directory of an agent."""
+    """The branch `main` of a repository, unpacked into an agent's task directory."""
 
     def __init__(self, repo, task, hidden=()):
         self.repo, self.task, self.store, self.told = repo, task, Store(), []

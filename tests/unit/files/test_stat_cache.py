@@ -29,7 +29,7 @@ def chunks(tmp_path):
 
 
 def send(source, chunks, tell=pytest.fail):
-    """Return how many of the first files were read."""
+    """Send the repository, check its root against a full read, and return how many original files were read."""
     store, packed = files.NodeChunks(partial(carry_out, chunks)), []
     put = store.put
     store.put = lambda chunk: packed.append(chunk) or put(chunk)

@@ -1,4 +1,4 @@
-"""An apply can be finished after a kill, taken back, and made with markers."""
+"""An apply can be resumed after a kill, can be undone, and can write conflict markers."""
 
 from __future__ import annotations
 

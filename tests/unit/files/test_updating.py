@@ -1,4 +1,4 @@
-"""A directory that is updated in place is the one that a new turn would get."""
+"""Updating a task directory in place gives the same files as unpacking the next turn from scratch."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ TEXTS = {f"{one}/{two}/{name}": one + two + name for one in ("lib", "src") for t
 
 
 class Lender:
-    """Gives `source` to one task after another."""
+    """A lender that unpacks `source` for each task, and reuses the tree of the previous task."""
 
     def __init__(self, top):
         self.source, self.task, self.kept, self.fresh = (top / name for name in ("source", "task", "kept", "fresh"))

@@ -1,4 +1,4 @@
-"""The bridge reads a hive's files, refuses those that it does not know, and loses nothing of the hive's."""
+"""The bridge reads a hive's files, refuses unknown formats, and preserves the hive's own data."""
 
 from __future__ import annotations
 

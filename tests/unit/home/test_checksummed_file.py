@@ -1,4 +1,4 @@
-"""Armoured text has exactly one form, so every change is detected."""
+"""The text format of checksummed files has one valid encoding, so every change is detected."""
 
 from __future__ import annotations
 

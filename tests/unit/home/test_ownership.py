@@ -25,7 +25,6 @@ def owners(*places: Path) -> set[int]:
 
 @pytest.fixture
 def theirs(tmp_path: Path) -> Path:
-    """A directory of another user."""
     place = tmp_path / "theirs"
     place.mkdir()
     os.chown(place, USER, USER)
@@ -51,7 +50,7 @@ def test_what_root_makes_in_a_home_belongs_to_its_user(theirs: Path, tmp_path: P
 def test_root_without_the_right_to_give_files_away_keeps_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As in a container without capabilities, in a directory of the host."""
+    """Root may be unable to chown, as in a container without capabilities that writes to a host directory."""
 
     def refuse(*_: object, **__: object) -> None:
         raise PermissionError

@@ -27,7 +27,7 @@ def home(tmp_path: Path) -> Home:
 
 
 def shown(home: Home, term: int, key: PublicKey = OTHER.public, peer: PeerId | None = None) -> Member:
-    """The swarm of `home` as a chain shows it, with this queen."""
+    """Return the chain's record of the swarm of `home`, with this term, queen key and peer."""
     root = read_key(home.keys, ROOT).public
     where = peer or peer_id_of(OTHER.public)
     return Member(

@@ -41,7 +41,7 @@ def task(swarm: str, **changed: object) -> Task:
 
 
 def good() -> Evidence:
-    """Two swarms, of which the first wrote once, and each had a task."""
+    """Return fault-free evidence of two swarms. The first wrote once, and each had a task."""
     memory = {"k": {"a": 1}}
     return Evidence(
         swarms=("a", "b"),
@@ -126,7 +126,7 @@ def test_a_check_finds_what_it_is_there_for(name: str) -> None:
 
 
 def with_liar() -> Evidence:
-    """The first swarm has caught the second lying."""
+    """Return evidence in which swarm b is hostile, and swarm a has penalized it."""
     evidence = good()
     evidence.hostile = ("b",)
     evidence.final = {"a": status(peers=[{"swarm": "b", "score": -50.0}])}

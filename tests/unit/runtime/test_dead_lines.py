@@ -17,7 +17,7 @@ from wire.types import MIB
 
 
 class DeadLine:
-    """A secured connection whose buffer is full, and which nobody empties."""
+    """A fake connection whose writes block until it is closed."""
 
     def __init__(self) -> None:
         self._closed = trio.Event()

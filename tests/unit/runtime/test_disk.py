@@ -30,7 +30,7 @@ class _Spy(Store):
 
 
 async def _write(took: Sequence[float]) -> list[bool]:
-    """Return for each of some writes whether it was made inline."""
+    """Make one write for each duration in `took`. Return for each whether it ran in the calling thread."""
     spy = _Spy(took)
     disk = Disk(spy, lambda: spy.now)
     for _ in took:

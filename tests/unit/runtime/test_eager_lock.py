@@ -1,4 +1,4 @@
-"""The lock that replaces trio's in py-libp2p."""
+"""The lock that replaces `trio.Lock` in py-libp2p."""
 
 from __future__ import annotations
 

@@ -45,7 +45,7 @@ class Node:
 
 
 def python(code: str, **settings: Any) -> HookConfig:
-    """A hook that is a few lines of Python; it has the question in `asked`."""
+    """Return the config of a hook that runs this Python code, with its parsed input in the variable `asked`."""
     program = [sys.executable, "-c", f"import json, os, sys, time\nasked = json.load(sys.stdin)\n{code}", SECRET]
     return HookConfig(program=program, **{"directory": Path("/"), **settings})
 
@@ -161,7 +161,7 @@ async def test_no_more_run_at_once_and_wait_than_may(tmp_path: Path) -> None:
 
 
 async def test_a_program_that_others_decided_without_is_ended(tmp_path: Path) -> None:
-    """One runs, one is queued and never starts, and the third is still needed."""
+    """Of three hook runs, the running one is ended, a queued one never starts, and the undecided one votes."""
     node = Node()
     code = "open(asked['proposal'], 'w')"
     code += "\nwhile not os.path.exists('go'): time.sleep(0.01)\nprint('{\"choice\": \"reject\"}')"

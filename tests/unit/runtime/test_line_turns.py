@@ -1,4 +1,4 @@
-"""On a slow line probes overtake bulk data, and a writer waits as long as the line needs."""
+"""On a slow connection, probes overtake bulk data, and a write does not time out while data still flows."""
 
 from __future__ import annotations
 

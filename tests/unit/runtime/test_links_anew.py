@@ -1,4 +1,4 @@
-"""A peer that reconnects from another address has lost its earlier connection."""
+"""When a peer reconnects from another address, its earlier connection is treated as dead."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ HELLO = MessageReceived(peer=PeerId("peer"), channel=Channel.PRIORITY, message=b
 
 
 class Patient:
-    """A machine that waits for one message, and records the outcome. Each event takes the time `costs`."""
+    """A state machine that records whether a message or its timeout comes first. Each event takes `costs`."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, costs: int = 0) -> None:
         self.rounds = 0
@@ -57,7 +57,7 @@ class Patient:
 
 @asynccontextmanager
 async def looping(machine: Any, directory: Path) -> AsyncIterator[trio.MemorySendChannel[NetworkEvent]]:
-    """Run a loop. Sent events reach it as network input."""
+    """Run `machine` in a `NodeLoop`. Yield a channel that feeds it network events."""
     send, receive = trio.open_memory_channel[NetworkEvent](1)
     network: Any = SimpleNamespace(receive=receive.receive)
     reporter: Any = SimpleNamespace()

@@ -106,7 +106,7 @@ def test_disk_errors_name_the_file(number: int, expected: type[StoreError]) -> N
 
 
 def test_nobody_foresees_the_name_of_a_temporary_or_reads_it(tmp_path: Path) -> None:
-    """Others may write to the directory. A process that opened the file first could read its contents."""
+    """Temporary files are private and have random names, because another user could open one before it is written."""
     seen: list[tuple[str, int]] = []
 
     def parts() -> Iterator[bytes]:
@@ -138,7 +138,7 @@ def test_a_file_in_the_place_of_a_temporary_is_not_taken(tmp_path: Path, monkeyp
     "error", [OSError(errno.ENOSPC, "full"), StoreError("/d/part", "unreadable"), KeyboardInterrupt()], ids=repr
 )
 def test_what_could_not_be_written_leaves_nothing_behind(error: BaseException, tmp_path: Path) -> None:
-    """This includes Ctrl-C, because the file may hold keys."""
+    """The temporary file is removed after any error, even Ctrl-C, because it may hold keys."""
 
     def parts() -> Iterator[bytes]:
         yield b"half"

@@ -86,7 +86,7 @@ def test_noise_is_never_an_exception(noise: bytes) -> None:
 
 
 def test_a_record_inside_a_body_never_passes_for_one() -> None:
-    """A peer chose this body; the damage hits the header before it."""
+    """A peer's data looks like a record, and the header before it is damaged. The scan must not accept that data."""
     forged = encode_records(bytes(16), 1, [Record(1, b"forged")])
     raw = image([Record(1, b"a"), Record(1, forged), Record(1, b"b")])
     place = raw.index(forged) - OVERHEAD + 5
@@ -95,7 +95,7 @@ def test_a_record_inside_a_body_never_passes_for_one() -> None:
 
 
 def test_a_good_header_with_a_bad_body_skips_the_body_whole() -> None:
-    """This holds even if the body contains an exact copy of a record of the same segment."""
+    """A damaged body is skipped even if it contains an exact copy of a record of the same segment."""
     copy = encode_records(SALT, 2, [Record(1, b"copy")])
     raw = image([Record(1, b"a"), Record(1, b"x" + copy), Record(1, b"b")])
     found = scan(flip(raw, raw.index(b"x" + copy), 1), "j")
@@ -127,7 +127,7 @@ def test_what_rotted_is_not_taken_for_a_write_that_was_torn(written: list[Record
 
 
 def test_searching_a_body_full_of_magic_is_cheap() -> None:
-    """One short checksum per candidate: 4 MiB of them after a bad header end in a bounded search."""
+    """After a bad header, the scan costs one short checksum per magic number, even in 4 MiB of them."""
     raw = image([Record(1, b"\xf5ZR\n" * 1_000_000), Record(1, b"b")])
     found = scan(flip(raw, HEADERS_SIZE + 5, 1), "j")
     assert found.records == [Record(1, b"b")]

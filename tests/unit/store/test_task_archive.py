@@ -1,4 +1,4 @@
-"""The archive of ended tasks as a file: it lasts, shrinks, survives damage, and stays quick when it is large."""
+"""The archive file of ended tasks persists, shrinks, survives damage, and stays fast when it is large."""
 
 from __future__ import annotations
 

@@ -86,7 +86,7 @@ def test_the_same_header_proves_nothing() -> None:
 
 
 class Race:
-    """Two replicas whose logs diverge after the second batch. A hook runs when the right one gets a message."""
+    """Two replicas whose logs diverge after the second batch."""
 
     def __init__(self) -> None:
         self.one, self.other = parted(2, 9, 9)

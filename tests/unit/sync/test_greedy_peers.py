@@ -1,4 +1,4 @@
-"""A peer that uses all that the rules of a session allow costs the other side little: memory, disk and time."""
+"""A peer that asks for the most that a sync session allows costs only bounded memory, disk and time."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Greedy:
 
 
 def head(pair: Pair, author: Author, seq: int, root: bytes, ops: bytes = bytes(32)) -> bytes:
-    """A header that its owner signs, with no batch behind it."""
+    """Return a validly signed header for a batch that does not exist."""
     header = Header(
         federation=FEDERATION,
         swarm=author.swarm,

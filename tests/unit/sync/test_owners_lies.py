@@ -1,4 +1,4 @@
-"""Repair towards a signed root whose trie no honest owner could have."""
+"""Sync repair against a signed state root whose trie no honest owner could have built."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ CHILD = b"x" * 32
 
 
 def signed_by_a_liar(root: bytes) -> SignedHeader:
-    """An author's head, signed with another state root."""
+    """Return an author's newest header, with its state root replaced by `root`."""
     pair = Pair()
     pair.write(pair.left, "alpha", {"k": b"v"})
     [author] = pair.left.logs

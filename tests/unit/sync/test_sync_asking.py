@@ -14,7 +14,7 @@ from wire.types import MessageType
 
 
 def held_by(pair: Pair, left: int, right: int) -> None:
-    """Both replicas hold alpha's log, up to these batch numbers."""
+    """Give the left replica `left` batches of alpha's log, and the right replica the first `right` of them."""
     shared = [pair.write(pair.left, "alpha", {f"k{number}": b"x" * 100}) for number in range(left)]
     for batch in shared[:right]:
         pair.right.receive(batch)
@@ -36,7 +36,7 @@ def test_a_session_is_futile_where_nobody_asks(left: int, right: int, futile: bo
 
 
 def opened(pair: Pair, shares: Shares | None = None) -> tuple[SyncSession, SyncSession]:
-    """Both sides have heard what the other holds, and the right has asked for what it lacks."""
+    """Return both sessions after they have exchanged their heads, and the right one has sent its requests."""
     left, right = pair.sessions(shares)
     hello = left.generate_message()
     assert hello is not None
@@ -55,7 +55,7 @@ def test_so_many_batches_are_expected_as_are_missing() -> None:
 
 
 def test_a_peer_that_asks_for_what_follows_the_last_batch_is_told_that_this_is_all() -> None:
-    """It may have got that batch from others since it reported its heads."""
+    """The peer may have got the last batch from others after it reported its heads."""
     pair = Pair()
     held_by(pair, 2, 2)
     left, _ = opened(pair)

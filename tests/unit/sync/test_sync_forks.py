@@ -14,7 +14,7 @@ from wire.types import MessageType
 
 
 def fork_pair(common: int, left: int, right: int) -> Pair:
-    """Both sides hold `common` batches of alpha, and then `left` and `right` ones that contradict each other."""
+    """Return two replicas that share `common` batches, and then diverge by `left` and `right` batches."""
     pair = Pair()
     for number in range(common):
         pair.write(pair.left, "alpha", {f"c{number}": b"common"})

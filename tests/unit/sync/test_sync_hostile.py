@@ -38,7 +38,7 @@ NO_BATCHES = Limits(retained_bytes=0)
 
 
 def opened(pair: Pair) -> SyncSession:
-    """The right session, after the left has said what it holds."""
+    """Return the right replica's session after it has received the left one's HELLO."""
     left, right = pair.sessions()
     message = left.generate_message()
     assert message is not None
@@ -210,7 +210,7 @@ def test_an_impossible_prefix_is_refused() -> None:
 
 
 def lying(pair: Pair, code: MessageType, change: object) -> None:
-    """Sync, but change each message of `code` from the left."""
+    """Sync, and pass each message of type `code` from the left replica through `change`."""
 
     def tamper(side: int, message: bytes) -> bytes:
         kind, payload = unpack_message(message)
@@ -222,7 +222,7 @@ def lying(pair: Pair, code: MessageType, change: object) -> None:
 
 
 def laggard() -> Pair:
-    """The right holds most of a large log of the left."""
+    """Return a pair in which the right replica lacks only the last batch of the left one's large log."""
     pair = Pair(left=NO_BATCHES)
     fill(pair, pair.left, "alpha", 20, width=20)
     pair.sync()

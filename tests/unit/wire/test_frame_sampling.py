@@ -1,4 +1,4 @@
-"""A large frame is compressed when a sample of it compresses, and then only when that pays as a whole."""
+"""A large frame is compressed only if a sample of it compresses well, and then the whole frame does too."""
 
 from __future__ import annotations
 

@@ -169,7 +169,7 @@ def cause_of_refusal(raw: bytes) -> BaseException:
 
 
 def test_any_tag_is_refused_before_its_content_is_built() -> None:
-    """A tag missing from `REFUSED_TAGS` would be interpreted first, at any cost."""
+    """A tag missing from `REFUSED_TAGS` would be decoded before it is refused, which could be very expensive."""
     for tag in range(1 << 16):
         cause = cause_of_refusal(b"\xd9" + tag.to_bytes(2, "big") + b"\x80")
         assert (type(cause), str(cause)) == (DecodeError, "CBOR tags are not allowed here"), tag
@@ -229,13 +229,13 @@ class Size(IntEnum):
 
 
 class Inner(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A message within a message: closed."""
+    """A nested message that refuses extra fields."""
 
     key: Annotated[bytes, Meta(min_length=2, max_length=2)]
 
 
 class Outer(Struct, frozen=True, array_like=True):
-    """A message that may grow: what follows its fields is ignored."""
+    """A message that ignores extra fields at its end."""
 
     number: Annotated[int, Meta(ge=0, le=9)]
     names: Annotated[tuple[Annotated[str, Meta(max_length=3)], ...], Meta(max_length=2)]
@@ -307,7 +307,7 @@ def test_a_message_in_a_second_spelling_is_refused() -> None:
 
 
 class Loose(Struct, array_like=True):
-    """Any value, and a map of any size."""
+    """A message with unbounded fields."""
 
     value: Any
     table: dict[str, int]

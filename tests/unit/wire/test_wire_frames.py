@@ -215,7 +215,7 @@ def test_what_is_not_compressed_has_it_too() -> None:
 
 
 def lying(declared: int, content: bytes) -> bytes:
-    """A compressed body that declares another size than it has (a single segment, with a size of 8 bytes)."""
+    """Return a compressed body whose zstd header falsely declares the size `declared`."""
     honest = zstandard.ZstdCompressor(level=1).compress(content)
     parameters = zstandard.get_frame_parameters(honest)
     header = zstandard.frame_header_size(honest)

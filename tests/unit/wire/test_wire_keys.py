@@ -30,7 +30,7 @@ def test_a_signature_is_the_same_each_time_and_holds() -> None:
 
 
 def with_larger_s(signature: bytes) -> bytes:
-    """The same signature with S + L in place of S: lax verifiers take both."""
+    """Return the signature with S + L in place of S. Lax Ed25519 verifiers accept both forms."""
     s = int.from_bytes(signature[32:], "little") + ORDER
     return signature[:32] + s.to_bytes(32, "little")
 

@@ -29,7 +29,7 @@ def test_another_process_draws_the_same() -> None:
 
 
 def test_a_seed_draws_for_ever_the_same() -> None:
-    """Failing runs are stored as their seeds."""
+    """A seed's random stream must never change, because failing runs are stored only as their seeds."""
     assert Rng(7).bytes(8).hex() == Rng(b"7").bytes(8).hex() == "dee1454940ce250e"
     assert Rng(7).split("probe").bytes(8).hex() == "e92779b379afbfd6"
 

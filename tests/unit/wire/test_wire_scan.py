@@ -59,13 +59,13 @@ def test_a_bound_is_kept_to_the_item(count: int) -> None:
 
 
 class Open(Struct, frozen=True, array_like=True):
-    """A message that may grow."""
+    """A message that ignores extra fields."""
 
     numbers: Annotated[tuple[int, ...], Meta(max_length=3)]
 
 
 class Closed(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A message that may not grow, and contains one that may."""
+    """A message that refuses extra fields, and contains one that ignores them."""
 
     inner: Open | None
     pairs: Annotated[tuple[tuple[int, bytes], ...], Meta(max_length=2)]

@@ -1,4 +1,4 @@
-"""Members report a starting node's own log to it. A claim without proof cannot block the node for ever."""
+"""Members tell a starting node how much of its log they hold. An unproven claim cannot block it for ever."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_an_empty_word_holds_a_node_back_only_until_it_is_checked(lie: Lie) -> N
 
 @either
 def test_a_word_that_cannot_be_checked_holds_it_back(lie: Lie) -> None:
-    """All sync messages are lost, so the node cannot tell whether the record exists."""
+    """The node stays read-only while it cannot check a claim about its log, because all sync messages are lost."""
     sim = SimFederation("alpha", "beta", "gamma")
     sim.form()
     assert isinstance(sim.world.ask(sim["gamma"], MemoryPut(key="k", value=b"1")), Success)

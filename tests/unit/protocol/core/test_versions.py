@@ -34,7 +34,7 @@ def upgrade(sim: SimFederation, name: str) -> None:
 
 
 def ask(sim: SimFederation) -> str:
-    """Decide on the new version before any node supports it."""
+    """Propose the new protocol version before any node supports it. Return the proposal's id."""
     command = Propose(
         subject="FEDERATION_POLICY", action="set_protocol_version", details={"version": NEW}, deadline_s=3600
     )

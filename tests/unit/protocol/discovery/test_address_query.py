@@ -142,7 +142,7 @@ def test_a_newcomer_learns_of_all_from_its_first_link() -> None:
 
 
 def test_a_node_without_links_dials_the_peers_in_its_address_book(sim: SimFederation) -> None:
-    """After the loss of its disk, its chain may be too short to name them."""
+    """After a disk loss, the node's chain may be too short to list the members, so it uses its address book."""
     node, now, stranger = sim.node("alpha"), sim.world.now + 10 * SECOND, PeerId("stranger")
     node.context.dialer.learn(stranger, ["/ip4/10.9.9.9/tcp/1"], "bootstrap", now)
     out = Outbox()

@@ -26,7 +26,7 @@ def formed() -> SimFederation:
 
 
 def timers_of(context: Context) -> Timers:
-    """The timers of a new `Announcing`, apart from those of its node."""
+    """Start a new `Announcing` service with timers separate from the node's. Return those timers."""
     timers = Timers()
     Announcing(replace(context, timers=timers)).chain_grew(context.started, Outbox())
     return timers

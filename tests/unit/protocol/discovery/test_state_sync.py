@@ -38,7 +38,7 @@ FEW, MANY = 4, 30
 
 
 def sim_of(*names: str, config: NodeConfig = CONFIG) -> SimFederation:
-    """A federation that governs itself; `names` are there from the beginning."""
+    """Return a federation that its queens govern. Only the swarms in `names` have joined."""
     sim = SimFederation("alpha", "beta", "gamma", "delta", "epsilon", config=config)
     sim.form(names)
     sim.world.run_until(lambda: all(voting(node) for node in sim.nodes()))
@@ -129,7 +129,7 @@ def test_after_a_restart_it_is_where_it_was_and_shows_others_the_way(folded: boo
 
 
 def lie(sim: SimFederation, record: Record, by: str = "alpha") -> None:
-    """Deliver an answer to delta's request."""
+    """Deliver `record` to delta, as the answer of `by` to a request for blocks."""
     tell(sim, BlockRecord(*record), by=by)
 
 
@@ -160,7 +160,7 @@ def test_a_lie_is_refused_counted_scored_and_the_node_goes_on() -> None:
 
 
 def past(sim: SimFederation, height: int) -> Chain:
-    """The chain as delta held it at an earlier height."""
+    """Return a copy of the chain up to `height`."""
     whole = sim.node("alpha").context.chain
     chain = Chain.from_genesis(whole.genesis.raw)
     for block, certificate in whole.all_blocks()[:height]:

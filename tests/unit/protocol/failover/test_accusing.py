@@ -26,7 +26,7 @@ AGAIN = CONFIG.accuse_again
 
 
 class Judge:
-    """A separate detector for alpha. beta is silent from the start, and only the test causes events."""
+    """A separate failure detector for alpha. beta is silent from the start, and only the test causes events."""
 
     def __init__(self) -> None:
         self.sim = sim_of(4)
@@ -51,7 +51,7 @@ class Judge:
         link.ping_sent = since
 
     def answers(self) -> None:
-        """Beta answers from now on."""
+        """Make beta answer pings from now on."""
         self._silent_since("beta", None)
 
     def silent_again(self) -> None:
@@ -114,8 +114,8 @@ def judge() -> Judge:
 
 
 def test_what_is_said_before_the_block_of_its_epoch_is_here_counts_in_it(judge: Judge) -> None:
-    """Others got the block a moment earlier, and repeat their accusations much later. Ignoring them would delay
-    failover.
+    """An accusation for the next epoch is kept until that epoch starts. Its sender repeats it only much later, so
+    dropping it would delay failover.
     """
     for name in ("gamma", "delta"):
         judge.hear(name, ahead=1)

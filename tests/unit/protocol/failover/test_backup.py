@@ -122,7 +122,7 @@ def test_the_old_queen_comes_back_as_a_backup_of_the_new_one() -> None:
 
 
 def test_a_queen_that_was_queen_again_and_whose_disk_was_taken_back_may_have_forgotten_votes() -> None:
-    """Only what she signed in the current term counts, however long her log of an earlier term is."""
+    """Only the queen's log of the current term shows a rollback, however long her log of an earlier term is."""
     sim, gone, (spare,) = sim_with_backups(4)
     for key in ("a", "b", "c"):
         assert isinstance(put(sim, gone, key), Success)
@@ -148,7 +148,7 @@ def test_a_queen_that_was_queen_again_and_whose_disk_was_taken_back_may_have_for
 
 
 def test_a_backup_that_fetches_its_queens_log_has_no_votes_that_could_be_missing() -> None:
-    """Otherwise a backup that is killed while it fetches would abstain after its takeover."""
+    """A backup that is killed while it syncs must not suspect lost votes, or it would abstain after a takeover."""
     sim, gone, (spare,) = sim_with_backups(4)
     sim.world.crash(sim[spare])
     assert isinstance(put(sim, gone, "missed"), Success)
@@ -180,7 +180,7 @@ def test_a_queen_that_lied_and_was_followed_is_convicted_once_she_is_queen_again
 
 
 def test_a_queen_who_contradicted_herself_is_no_witness_for_her_backup() -> None:
-    """Otherwise she could claim for ever that the backup lacks a part of her log."""
+    """A quarantined queen's claims are ignored, or she could claim for ever that the backup lacks some of her log."""
     sim, gone, (spare,) = sim_with_backups(4)
     context, swarm = sim.node(spare).context, member_of(sim, gone).swarm
     assert are_many(context, [swarm])

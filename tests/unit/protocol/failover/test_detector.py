@@ -232,7 +232,7 @@ def test_a_refutation_reaches_a_member_that_had_no_link_then() -> None:
 
 @pytest.mark.parametrize("incarnation", [(1 << 63) - 1, 1 << 62, (1 << 20) + 2])
 def test_a_slander_makes_nobody_count_past_all_bounds(incarnation: int) -> None:
-    """A heartbeat with such an incarnation would be malformed, and all others would ban its honest sender."""
+    """An accusation with a huge incarnation is ignored. A heartbeat that exceeded it would get its sender banned."""
     sim = settled(4)
     slander(sim, "alpha", "beta")
     slander(sim, "alpha", "beta", incarnation=incarnation)

@@ -81,7 +81,7 @@ class Post:
         return self.probes.silence(self.swarm(name), self.now)
 
     def said(self, out: Outbox, kind: MessageType) -> list[tuple[str, str]]:
-        """Return (receiver, subject) for each message of this kind."""
+        """Return (receiver, probed member) for each message of this kind."""
         names = {host.peer: name for name, host in self.sim.hosts.items()}
         swarms = {self.swarm(name): name for name in NAMES}
         sent = [effect for effect in out.effects if isinstance(effect, Send)]
@@ -103,7 +103,7 @@ class Post:
         return link is not None and link.next_ping == self.now
 
     def pong(self, name: str) -> list[tuple[str, str]]:
-        """Deliver a member's pong. Return the members that are informed."""
+        """Deliver a member's pong. Return (receiver, probed member) for each PROBE_REPORT that it causes."""
         out = Outbox()
         self.probes.on_pong(self.link(name), out)
         return self.said(out, MessageType.PROBE_REPORT)

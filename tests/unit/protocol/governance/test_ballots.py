@@ -67,7 +67,7 @@ def test_a_vote_is_final_and_saying_it_again_is_no_fault() -> None:
 
 
 def test_operators_who_ask_the_same_at_once_agree() -> None:
-    """Each makes the same proposal, and approves only its own."""
+    """Three operators make the same proposal, and each approves only their own. One decision results."""
     sim = sim_of(4, default=None)
     command = Propose(subject="FEDERATION_POLICY", action="set_parameter", details=MORE_INVITES)
     for name in ("alpha", "beta", "gamma"):

@@ -27,7 +27,7 @@ from wire.types import Channel, ContentType, MessageType
     ],
 )
 def test_a_support_that_could_be_in_no_block_is_an_offence(says: dict[str, object] | None) -> None:
-    """Otherwise one member could block the creator or a takeover."""
+    """An invalid support is dropped as an offence. If it were kept, one member could block a handover or takeover."""
     sim = of_before(*OTHERS)
     start(sim, "alpha", *OTHERS, config=CREATORS_RULE)
     for name in ("alpha", "gamma"):
@@ -53,7 +53,7 @@ def test_a_support_in_another_queens_name_is_an_offence() -> None:
 
 @pytest.mark.parametrize("term", [0, 2])
 def test_a_support_of_a_term_that_is_not_the_present_one_counts_for_nothing(term: int) -> None:
-    """It is no offence, because its sender's chain may be ahead of ours or behind it."""
+    """A support for another term is ignored but is no offence, since its sender's chain may be ahead or behind."""
     sim = of_before(*OTHERS)
     start(sim, *OTHERS, config=CREATORS_RULE)
     context = sim.node("gamma").context

@@ -122,7 +122,7 @@ def test_a_creator_that_comes_back_follows_and_is_one_of_the_queens(sim: SimFede
 
 
 def test_a_creator_in_a_new_term_waits_for_the_blocks_that_others_show(sim: SimFederation) -> None:
-    """Otherwise it would order that term itself, at a height that is already decided."""
+    """The creator must not order its new term while peers report later blocks, since that height is decided."""
     drafted = draft(sim, "beta")
     result(submit(sim, "beta", drafted, OTHERS))
     sim.world.run_until(lambda: governed(sim))
@@ -214,7 +214,7 @@ def test_nobody_takes_over_for_nobody() -> None:
 
 
 def test_a_node_that_may_not_sign_drafts_nothing(sim: SimFederation) -> None:
-    """Its own queen would not be among those who govern."""
+    """A read-only node drafts no takeover, because its own queen would not be among the new voters."""
     for name in OTHERS[1:]:
         sim.world.stop(sim[name])
     sim.world.crash(sim["beta"])
@@ -273,7 +273,7 @@ def test_a_block_that_does_not_follow_is_drafted_anew(sim: SimFederation) -> Non
 
 
 def test_root_keys_order_nothing_else(sim: SimFederation) -> None:
-    """The root keys sign an ordinary block that the creator could have ordered."""
+    """A takeover is refused if the root keys sign an ordinary block, even one that the creator could order."""
     chain = sim.node("beta").context.chain
     renewed = encode_tx(RenewTx(bytes.fromhex(sim.renewal("alpha", YEAR_MS + 1).certificate)))
     drafted = {**draft(sim, "beta"), "block": chain.draft([renewed], 0).block.hex()}

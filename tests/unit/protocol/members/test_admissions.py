@@ -21,7 +21,7 @@ STRANGERS = [f"stranger{number}" for number in range(MAX_OPEN_OF_ONE + 2)]
 
 
 def ask_in(sim: SimFederation, *names: str, ticket: str | None = None) -> None:
-    """These ask alpha to be admitted, with a ticket or without."""
+    """Start these swarms, and let each ask alpha for admission, with `ticket` if it is given."""
     for name in names:
         if ticket is None:
             sim.swarms[name].intent = JoinIntent(peer=f"{sim['alpha'].address}/p2p/{sim['alpha'].peer}")
@@ -32,7 +32,7 @@ def ask_in(sim: SimFederation, *names: str, ticket: str | None = None) -> None:
 
 
 def pending(sim: SimFederation, name: str) -> dict[str, str]:
-    """The status that a joiner gets."""
+    """Return the `pending_join` field of a joiner's status."""
     found: Any = result(sim.world.ask(sim[name], GetStatus()))["pending_join"]
     return dict(found)
 

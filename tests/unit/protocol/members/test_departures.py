@@ -18,7 +18,7 @@ from wire.types import Channel, MessageType
 
 
 def leave(sim: SimFederation, name: str) -> None:
-    """The swarm asks the creator to take it out of the federation."""
+    """Deliver the LEAVE transaction of swarm `name` to the creator, alpha."""
     swarm = sim.swarms[name]
     federation = sim.node("alpha").context.federation
     transaction = leave_tx(federation, swarm_id_of(swarm.root.public), swarm.term, swarm.queen())

@@ -28,7 +28,7 @@ EXPELLED = (
 
 
 def shown(sim: SimFederation, name: str) -> tuple[str, str, str]:
-    """(lifecycle, the reason for it, why it is read-only), as `status` has them."""
+    """Return the lifecycle, its reason, and the reason for being read-only, from a node's status."""
     status = result(sim.world.ask(sim[name], GetStatus()))
     return status["lifecycle"], status["lifecycle_reason"], status["read_only"]
 
@@ -78,7 +78,7 @@ def test_a_member_that_left_and_reaches_nobody_is_told_in_the_end_what_is_left_t
 
 
 def decided_alone(sim: SimFederation, name: str) -> None:
-    """The node has the block by which its swarm leaves; the others do not."""
+    """Give only this node the certified block in which its swarm leaves."""
     node, swarm = sim.node(name), sim.swarms[name]
     chain = node.context.chain
     tx = leave_tx(node.context.federation, node.context.me.swarm, swarm.term, swarm.queen())

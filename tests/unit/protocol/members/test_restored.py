@@ -20,7 +20,7 @@ from wire.time import SECOND
 
 
 def begin_anew(sim: SimFederation, name: str, survivor: str, *, machine: int = 1, keep_disk: bool = False) -> None:
-    """The disk is lost, and `zenmesh recover --new-term` was run; on another `machine` with a new key of the node."""
+    """Crash a node and restart it in term 2, by default with an empty disk. A new `machine` has a new node key."""
     sim.world.crash(sim[name])
     swarm = sim.swarms[name]
     swarm.term, swarm.machine = 2, machine
@@ -103,7 +103,7 @@ def test_more_lost_members_than_a_quorum_can_bear_are_told_so(size: int, lost: t
 
 
 def test_a_creator_that_knows_nobody_does_not_order_its_new_term() -> None:
-    """Its archive may predate the first other member, who continues with another chain."""
+    """The creator's archive may be older than another member, who holds a longer chain."""
     sim = SimFederation("alpha", "beta", config=CREATORS_RULE)
     alpha, beta, swarm = sim["alpha"], sim["beta"], sim.swarms["alpha"]
     sim.world.start(alpha)

@@ -1,4 +1,4 @@
-"""A node carries its doubt about lost votes over a restart only if it saw proof, not for a mere claim."""
+"""A node's suspicion that it lost votes survives a restart only if it saw proof, not after a mere claim."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def sim() -> SimFederation:
 
 
 def write(sim: SimFederation, key: str) -> None:
-    """The queen writes, and the others have it."""
+    """Write a key at the queen, and run until the others have it."""
     result(sim.world.ask(sim[QUEEN], MemoryPut(key=key, value=b"1")))
     sim.world.run(2 * SECOND)
 
@@ -37,14 +37,14 @@ def doubt(sim: SimFederation) -> Doubt:
 
 
 def held(sim: SimFederation) -> int:
-    """The last number of the queen's own log on her node."""
+    """Return the sequence number of the last batch that the queen holds of her own log."""
     context = sim.node(QUEEN).context
     head = context.replica.head(Author(context.me.swarm, context.me.term))
     return 0 if head is None else head.seq
 
 
 def told_of_more(sim: SimFederation, term: int) -> None:
-    """A peer claims to hold more of the queen's log than she does."""
+    """Make a peer claim that it holds more of the queen's log than she does."""
     swarm = sim.node(QUEEN).context.me.swarm
     row = HeldRow(swarm=swarm, term=term, seq=held(sim) + 9, head=bytes(32))
     sim.node(QUEEN).services.find(OwnLogCheck).answer(sim.node(OTHER).context.me.swarm, row)

@@ -371,8 +371,8 @@ def test_a_replicated_write_waits_for_others_and_says_when_they_are_away() -> No
 
 @pytest.mark.parametrize("seed", range(8))
 def test_a_node_that_is_operational_is_named_by_the_chain_it_holds(seed: int) -> None:
-    """Otherwise it would refuse the command of an operator who waited for it. A one-member chain has no peer to wait
-    for.
+    """An operational node must find itself on its chain, or it would refuse commands. The risk is a chain with one
+    member, which gives the node no peer to wait for.
     """
     sim = SimFederation("alpha", "beta", "gamma", "delta", seed=seed)
     sim.world.start(sim["alpha"])

@@ -1,4 +1,4 @@
-"""A start goes on from the last checkpoint on the disk; where that is missing or damaged, from the blocks."""
+"""A node starts from the last checkpoint on its disk, or replays the blocks if that is missing or damaged."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from wire import cbor, keys
 
 
 def on_disk(chain: Chain, compacted: int, saved: bytes | None) -> Recovered:
-    """The blocks of `chain`, the first of them in a snapshot, the others in the journal."""
+    """Return a recovered store with the first `compacted` blocks in a snapshot, and the rest in the journal."""
     bodies = [cbor.encode_struct(BlockRecord(*record)) for record in chain.records()]
     snapshots = {CHAIN_FILE: cbor.encode(bodies[:compacted])} | ({CHECKPOINT_FILE: saved} if saved else {})
     return Recovered(records=[(RecordKind.BLOCK, body) for body in bodies[compacted:]], snapshots=snapshots)

@@ -45,7 +45,7 @@ class ThreeSwarms:
         self.wall_ms = self.alpha.context.wall_ms(self.sim.world.now)
 
     def batches(self, *values: str, ahead_ms: int = 0, key: SigningKey | None = None) -> list[bytes]:
-        """gamma's log from its first batch on, one batch a value."""
+        """Return a new log for gamma, with one batch for each value."""
         replica = Replica(self.alpha.context.federation, self.alpha.context.chain)
         ops = [
             [Op(collection="memory", key="k", kind=OpKind.PUT, value=b'"%s"' % v.encode(), observed=())]
@@ -135,7 +135,7 @@ def test_a_new_term_ends_the_ban_of_the_one_that_forked(swarms: ThreeSwarms) -> 
 
 
 def test_a_chunk_that_nobody_asked_for_is_an_offence_but_on_a_young_link(swarms: ThreeSwarms) -> None:
-    """The node's previous process may have asked for it."""
+    """An unrequested chunk is tolerated on a new link, since the node may have asked for it before a restart."""
     chunk = pack_message(MessageType.CHUNK, Chunk(bytes(32), bytes(32), b"data").encoded())
     event = MessageReceived(peer=swarms.sim["gamma"].peer, channel=Channel.BULK, message=chunk)
     swarms.sim.world.deliver(swarms.sim["alpha"], event)

@@ -17,7 +17,7 @@ from wire.types import MessageType
 
 
 def only_pings(host, peer, send):
-    """The members stay reachable, but decide nothing."""
+    """Drop all messages except PING and PONG, so that the members stay reachable but decide nothing."""
     return send.message if unpack_message(send.message)[0] in (MessageType.PING, MessageType.PONG) else None
 
 

@@ -1,4 +1,4 @@
-"""The node loops over its services. Their registrations are complete, and a step has a fixed order."""
+"""The node's services are all registered, and run in a fixed order in each step."""
 
 from __future__ import annotations
 

@@ -315,8 +315,8 @@ def test_own_batches_beyond_a_gap_on_disk_go_on_where_the_others_end() -> None:
 
 
 def test_own_batches_beyond_a_gap_that_no_longer_count_are_let_be() -> None:
-    """A new term began at the end of the old home's gap. Its log accepts nothing more, even after others fill the
-    gap.
+    """A home has a gap in its log, and a newer term has closed that log. The batches after the gap stay unapplied,
+    even after peers fill the gap.
     """
     sim = SimFederation(*THREE)
     sim.form()

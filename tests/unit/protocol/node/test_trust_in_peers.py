@@ -31,7 +31,7 @@ def test_a_hello_of_another_protocol_version_is_refused_with_the_version_spoken_
     refusals: list[Refusal] = []
 
     def newer(host: Host, peer: PeerId, effect: Send) -> bytes:
-        """beta's build is of the next protocol version."""
+        """Make beta's HELLO claim the next protocol version, and record alpha's refusals."""
         code, payload = unpack_message(effect.message)
         if code == MessageType.REFUSAL and host is sim["alpha"]:
             refusals.append(cbor.decode_as(payload, Refusal))
@@ -56,7 +56,7 @@ def test_a_peer_that_only_the_lan_names_cannot_end_a_join_by_ticket() -> None:
     refusals: list[PeerId] = []
 
     def liar(host: Host, peer: PeerId, effect: Send) -> bytes:
-        """beta answers every request with a no."""
+        """Turn each of beta's join responses into a rejection."""
         code, payload = unpack_message(effect.message)
         if code != MessageType.JOIN_RESPONSE or host is not sim["beta"]:
             return effect.message
@@ -116,7 +116,7 @@ def test_a_yes_without_a_chain_that_says_so_ends_no_asking() -> None:
     sim.form(["alpha", "beta"])
 
     def liar(host: Host, peer: PeerId, effect: Send) -> bytes:
-        """beta answers every request with a yes."""
+        """Turn each of beta's join responses into an acceptance."""
         code, payload = unpack_message(effect.message)
         if code != MessageType.JOIN_RESPONSE or host is not sim["beta"]:
             return effect.message
@@ -136,7 +136,7 @@ def test_a_yes_without_a_chain_that_says_so_ends_no_asking() -> None:
 
 
 def arrive_with(anchor: Anchor) -> SimFederation:
-    """gamma joins with a ticket whose anchor differs from the one that its inviter wrote."""
+    """Let gamma join with a ticket whose anchor is replaced by `anchor`."""
     sim = SimFederation("alpha", "beta", "gamma")
     sim.form(["alpha", "beta"])
     ticket = replace(parse_ticket(sim.ticket("alpha")), anchor=anchor)
@@ -160,7 +160,7 @@ def test_a_chain_that_does_not_hold_what_the_ticket_names_ends_no_asking(anchor:
 
 
 def start_over_with(anchor: Anchor) -> SimFederation:
-    """gamma is a member, and starts again with an empty journal and another anchor."""
+    """Form a federation, and restart gamma with an empty journal and this anchor."""
     sim = SimFederation("alpha", "beta", "gamma")
     sim.form()
     sim.world.crash(sim["gamma"])

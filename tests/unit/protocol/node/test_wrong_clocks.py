@@ -103,7 +103,7 @@ def test_new_addresses_are_heard_of_after_clocks_were_ahead() -> None:
 
 @pytest.mark.parametrize(("later_ms", "left_ms"), [(0, 60_000), (50_000, 10_000), (-YEAR_MS, 60_000)])
 def test_a_task_gets_no_more_time_than_it_was_given(later_ms: int, left_ms: int) -> None:
-    """Its node was restarted since, and its clock is right by now."""
+    """A task that was submitted with a wrong clock gains no time after a restart with the right clock."""
     task = Task(
         id="t", number=1, key="t", type="x", input=b"", submitted_ms=2 * YEAR_MS, deadline_ms=2 * YEAR_MS + 60_000
     )

@@ -103,7 +103,7 @@ def test_a_ping_without_an_answer_is_repeated_ever_more_rarely_until_the_link_is
 
 
 def test_a_node_that_was_away_is_asked_again_once_it_is_heard_of() -> None:
-    """Its answer to the last ping was lost. Without another ping, the link would be closed."""
+    """The peer's answer to the last ping was lost. Without another ping, the link would be closed."""
     links = Links(CONFIG)
     link = established(links)
     for number in range(5):

@@ -46,7 +46,7 @@ def shown(sim: SimFederation, key: str) -> object:
 
 
 class Counters:
-    """Agents that count, each addition under a name of its own, and repeat it until it is acknowledged."""
+    """Simulated agents that increment a counter. Each increment has its own id, and is retried until acknowledged."""
 
     def __init__(self, sim: SimFederation, names: Sequence[str]) -> None:
         self._sim = sim
@@ -69,7 +69,7 @@ class Counters:
             self._sim.world.deliver(host, Command(request_id=number, operation=SharedIncrement(key="done", id=id_)))
 
     def crashed(self, name: str) -> None:
-        """The node crashed, so pending additions have an unknown outcome and are repeated."""
+        """Queue the node's pending increments again, because a crash leaves their outcome unknown."""
         self._left[name] += self._asked[name].values()
         self._asked[name].clear()
 

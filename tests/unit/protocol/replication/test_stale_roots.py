@@ -1,4 +1,4 @@
-"""A differing state root in a probe is normal while writes are in flight. Two in a row, some time apart, are not."""
+"""A peer's differing state root is normal while writes are in flight. It counts only if it is seen again later."""
 
 from __future__ import annotations
 

@@ -40,7 +40,7 @@ def decide(sim: SimFederation, name: str | None, **details: object) -> None:
 
 
 def shown(sim: SimFederation) -> list[str]:
-    """The shared keys, once all nodes hold the same."""
+    """Wait until all nodes agree, and return the shared keys."""
     sim.world.run_until(
         lambda: len({(node.context.replica.root(), node.context.chain.height) for node in sim.nodes()}) == 1
     )

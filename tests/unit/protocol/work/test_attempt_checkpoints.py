@@ -36,7 +36,7 @@ def coder(**terms: Any) -> Pool:
 def in_a_turn(
     beta: Pool | None = None, gamma: Pool | None = None, **fields: Any
 ) -> tuple[SimFederation, SimulatedAgents, Row]:
-    """Beta's agent has made three steps of ten. Later runs take two seconds."""
+    """Start a ten-step turn at beta, and run its first three steps. Later runs take two seconds."""
     sim, agents = lenders(beta=beta or coder(), **({"gamma": gamma} if gamma else {}))
     task = start_at(sim, "beta", want_files=True, **fields)
     sim.world.run(2 * SECOND)
@@ -56,7 +56,7 @@ def start_of(agents: SimulatedAgents, run: Run) -> tuple[Lines, Lines]:
 
 
 def assert_goes_on(agents: SimulatedAgents) -> None:
-    """The last run began with all the work of the one before."""
+    """Assert that the last run started with all the history and edits of the run before it."""
     work = work_of(agents.runs[-2])
     assert len(work) >= 3
     assert start_of(agents, agents.runs[-1]) == (work, work)

@@ -1,4 +1,4 @@
-"""Quick tasks of a batch wait at the lender. Priorities, fairness, cancelling and recovery work as without that."""
+"""Short tasks of a batch are queued at the lender. Priorities, fairness, cancelling and recovery still work."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from wire.types import Channel, MessageType
 
 
 def quick(slow=(), **pools):
-    """Agents that return their input after 2 ms, and after 20 s for an input in `slow`."""
+    """Return a simulation whose agents echo their input after 2 ms, or after 20 s if it is in `slow`."""
     sim, agents = lenders(**(pools or {"beta": pool()}))
     plan = agents.plan
 

@@ -1,4 +1,4 @@
-"""Released nodes count the items of a message, and ban a sender that passes their limit."""
+"""Older nodes get only the fields that they know, because they ban a peer that sends too many CBOR items."""
 
 from __future__ import annotations
 

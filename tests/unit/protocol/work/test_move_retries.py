@@ -1,4 +1,4 @@
-"""A move whose carried link breaks begins again, and the agent still runs once."""
+"""A move restarts if its relayed link breaks, and the agent still runs only once."""
 
 from __future__ import annotations
 

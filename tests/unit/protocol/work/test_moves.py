@@ -37,7 +37,7 @@ POOL = Pool(type="indexer", command=("work",), mode=Mode.LINES)
 
 
 def busy_sim(*lenders: str, pool: Pool = POOL) -> tuple[SimFederation, SimulatedAgents, dict[str, object]]:
-    """Alpha's task has run for three seconds of ten on the agent of beta."""
+    """Start a ten-second task of alpha on beta's agent, and run it for three seconds."""
     names = dict.fromkeys(("alpha", "beta", "gamma", *lenders))
     sim, agents = sim_of(dict.fromkeys(lenders or ("beta", "gamma"), (pool,)), *names)
     agents.takes = 10 * SECOND
@@ -80,7 +80,7 @@ def test_what_cannot_move_says_why() -> None:
 
 
 def test_a_node_whose_link_is_not_up_yet_is_not_asked(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise no answer would come, and the move would wait for two minutes."""
+    """A move skips a node that is not linked yet. Otherwise it would wait two minutes for an answer."""
     sim, _, _ = busy_sim("beta", "gamma")
     monkeypatch.setattr(Direct, "reaches", lambda self, peer: False)
     assert "no other node that can be reached" in ask(sim, "beta", MoveAgent(agent="indexer-1"))["cause"]
@@ -142,7 +142,7 @@ def test_another_node_is_asked_when_the_first_one_does_not_answer(monkeypatch: p
 
 
 def test_a_destination_frees_its_agent_when_the_abort_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The link stays up, and the source has nothing more to say."""
+    """The link stays up and the source sends nothing more, so only a timeout can free the agent."""
     sim, _, task = busy_sim()
     move = ask(sim, "beta", MoveAgent(agent="indexer-1"))
     with monkeypatch.context() as patch:
@@ -194,7 +194,7 @@ def test_whatever_breaks_at_a_step_the_task_ends_once(step: Step, victim: str) -
 
 @pytest.mark.parametrize("travels", [True, False])
 def test_a_large_copy_has_as_long_as_it_travels(travels: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two gigabytes may take more than two minutes, so a fixed timeout would prevent the move."""
+    """The timeout of a move restarts while data flows, because two gigabytes may take over two minutes."""
     sim, agents, _ = busy_sim()
     agents.runs[0].life += 1  # it does not end
     sim.world.instruct = lambda host, order: sim.world.later(

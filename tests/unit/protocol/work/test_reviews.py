@@ -1,4 +1,4 @@
-"""A change to the lender's project waits for her. She alone decides, and the borrower learns it."""
+"""A change to the lender's project waits for her review. She alone decides, and the borrower gets the outcome."""
 
 import json
 from functools import partial

@@ -56,7 +56,7 @@ def coder(**terms: Any) -> Pool:
 
 
 def working(*, asks: bool = False, **fields: Any) -> tuple[SimFederation, SimulatedAgents, Row]:
-    """Beta's agent has begun a turn of ten seconds, or of one if it asks. Gamma has the same agent."""
+    """Start a turn at beta that takes ten seconds, or one with `asks`. Gamma lends the same kind of agent."""
     sim, agents = lenders(beta=coder(), gamma=coder())
     agents.asks, agents.takes = asks, SECOND if asks else 10 * SECOND
     task = start_at(sim, "beta", **REPO, attached=asks, **fields)

@@ -98,7 +98,7 @@ def test_two_borrowers_never_have_one_agent() -> None:
 
 
 def test_a_thousand_requests_at_once_share_ten_agents() -> None:
-    """The simulated agents refuse a second run beside the first."""
+    """No agent gets two tasks at once: the simulated agents would refuse the second."""
     sim, agents = sim_of({"beta": (pool(count=10),)})
     agents.takes = 30 * SECOND
     ids = [(name, submit(sim, name)["id"]) for _ in range(500) for name in ("alpha", "gamma")]
@@ -309,7 +309,7 @@ def test_a_task_that_failed_is_tried_again_by_its_key() -> None:
 
 
 def test_a_task_that_failed_is_retried_elsewhere() -> None:
-    """Otherwise one broken agent, which is always idle, would get all attempts."""
+    """A retry prefers another lender. Otherwise a broken agent, which is always idle, would get all attempts."""
     sim, agents = sim_of({"beta": (pool(count=4),), "gamma": (pool(cost_milli=1),)})
     agents.fails = lambda run: "no such module" if run.host == "beta" else ""
     assert [submit(sim, retries=1, wait_s=30)["state"] for _ in range(3)] == ["DONE"] * 3
@@ -330,7 +330,7 @@ def test_a_directory_on_its_way_is_no_work_yet() -> None:
 
 
 def test_files_that_nobody_fetches_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise they would stay as long as the task is listed, for up to 2,000 tasks."""
+    """Unfetched result files expire. Otherwise the node would keep them for up to 2,000 listed tasks."""
     sim, agents = sim_of({"beta": (pool(),)})
     agents.ends = lambda run: {"files": b"r" * 32}
     task = submit(sim, want_files=True, wait_s=30)
@@ -400,7 +400,7 @@ def test_a_budget_is_kept() -> None:
 
 
 def test_an_agent_does_not_work_for_a_swarm_that_left() -> None:
-    """Otherwise it would work until the lease ends, for an unknown borrower."""
+    """A task is stopped when its borrower leaves. Otherwise the agent would work until the lease ends."""
     sim, agents = sim_of({"beta": (pool(),)})
     agents.takes = 100 * SECOND
     submit(sim, "gamma")

@@ -28,7 +28,7 @@ LENDERS = ("beta", "gamma")
 
 
 def nonsense(sim: SimFederation, rng: random.Random, order: TaskOrder) -> None:
-    """Both lenders send it, so one of the senders has the run."""
+    """Send alpha a random report about a run. Both lenders send it, so that one sender really has the run."""
     pick, run = rng.choice, order.run
     usage, root = Usage(pick((0, 7, MAX_TOKENS)), 0), pick((None, b"r" * 32))
     elsewhere = pick(("", "nobody", *(sim[name].peer for name in ("alpha", *LENDERS))))

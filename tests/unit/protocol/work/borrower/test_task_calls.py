@@ -1,4 +1,4 @@
-"""A task acts for its borrower within what it was given: one prefix of the memory, and its own subtasks."""
+"""A task's calls to its borrower are limited to one prefix of the memory and to its own subtasks."""
 
 from __future__ import annotations
 
@@ -137,7 +137,7 @@ def test_subtasks_spend_the_tokens_of_their_parent(limit: dict[str, float], name
 
 @pytest.mark.parametrize(("count", "parents"), [(1, 1), (2, 2), (8, 5)])
 def test_the_youngest_parent_of_a_deadlock_gets_an_error(count: int, parents: int) -> None:
-    """A member may hold five agents of one lender."""
+    """Parents that wait for subtasks hold all available agents: the whole pool, or a member's limit of five."""
     sim, agents = sim_of({"beta": (pool(count=count),)})
     *older, youngest = (running(sim, agents, subtask_depth=1)[1] for _ in range(parents))
     for number, run in enumerate(older, 10_000):

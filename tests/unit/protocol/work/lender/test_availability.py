@@ -55,7 +55,7 @@ def test_a_bad_schedule_is_refused_with_an_example(text: str) -> None:
 
 
 def test_a_task_waits_for_the_window_and_moves_at_its_end() -> None:
-    """The small world begins on a Friday at 08:00 UTC."""
+    """The simulation starts on a Friday at 08:00 UTC."""
     sim, agents = lenders(beta=pool(available="Fri 10:01-10:02", cost_milli=500), gamma=pool())
     tell(sim, "beta", LocalTime(utc_offset_s=7200))
     assert ended(sim, submit(sim, "beta"), "beta")["swarm"] == "beta", "hours do not bind its own tasks"

@@ -81,7 +81,7 @@ def test_a_restriction_holds_for_the_second_move_too(demands: Row, terms: Row) -
 
 
 def running(**demands: Any) -> tuple[SimFederation, SimulatedAgents, Tap, Row, MoveRequest]:
-    """A task at beta, and the request by which beta would move it."""
+    """Start a task at beta. The last returned value is the request that beta would send to move it."""
     sim, agents = lenders(beta=pool(), gamma=pool(cost_milli=5000, count=2), delta=pool())
     tap, task = Tap(sim), start_at(sim, "beta", **demands)
     (order,) = tap.to("beta", MessageType.TASK, TaskOrder)

@@ -1,5 +1,5 @@
-"""A best-of spreads its attempts and budget, survives restarts, and trusts a lender's check only if it has no
-sandbox.
+"""Best of N spreads its attempts and budget, and survives restarts. It trusts a lender's check only if the borrower
+has no sandbox.
 """
 
 import pytest

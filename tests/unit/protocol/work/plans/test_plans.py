@@ -1,4 +1,4 @@
-"""A plan is tasks with keys: a second run does what is missing, and one budget covers all steps."""
+"""Each step of a plan is a task with a key, so a second run does only the missing steps. All share one budget."""
 
 import pytest
 from msgspec.structs import replace
