@@ -49,7 +49,7 @@ say("ready", version=1)
 
 
 def python(code: str, **settings: Any) -> Pool:
-    """A pool of agents that are a few lines of Python."""
+    """Return a pool whose agents run the Python source `code`."""
     return Pool(**{"type": "test", "command": (sys.executable, "-I", "-S", "-c", code), **settings})
 
 
@@ -59,8 +59,8 @@ def speaker(code: str, **settings: Any) -> Pool:
 
 
 def shell(mode: Mode = Mode.ONCE, **settings: Any) -> Pool:
-    """A pool whose agents run their input as a script in the task's directory, for `AgentDriver.script`. $STATE names
-    the state directory, and $OUT the one whose files go back."""
+    """Return a pool whose agents run their input as a shell script in the task's directory, for `AgentDriver.script`.
+    $STATE names the state directory, and $OUT the directory whose files go back to the borrower."""
     if mode is Mode.ONCE:
         return Pool(**{"type": "test", "command": ("sh", "-c", "STATE=$ZENMESH_STATE OUT=$PWD exec sh"), **settings})
     code = """
@@ -78,7 +78,7 @@ _found_sandbox = functools.cache(find_sandbox)
 
 
 def bubblewrap(*hidden: Path) -> Sandbox:
-    """The real sandbox. The test is skipped where there is none."""
+    """Return the real sandbox, or skip the test if this machine has none."""
     if problem := _found_sandbox().problem:
         pytest.skip(problem)
     return replace(_found_sandbox(), hidden=hidden)
@@ -108,11 +108,11 @@ class AgentDriver:
         self._more.set()
 
     def order(self, order: msgspec.Struct) -> None:
-        """Hand over an order, as the node loop does."""
+        """Pass an order to its worker, as the node loop does."""
         self.agents.workers[type(order)](order)
 
     async def heard(self, kind: type[Body], **fields: object) -> Body:
-        """The next report of this kind with these fields; those before it are dropped."""
+        """Wait for the next report of this kind with these fields, and return it. Earlier reports are dropped."""
         with trio.fail_after(PATIENCE_S):
             while True:
                 while self.reports:
@@ -173,7 +173,7 @@ class AgentDriver:
 
 @asynccontextmanager
 async def working(directory: Path, *pools: Pool, sandbox: Sandbox | None = None) -> AsyncIterator[AgentDriver]:
-    """The agents of `pools`; at the end of the block none is left."""
+    """Run the agents of `pools` during the block, and yield their driver."""
     driver: AgentDriver
     chunks = ChunkStore(directory / "chunks")
     agents = Agents(pools, directory / "agents", lambda body: driver.report(body), chunks, sandbox, CALL_SERVER)

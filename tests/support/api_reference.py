@@ -25,7 +25,7 @@ MARK = "<!-- The rest is generated: python -m tests.support.api_reference -->\n"
 
 
 class Opened(results.Proposed):
-    """Without --wait."""
+    """The result without --wait: a proposal that is still open."""
 
     status: Literal["OPEN"]
 
@@ -37,13 +37,13 @@ class DecisionsSince(results.Decisions):
 
 
 class DecisionInFile(results.CertifiedDecision):
-    """With --output: the proof is in the file."""
+    """The result with --output: a decision whose proof is in `file`."""
 
     file: str
 
 
 class TakeoverRequest(results.TakeoverPlan):
-    """The file holds the block to sign."""
+    """A takeover plan. `file` holds the block to sign."""
 
     file: str
 
@@ -94,7 +94,7 @@ class Commit(TypedDict):
 
 
 class Branch(TypedDict):
-    """A branch with the agent's work, the oldest commit first. Without commits it was not made."""
+    """A branch with the agent's commits, oldest first. If there are no commits, the branch was not created."""
 
     name: str
     commits: list[Commit]
@@ -108,7 +108,7 @@ class Branched(TypedDict):
 
 
 class Delivered(results.TaskInfo):
-    """A task. With --out it names the files that the agent deleted, with --apply the changes that were made."""
+    """A task. With --out, `deleted` lists the files that the agent deleted. With --apply, `applied` lists changes."""
 
     deleted: NotRequired[list[str]]
     applied: NotRequired[list[Change]]
@@ -116,7 +116,7 @@ class Delivered(results.TaskInfo):
 
 
 class Batch(TypedDict):
-    """The task of each line, in order."""
+    """A batch, with one task for each input line, in order."""
 
     key: str
     tasks: list[results.TaskInfo]
@@ -135,7 +135,7 @@ class PlanBranch(Branch):
 
 
 class RanPlan(results.PlanInfo):
-    """A plan. With --wait it has its branches. With --dry-run it has the most that it can cost; null is no limit."""
+    """A plan. --wait adds `branches`. --dry-run adds `most_usd`, its highest possible cost; null means no limit."""
 
     branches: NotRequired[list[PlanBranch]]
     most_usd: NotRequired[float | None]
@@ -200,7 +200,7 @@ COMMANDS: dict[str, tuple[type, ...]] = {
 
 
 def generated() -> dict[Path, str]:
-    """The text that each generated file must have."""
+    """Return the expected text of each generated file, by path."""
     files = {PAGE: PAGE.read_text().partition(MARK)[0] + MARK + "\n".join(_reference()) + "\n"}
     local = {name: (kind,) for name, kind in (LOCAL_RESULTS | {"error": Failed}).items()}
     for command, kinds in (COMMANDS | local).items():
@@ -236,7 +236,7 @@ def _reference() -> Iterator[str]:
 
 
 def _type(rule: Schema, objects: dict[str, Schema]) -> str:
-    """A type in words. The objects that it links to are added to `objects`."""
+    """Describe a schema's type in Markdown, and record each linked object in `objects`."""
     match rule:
         case {"anyOf": choices}:
             return " or ".join(sorted((_type(one, objects) for one in choices), key="null".__eq__))

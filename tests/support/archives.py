@@ -7,7 +7,7 @@ from pathlib import Path
 
 
 def extract(archive: Path, directory: Path) -> None:
-    """Keep the modes of the files. `extractall` has no parameter `filter` before Python 3.11.4."""
+    """Unpack an archive and keep its file modes. `extractall` has no parameter `filter` before Python 3.11.4."""
     with tarfile.open(archive) as files:
         files.extraction_filter = lambda member, path: member
         files.extractall(directory)

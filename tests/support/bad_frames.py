@@ -14,7 +14,7 @@ def framed(body: bytes) -> bytes:
 
 
 def zstd(size: int, *, declared: bool) -> bytes:
-    """A frame body that grows to `size` zeros."""
+    """Return a compressed frame body that decompresses to `size` zero bytes."""
     return b"\1" + zstandard.ZstdCompressor(write_content_size=declared).compress(bytes(size))
 
 

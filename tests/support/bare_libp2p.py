@@ -51,7 +51,7 @@ class BareHost:
 
 
 def ed25519_keys(seed: int) -> KeyPair:
-    """The same keys for the same seed."""
+    """Return a key pair that depends only on `seed`."""
     return libp2p.create_identity_from_seed(bytes([seed]) * 32)
 
 
@@ -82,6 +82,6 @@ async def bare_host(keys: KeyPair, listen: str = "/ip4/127.0.0.1/tcp/0") -> Asyn
         try:
             await pubsub.wait_until_ready()
             yield BareHost(host, pubsub)
-        finally:  # before gossip stops: a message in between would crash the library
+        finally:  # close the host before gossip stops: a message in between would crash the library
             with trio.move_on_after(CLOSE_DEADLINE_S, shield=True):
                 await host.close()

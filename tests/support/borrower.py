@@ -58,12 +58,12 @@ def restart(sim: SimFederation, name: str = "alpha") -> None:
 
 
 def says(sim: SimFederation, sender: str, kind: MessageType, body: msgspec.Struct) -> None:
-    """The borrower gets this message from `sender`."""
+    """Deliver a message from `sender` to the borrower."""
     sim.world.hear(sim["alpha"], sim[sender], Channel.MESH, pack(kind, body))
 
 
 def overhear(sim: SimFederation, kind: MessageType) -> list[bytes]:
-    """A list that gets the body of each message of this kind from now on."""
+    """Return a list that collects the body of each message of this kind from now on."""
     heard: list[bytes] = []
 
     def tamper(host: object, peer: object, effect: Any) -> bytes:

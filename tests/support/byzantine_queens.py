@@ -62,7 +62,7 @@ class FaultyGroup:
         return packed(rules.view_change(view, self.chain.height, self.chain.head_hash))
 
     def beginning(self, locked: bool = True) -> bytes:
-        """The NEW_VIEW of view 1. Only the faulty queen may have a lock."""
+        """Return the NEW_VIEW of view 1. With `locked`, it carries a lock of the faulty queen."""
         rules = self.rules()
         raws = [self.change(rules, locked), *(self.change(self.rules(number), False) for number in range(2))]
         changes = tuple(opened(raw, ViewChange).header for raw in raws)
@@ -76,7 +76,7 @@ class FaultyGroup:
     def says(
         self, lie: ByzantineFault, message: bytes, rate: float = 1.0, times: int = 40
     ) -> list[tuple[bytes, ...]]:
-        """Return the faulty output for `times` tries."""
+        """Pass `message` through the fault `times` times, and return the messages that the queen sends each time."""
         self.liar.lies = {lie: rate}
         return [tuple(self.liar.told(message, Rng(number).split)) for number in range(times)]
 
@@ -84,7 +84,7 @@ class FaultyGroup:
         return ViewChangeRules(self.voters, self.fed, keys.verify)
 
     def vote(self, message: bytes) -> tuple[Core, bytes]:
-        """Return the subject of a vote, and the vote in verifiable form."""
+        """Return the `Core` that a vote message signs, and the vote as a verifiable COSE envelope."""
         phase = {MessageType.PRE_PREPARE: Phase.PRE_PREPARE, MessageType.PREPARE: Phase.PREPARE}.get(
             MessageType(code_of(message)), Phase.COMMIT
         )

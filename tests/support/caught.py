@@ -1,6 +1,6 @@
-"""One scenario that exposes each planted fault: `make test` replays them, `make soak` hunts for others.
+"""Stores one scenario that exposes each planted fault. `make test` replays them, and `make soak` searches anew.
 
-After a change of the nodes a fault may need another scenario. Hunt for it with
+After a change of the nodes a fault may need another scenario. Search for it with
 
     .venv/bin/python -m tests.support.caught NAME
 """
@@ -23,7 +23,7 @@ MOST_ACTIONS = 15
 
 
 class Enough(Exception):
-    """The scenario is short enough."""
+    """Ends the minimizer's search when the scenario is short enough."""
 
 
 def scenario_of(name: str) -> Scenario:
@@ -31,7 +31,7 @@ def scenario_of(name: str) -> Scenario:
 
 
 def enough(search: Minimizer) -> None:
-    """End the search when there are few actions."""
+    """End the search when the best scenario has at most `MOST_ACTIONS` actions."""
     if len(search.best.actions) <= MOST_ACTIONS:
         raise Enough
 

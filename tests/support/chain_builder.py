@@ -34,7 +34,7 @@ CREATOR = "alpha"
 
 
 def key(*labels: object) -> SigningKey:
-    """The key that these labels always name."""
+    """Return a signing key that depends only on `labels`."""
     return SigningKey(sha256("/".join(map(str, labels)).encode()))
 
 
@@ -69,12 +69,12 @@ def certificate(federation: bytes | None, name: str, /, term: int = 1, **changes
 
 
 def founding(params: Params | None = None, name: str = "meadow", version: int = VERSION) -> bytes:
-    """A genesis by alpha."""
+    """Return a genesis signed by alpha."""
     return make_genesis(name, params or Params(), certificate(None, CREATOR), CREATED_MS, root(CREATOR), version)
 
 
 class ChainBuilder:
-    """One chain, as its governor writes it."""
+    """Builds a chain block by block. The creator's queen signs every block."""
 
     def __init__(self, params: Params | None = None, version: int = VERSION) -> None:
         self.chain = Chain.from_genesis(founding(params, version=version))
@@ -84,7 +84,7 @@ class ChainBuilder:
         self._tickets = 0
 
     def order(self, *txs: bytes) -> tuple[bytes, bytes]:
-        """Append the next block and its certificate, one second later."""
+        """Advance the time by one second, and append a block with `txs`. Return the block and its certificate."""
         self.now_ms += 1000
         block, proof = self.chain.propose(txs, self.now_ms, self.governor)
         assert self.chain.append(block, proof)
@@ -122,12 +122,12 @@ class ChainBuilder:
         return parse_ticket(make_ticket(**{**made_of, **changes}))
 
     def join(self, name: str, inviter: str = CREATOR, /, term: int = 1, **changes: Any) -> bytes:
-        """An admission by a fresh ticket."""
+        """Return a JOIN transaction that admits `name` with a new ticket."""
         ticket, proof = self.ticket(inviter), self.certificate(name, term, **changes)
         return join_tx(ticket.grant, proof, seal_join(ticket, proof))
 
     def approve(self, name: str, /, term: int = 1, **changes: Any) -> bytes:
-        """An admission approved by the governor."""
+        """Return a JOIN transaction without a ticket, marked as approved by the creator."""
         return join_tx(None, self.certificate(name, term, **changes), None, approved=True)
 
     def promote(self, name: str, term: int = 1) -> bytes:
@@ -143,7 +143,7 @@ class ChainBuilder:
     # invalid blocks
 
     def block(self, *txs: bytes, **changes: Any) -> bytes:
-        """The next block with `changes`, unchecked."""
+        """Encode the next block without validating it. `changes` override its fields."""
         chain = self.chain
         says = {
             "height": chain.height + 1,
@@ -156,7 +156,7 @@ class ChainBuilder:
         return cbor.encode_struct(Block(**{**says, **changes}))
 
     def proof(self, raw: bytes, signer: SigningKey | None = None, **changes: Any) -> bytes:
-        """A certificate of `raw` by one signer; `changes` replace fields of what is signed."""
+        """Return a certificate with one signature for the block `raw`. `changes` override fields of its `Core`."""
         block = cbor.decode_as(raw, Block)
         says = {
             "federation": self.federation,

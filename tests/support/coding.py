@@ -1,4 +1,4 @@
-"""People who lend and borrow coding agents, on real nodes, with a scripted model and real repositories."""
+"""Helpers that lend and borrow coding agents on real nodes, with a scripted model and real repositories."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ def repository(directory: Path, files: Mapping[str, str]) -> Path:
 
 
 def key_file_of(home: Home) -> Path:
-    """The file with a lender's key, beside the node's home."""
+    """Return the path of the file with a lender's API key, beside the node's home."""
     return home.directory.with_name(f"{home.name}.key")
 
 
 def lend(home: Home, model: ScriptedModel, type_: str, *options: str, path: str = "") -> Ran:
-    """`zenmesh lend` with the scripted model. Returns when an agent is ready. The node does not have `path`."""
+    """Run `zenmesh lend` with the scripted model, and wait for a free agent. Only the command gets `path` as PATH."""
     key_file_of(home).write_text(f"{KEY}\n")
     access = ["--key-file", str(key_file_of(home)), "--model-url", model.url]
     ran = typed(home, "lend", type_, *access, *options, path=path)
@@ -56,7 +56,7 @@ def wait_idle(home: Home, type_: str) -> None:
 
 
 def typed(home: Home, *arguments: object, path: str = "", check: bool = True) -> Ran:
-    """Run a command as the person of this home."""
+    """Run a `zenmesh` command as the owner of `home`."""
     environment = {
         "ZENMESH_HOME": str(home.directory),
         "XDG_STATE_HOME": f"{home.directory}.state",

@@ -1,4 +1,4 @@
-"""The JSON of the commands that make their result without an operation. `api_reference` generates their schemas."""
+"""Types of the JSON results that commands build without an API operation. `api_reference` generates their schemas."""
 
 from typing import Annotated, Any, Literal, NotRequired, TypedDict
 

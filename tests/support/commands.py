@@ -1,4 +1,4 @@
-"""The command line in this very process, against a home whose node lives in the small world.
+"""Runs CLI commands in the test's process, against a home whose node is simulated in `small_world`.
 
     with street(tmp_path, "alpha", "beta") as (alpha, beta):     # a federation of two; real nodes, no network
         assert alpha("memory", "put", "plan", "1").code == 0
@@ -42,7 +42,7 @@ def command(*arguments: str) -> Ran:
 
 
 class Machine:
-    """A home that commands can be given: `machine("status")` is `zenmesh status --home THIS`."""
+    """Runs commands against one home: `machine("status")` runs `zenmesh status --home HOME`."""
 
     def __init__(self, home: Home) -> None:
         self.home = home
@@ -60,7 +60,7 @@ class Machine:
 
 
 class SimControl:
-    """One host of the small world, as the control API sees a node. Each question lets half a second pass."""
+    """Serves the control API from a simulated host. Each request advances the simulated time by half a second."""
 
     def __init__(self, sim: SimFederation, name: str) -> None:
         self._sim = sim
@@ -78,13 +78,13 @@ class SimControl:
 
 
 def machine(directory: Path, name: str) -> Machine:
-    """A fresh home, without a node."""
+    """Create a home that has no running node."""
     return Machine(found_home(directory / name, name, "demo", "lan", []))
 
 
 @contextlib.contextmanager
 def serving_sim(sim: SimFederation, directory: Path, *names: str) -> Iterator[list[Machine]]:
-    """Homes whose control sockets are answered by the hosts `names` of `sim`; questions come one at a time."""
+    """Yield a `Machine` for each named host of `sim`, and serve its control socket. Send one request at a time."""
     machines = [machine(directory, name) for name in names]
     with contextlib.ExitStack() as stack:
         for name, one in zip(names, machines, strict=True):
@@ -94,7 +94,7 @@ def serving_sim(sim: SimFederation, directory: Path, *names: str) -> Iterator[li
 
 @contextlib.contextmanager
 def street(directory: Path, *names: str) -> Iterator[list[Machine]]:
-    """Members of one federation, created by the first."""
+    """Form a simulated federation, and yield a `Machine` for each member. The first name is the creator."""
     sim = SimFederation(*names)
     sim.form()
     with serving_sim(sim, directory, *names) as machines:
@@ -103,14 +103,14 @@ def street(directory: Path, *names: str) -> Iterator[list[Machine]]:
 
 @functools.cache
 def schema(name: str) -> dict[str, Any]:
-    """A published schema, itself checked."""
+    """Load a published schema, and check that it is a valid JSON Schema."""
     found: dict[str, Any] = json.loads((SCHEMAS / f"{name}.json").read_text())
     jsonschema.Draft202012Validator.check_schema(found)
     return found
 
 
 def schema_name(arguments: tuple[str, ...]) -> str:
-    """The schema of a command line."""
+    """Return the name of the schema for the command in `arguments`."""
     grouped = arguments[0] in GROUPS
     return "-".join(arguments[: 1 + grouped])
 

@@ -24,7 +24,7 @@ _NOWHERE = "–"
 
 
 def _decided(name: str) -> Callable[[Membership, SwarmId], Membership]:
-    """Return the effect of an approved action on a member."""
+    """Return a function that applies the approved action `name` to a member."""
 
     def effect(membership: Membership, swarm: SwarmId) -> Membership:
         scene = ActionContext(
@@ -81,7 +81,7 @@ CONSENSUS_TABLES: dict[str, Callable[[], str]] = {
 
 
 def _four(state: MemberState) -> tuple[Membership, SwarmId]:
-    """Four members. The first has this state."""
+    """Return a membership of four swarms whose first member is in `state`, and that member's id."""
     everyone = {SwarmId(bytes([n]) * 16): _member(n, MemberState.ACTIVE) for n in range(1, 5)}
     first = SwarmId(bytes([1]) * 16)
     everyone[first] = replace(everyone[first], state=state)

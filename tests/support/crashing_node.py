@@ -4,8 +4,8 @@
     Federation(directory, point.launch)      # its nodes can crash there
     point.strike("PREPARE", Moment.WRITTEN)  # only the first node that writes one dies
 
-It is the daemon of `zenmesh run`, except that it may die in the append of records or in its fsync. Nothing that
-depends on the records is sent by then. The first node to match removes the file, so only one dies.
+The node is the daemon of `zenmesh run`, but it can die just before or after the fsync of new records. It has sent
+nothing that depends on them by then. The first node to match removes the file, so only one dies.
 """
 
 from __future__ import annotations
@@ -31,25 +31,25 @@ class Moment(StrEnum):
 
 
 class CrashPoint:
-    """A file that names the crash point: a row and a moment."""
+    """A file that names where a node must crash: a row of the write-ahead table, and a `Moment`."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
         self.launch = launching("tests.support.crashing_node", str(file))
 
     def strike(self, row: str, moment: Moment) -> None:
-        """Kill the next node to match."""
+        """Make the next node that writes a record of `row` die at `moment`."""
         draft = self._file.with_suffix(".draft")
         draft.write_text(f"{row}\n{moment}")
         draft.rename(self._file)
 
     @property
     def pending(self) -> bool:
-        """No node has matched yet."""
+        """True if no node has reached the crash point yet."""
         return self._file.exists()
 
     def claimed(self, records: Sequence[Record]) -> Moment | None:
-        """Return the moment to die at while writing `records`, or None."""
+        """If `records` match the crash point, remove its file and return the `Moment` to die at. Else return None."""
         try:
             row, _, moment = self._file.read_text().partition("\n")
         except FileNotFoundError:

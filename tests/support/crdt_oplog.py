@@ -1,6 +1,6 @@
 """A naive model of each replicated type: an operation log that never merges, compacts or forgets.
 
-An operation has a place, a value, and the earlier writes that it observed and removes there. A write is live until a
+An operation has a place (a path in maps), a value, and the observed writes that it removes. A write is live until a
 known operation has observed it. A type's value depends only on its live writes. A `Subject` links a library type to
 its model: the user's actions, their effect on the value, and their entries in the log.
 """
@@ -50,22 +50,22 @@ Log = list[Logged]
 
 
 def live(log: Log) -> Log:
-    """The writes that no operation of `log` observed."""
+    """Return the writes that no operation in `log` has observed, and thus removed."""
     observed = {number for logged in log for number in logged.note.observed}
     return [logged for logged in log if logged.number not in observed and logged.note.write is not None]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Subject:
-    """One type of the library and its model. `note` and `shows` look at live writes."""
+    """Links a CRDT type to its model. `note` and `shows` receive only the live writes."""
 
     type_: type[Any]
     actions: st.SearchStrategy[Any]
-    mutate: Callable[[Any, Actor, Any], Any]  # value, actor, action: the delta
+    mutate: Callable[[Any, Actor, Any], Any]  # (value, actor, action) -> delta
     read: Callable[[Any], Any]
     note: Callable[[Any, Log, Rank], Note]
     shows: Callable[[Log], Any]
-    implied: bool = False  # an operation implies the earlier ones of its actor at its place
+    implied: bool = False  # receiving an operation also delivers its actor's earlier ones at the same place
 
     def seen(self, whole: Log, known: set[int]) -> Log:
         """Return the operations visible after receiving those in `known`."""
@@ -181,7 +181,7 @@ OR_SET = Subject(
 
 
 def _map_of(inner: dict[Any, Subject]) -> Subject:
-    """The map whose fields hold values of these types."""
+    """Return the `Subject` of an ORMap whose fields hold values of the types in `inner`."""
     by_kind = {type_.KIND: subject for type_, subject in inner.items()}
 
     def change(type_: Any) -> st.SearchStrategy[Any]:

@@ -1,6 +1,6 @@
 """Two replicas that change independently and then merge. One line describes each scenario.
 
-"a+x = a+x b-x"      alice adds x; they meet; alice adds it again while bob removes it (and they meet at the end)
+"a+x = a+x b-x"      alice adds x; they merge; alice adds it again while bob removes it (they merge at the end)
 """
 
 from __future__ import annotations

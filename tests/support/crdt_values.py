@@ -61,7 +61,7 @@ def store_of(type_: type[Causal[Any]], placed: dict[ActorDot, Any]) -> DotStore:
 
 
 def causal_values(type_: type[Causal[Any]]) -> st.SearchStrategy[Any]:
-    """Any `type_`: payloads at some dots, and more dots that it knows to be removed."""
+    """Return a strategy for any value of `type_`. Its context has the dots of its payloads, and some removed dots."""
     return st.builds(
         lambda placed, removed: type_(store_of(type_, placed), CausalContext.of([*placed, *removed])),
         st.dictionaries(dots, PAYLOADS[type_]),

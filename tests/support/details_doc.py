@@ -14,7 +14,7 @@ _SWARM, _HEX = (inspect.type_info(kind) for kind in (SwarmHex, Hex))
 
 
 def details() -> str:
-    """Return each action with its fields, in the format of the layouts."""
+    """Return a text block that lists each action with its fields, formatted like the message layouts."""
     return "\n".join(
         ["```text", "\n\n".join(_action(name, action.layout) for name, action in ACTIONS.items()), "```", ""]
     )

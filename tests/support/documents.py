@@ -8,15 +8,15 @@
     zenmesh status
     ```
 
-After a command that ends with ` -` the first line is typed into it. A word with `…` in it means, in later commands,
-what stood there: `zenmesh join zm1…` takes the printed ticket. One of eight or more hexadecimal digits and `…` is an
-id: it begins with others each time.
+If a command ends with ` -`, the next line is its input. In a later command, a word with `…` stands for the output
+that it matched: `zenmesh join zm1…` takes the printed ticket. Eight or more hexadecimal digits before `…` stand for
+any id, because ids differ in each run.
 
 A block that is shown but not to be run has a comment on the line before its fence, which no reader sees:
 
     <!-- not run: installs packages -->
 
-`OTHER` names the languages that hold no commands; a block of any other language, or of none, has no decision.
+`OTHER` names the languages that hold no commands; a block in an unknown language, or in none, fails the tests.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Command:
 
     @property
     def is_node(self) -> bool:
-        """Whether it stays in the foreground until it is ended."""
+        """True if the command runs in the foreground until it is stopped."""
         return f"{self.text} ".startswith(SERVERS)
 
 
@@ -92,7 +92,7 @@ class Block:
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """A document for people."""
+    """A Markdown page of the manual, or the README."""
 
     name: str
     text: str
@@ -101,11 +101,11 @@ class Document:
         return list(_blocks(self.text))
 
     def commands(self) -> list[Command]:
-        """The commands to run."""
+        """Return the commands of all blocks that are not marked `not run`."""
         return [command for block in self.blocks() if block.reason is None for command in block.commands()]
 
     def mentions(self) -> list[str]:
-        """Every command line of ours, whether in a block or in a sentence."""
+        """Return every `zenmesh` command line in the page, from blocks and from inline code."""
         typed = [_OURS.fullmatch(command.text) for block in self.blocks() for command in block.commands()]
         prose = _BLOCK.sub("", self.text).replace("\n", " ")
         return [match[1] for match in typed if match] + _INLINE.findall(prose)
@@ -123,6 +123,6 @@ def _blocks(text: str) -> Iterator[Block]:
 
 @cache
 def documents() -> tuple[Document, ...]:
-    """The README and the guides."""
+    """Return the README and every page below `docs`."""
     paths = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
     return tuple(Document(path.relative_to(ROOT).as_posix(), path.read_text()) for path in paths)

@@ -1,4 +1,4 @@
-"""The previous commit as users install it: its wheel in its own folder, with the current dependencies.
+"""Installs the previous commit from its wheel into a separate folder. It uses the current dependencies.
 
     earlier = build(directory)
     earlier.zenmesh("init", "--swarm", "alpha", …)
@@ -38,7 +38,7 @@ _PIP = [
 
 
 def missing() -> str | None:
-    """Why there is no earlier commit; None when there is one."""
+    """Return the reason why the previous commit is unavailable, or None if git has it."""
     known = subprocess.run(
         ["git", "rev-parse", "--verify", "--quiet", f"{COMMIT}^{{commit}}"], cwd=ROOT, capture_output=True
     )
@@ -62,14 +62,14 @@ class Earlier:
         return subprocess.Popen(command, **options, cwd=self.place, env=env)
 
     def zenmesh(self, *arguments: str) -> None:
-        """One command of that version, which has to succeed."""
+        """Run a command of the earlier version, and assert that it succeeds."""
         done = subprocess.run(
             [sys.executable, "-m", "bootstrap.cli", *arguments], capture_output=True, text=True, **self._surroundings
         )
         assert done.returncode == 0, f"zenmesh {' '.join(arguments)}: {done.stdout}\n{done.stderr}"
 
     def origin(self) -> str:
-        """The path that its code is loaded from."""
+        """Return the path from which the earlier version loads its code."""
         told = "import bootstrap; print(bootstrap.__path__[0])"
         return subprocess.run(
             [sys.executable, "-c", told], capture_output=True, text=True, check=True, **self._surroundings

@@ -1,4 +1,4 @@
-"""An editor for tests: a client of the Agent Client Protocol that keeps what it is shown, and answers by a script."""
+"""A test editor: a client of the Agent Client Protocol that records all updates and gives scripted answers."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def active(text: str) -> list[str]:
 
 
 class Screen:
-    """`replies` has the names of buttons to press and the values of forms. Without one, it rejects."""
+    """The editor's UI. `replies` lists the buttons to press and the form values to enter. After them, it rejects."""
 
     def __init__(self, *replies: str | Json | Callable[[], str]) -> None:
         self.replies = deque(replies)
@@ -95,7 +95,7 @@ class Screen:
 
 @asynccontextmanager
 async def editor(screen: Screen, home: Path, *options: str, forms: bool = False) -> AsyncIterator[Any]:
-    """Run `zenmesh acp` as the person of `home`, and yield the connection. It must end well, and log nothing."""
+    """Run `zenmesh acp` for `home`, and yield the connection. Assert that it exits with 0 and an empty stderr."""
     environment = {**os.environ, "ZENMESH_HOME": str(home), "XDG_STATE_HOME": f"{home}.state"}
     command = str(Path(sys.executable).with_name("zenmesh")), "acp", *options
     able = {"fs": {"readTextFile": True, "writeTextFile": True}, "terminal": True}
@@ -118,5 +118,5 @@ async def editor(screen: Screen, home: Path, *options: str, forms: bool = False)
 
 
 async def say(agent: Any, session: str, text: str, *blocks: Any) -> str:
-    """Send a prompt, and return why it stopped."""
+    """Send a prompt, and return the turn's stop reason."""
     return str((await agent.prompt(session_id=session, prompt=[words(text), *blocks])).stop_reason)

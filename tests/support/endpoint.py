@@ -37,14 +37,14 @@ def peers(*seeds: int) -> frozenset[PeerId]:
 
 
 HONEST = peers(1, 2, *HONEST_SEEDS)
-EVERYBODY = peers(*range(256))  # so attackers count as faulty members
+EVERYBODY = peers(*range(256))  # trust these to treat attackers as faulty members
 
 Check = Callable[[PeerId, str, bytes], bool]
 
 
 @dataclass(slots=True)
 class Endpoint:
-    """A running network and all that it has reported."""
+    """A running network layer, with all events that it has reported."""
 
     network: Libp2pNetwork
     trusts: Container[PeerId] = HONEST
@@ -72,7 +72,7 @@ class Endpoint:
         return self.network._host.pubsub
 
     def links(self, peer: PeerId | None = None) -> list[INetConn]:
-        """Its open connections (to `peer`)."""
+        """Return the open connections, or only those to `peer`."""
         return self.host.get_network().get_connections(peer and ID.from_base58(peer))
 
     async def until(self, kind: Any, **wanted: object) -> Any:
@@ -148,7 +148,7 @@ async def open_station(
 
 @asynccontextmanager
 async def serving(address: str) -> AsyncIterator[None]:
-    """Check that a connected honest peer is served before and after an attack, and a new one after."""
+    """Check that the node at `address` serves an honest peer before and after the block, and a new peer after it."""
     regular_seed, newcomer_seed = HONEST_SEEDS
     async with open_station(regular_seed) as regular:
         victim = await regular.link(address)

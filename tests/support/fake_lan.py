@@ -32,7 +32,7 @@ class Sent:
 
 @dataclass(slots=True)
 class FakeLan:
-    """The wire, the hosts on it, and what was sent."""
+    """A simulated LAN: its hosts, and a log of all sent packets."""
 
     hosts: list[FakeHost] = field(default_factory=list)
     log: list[Sent] = field(default_factory=list)
@@ -46,7 +46,7 @@ class FakeLan:
 
 
 class FakeHost:
-    """A machine on the LAN; `interfaces` and `open_socket` fit `open_mdns`."""
+    """A machine on the LAN. Pass its methods `interfaces` and `open_socket` to `open_mdns`."""
 
     def __init__(self, lan: FakeLan, name: str) -> None:
         self.lan = lan
@@ -56,7 +56,7 @@ class FakeHost:
         self._addresses: tuple[InterfaceAddress, ...] = ()
 
     def readdress(self, *addresses: str) -> None:
-        """From now on the host has these addresses, in /24 or /64 subnets, beside loopback."""
+        """Replace the host's addresses with these, in /24 or /64 subnets. The loopback address stays."""
         eth = [
             InterfaceAddress(
                 index=ETH_INDEX,
@@ -88,7 +88,7 @@ class FakeHost:
         return own
 
     def links(self) -> tuple[Link, ...]:
-        """The host's links, the network before loopback."""
+        """Return the host's links, with loopback last."""
         return links_of(self._addresses)
 
 

@@ -24,7 +24,7 @@ class ForkedLog:
         return list(dict.fromkeys(batch for tongue in self.tongues for batch in tongue.batches))
 
     def fork(self) -> int | None:
-        """The last batch before two branches conflict."""
+        """Return the number of batches before the earliest conflict between branches, or None if there is none."""
         pairs = [(one.batches, other.batches) for one in self.tongues for other in self.tongues]
         parting = [common_length(one, other) for one, other in pairs]
         return min((at for at, pair in zip(parting, pairs, strict=True) if at < min(map(len, pair))), default=None)

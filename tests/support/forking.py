@@ -3,9 +3,9 @@
     process = forked([sys.executable, "-m", "bootstrap.cli", "version"], stdin=DEVNULL, stdout=file, stderr=file)
 
 A start takes 0.4 s of CPU for a command and 1.5 s for a node; a fork takes a few ms. The fork gets its own arguments,
-environment, directory and streams, and runs the same code. It does not test how that code is found, imported and
-replaced (`run` becomes the node). Tests of that use `Popen`, as do tests that set an interpreter option such as
-PYTHONPATH.
+environment, directory and streams, and runs the same code. A fork does not test how that code is found and
+imported, or how `run` execs the node. Tests of that use `Popen`, as do tests that set an interpreter option
+such as PYTHONPATH.
 
 The first command of a test run starts the server. The server and its forks end with the run.
 """
@@ -44,15 +44,15 @@ _starting = threading.Lock()
 
 
 def _for_python(environment: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables read at Python's start, or when our stub modules are imported."""
+    """Return the environment variables that Python reads at its start, or that our stub modules read at import."""
     return {name: value for name, value in environment.items() if name.startswith(("PYTHON", "ZENMESH_NO_"))}
 
 
-_SETTINGS = _for_python(os.environ)  # those of the fork server, even if a test changes them before it starts
+_SETTINGS = _for_python(os.environ)  # the fork server gets these, even if a test changes them before it starts
 
 
 class Forked:
-    """The part of `Popen` that tests use, for a process that is not their child."""
+    """A handle of a forked process, which is not the test's child. It has the methods of `Popen` that tests use."""
 
     def __init__(self, command: Sequence[str], report: socket.socket) -> None:
         self.args = command
@@ -61,7 +61,7 @@ class Forked:
         self.pid = self._told()
 
     def poll(self) -> int | None:
-        """The exit code, None while it runs."""
+        """Return the exit code, or None while the process runs."""
         with contextlib.suppress(subprocess.TimeoutExpired):
             self.wait(0)
         return self.returncode
@@ -78,7 +78,7 @@ class Forked:
         return self.returncode
 
     def send_signal(self, number: int) -> None:
-        """Signal it, if it still runs."""
+        """Send a signal to the process, if it still runs."""
         if self.poll() is None:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(self.pid, number)
@@ -110,7 +110,7 @@ def forked(
     netns: str = "",
     prelude: str = "",
 ) -> Forked | subprocess.Popen[bytes]:
-    """As `Popen`, for `python -m MODULE ARGUMENTS`. A fork in the namespace `netns` still sees the host's /sys.
+    """Start `python -m MODULE ARGUMENTS` like `Popen`. A fork in the namespace `netns` still sees the host's /sys.
     The fork runs the Python code `prelude` first.
     """
     environment = dict(os.environ if env is None else env)
@@ -131,7 +131,7 @@ def forked(
 
 @functools.cache
 def started() -> socket.socket:
-    """Return the fork socket."""
+    """Start the fork server once, and return the socket that sends requests to it."""
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with theirs:
         number = theirs.fileno()
@@ -219,12 +219,12 @@ def _import_all() -> None:
             if not module.name.endswith(("__main__", ".ray.bridge")):  # Ray is an extra
                 import_module(module.name)
     with contextlib.redirect_stdout(io.StringIO()):
-        import_module("bootstrap.cli.main").main(["version"])  # typer imports much only when it parses
+        import_module("bootstrap.cli.main").main(["version"])  # typer imports many modules only when it parses
 
 
 if __name__ == "__main__":
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the test runner, which stops everything in order
     _import_all()
     gc.collect()
-    gc.freeze()  # else the first collection of each fork would copy all of it
+    gc.freeze()  # otherwise each fork's first garbage collection would copy the whole heap
     serve(socket.socket(fileno=int(sys.argv[1])))

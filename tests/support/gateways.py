@@ -18,7 +18,7 @@ from mesh.protocol.agent_io import Pool, RunUsage
 
 
 class Run:
-    """An open run. `http` speaks to the gateway as an agent would."""
+    """A run that is open at the gateway. `http` sends requests to the gateway as an agent would."""
 
     def __init__(self, portal: BlockingPortal, gateway: Gateway, directory: Path, **options: Any) -> None:
         self.usage = (0, 0)

@@ -1,4 +1,4 @@
-"""Governed test federations: whole nodes in the small world that propose, vote and decide.
+"""Simulated federations whose queens govern: complete nodes in `small_world` that propose, vote and decide.
 
 sim = sim_of(4)                               # alpha to delta; every queen approves, unless a rule says otherwise
 decided = result(propose(sim, "beta"))        # a decision, as `zenmesh propose --wait` gives it
@@ -59,7 +59,7 @@ def voting(node: Node) -> bool:
 
 
 def propose(sim: SimFederation, name: str, action: str = "set_priority", **details: Any) -> Outcome:
-    """Ask the federation through one of its nodes, and wait for the decision."""
+    """Submit a proposal at the node `name`, and wait for the decision."""
     subject = "PRIORITY_CHANGE" if action == "set_priority" else "FEDERATION_POLICY"
     command = Propose(subject=subject, action=action, details=details or URGENT, deadline_s=20, wait=True)
     return sim.world.ask(sim[name], command, limit=60 * SECOND)
@@ -77,7 +77,7 @@ def result(outcome: Outcome) -> Mapping[str, Any]:
 
 
 def refused(outcome: Outcome) -> Failure:
-    """Assert and return a failure."""
+    """Assert that `outcome` is a failure, and return it."""
     assert isinstance(outcome, Failure), outcome
     return outcome
 
@@ -95,12 +95,11 @@ def decisions(sim: SimFederation, name: str) -> list[tuple[str, str]]:
 
 
 def everyone_at(sim: SimFederation, height: int) -> bool:
-    """All running nodes have a chain of this height."""
+    """Return True if the chain of every running node has this height."""
     return {node.context.chain.height for node in sim.nodes()} == {height}
 
 
 def swarm_hex(sim: SimFederation, name: str) -> str:
-    """The id of a swarm."""
     return sim.node(name).context.me.swarm.hex()
 
 

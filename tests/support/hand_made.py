@@ -47,7 +47,7 @@ from wire.ids import ZERO_DIGEST, Digest, sha256
 
 SWARMS = 3
 TERM = 1
-CAP = 4  # of each of an actor's tables with a configured limit
+CAP = 4  # the configured size limit of each of an actor's tables
 
 
 class Actor:
@@ -70,18 +70,18 @@ class Actor:
         self.roots: list[object] = []
         self.held: list[object] = []
         self.waiting: list[object] = []
-        self.beyond = 0  # the last own batch found behind a gap
+        self.beyond = 0  # the number of the last own batch that was found after a gap
         self.wall_ms = 1_000_000
         self.logs: dict[object, object] = {}
         self.lifecycle = Lifecycle.OPERATIONAL
         self.read_only = ""
         self.in_doubt = False
-        self.votes: list[bytes] = []  # found on the disk
+        self.votes: list[bytes] = []  # the votes that it read from its disk
         self.ballots: list[bytes] = []
         self.opening: bytes | None = None  # its current NEW_VIEW
         self.submitted = 0
         self.patience = 1_000_000
-        self.slowed = 1.0  # by how much its timeouts are longer
+        self.slowed = 1.0  # the factor by which its timeouts are stretched
         self.store = SimpleNamespace(doubt=Doubt.NONE)
 
     @property
@@ -197,14 +197,14 @@ class CheckerHarness:
 
 @dataclass(frozen=True, slots=True)
 class Signed:
-    """A row, with the head that proves it."""
+    """A log's row, with the signed head that proves it."""
 
     row: Row
     head: Head | None
 
 
 class Holds:
-    """These rows of a host's replicated state changed."""
+    """Trace event: these rows of a host's replicated state change."""
 
     def __init__(self, host: str, *rows: Row | Signed) -> None:
         self.host = host
@@ -223,7 +223,7 @@ class Holds:
 
 @dataclass(frozen=True, slots=True)
 class Persists:
-    """A record of a host is durable."""
+    """Trace event: a record of a host becomes durable."""
 
     host: str
     body: bytes
@@ -236,7 +236,7 @@ class Persists:
 
 @dataclass(frozen=True, slots=True)
 class Releases:
-    """An effect leaves a host."""
+    """Trace event: a host releases an effect, such as a message or a reply."""
 
     host: str
     effect: Effect
@@ -249,7 +249,7 @@ class Releases:
 
 @dataclass(frozen=True, slots=True)
 class Asks:
-    """A user asks a host."""
+    """Trace event: a user sends an operation to a host."""
 
     host: str
     request: int
@@ -261,7 +261,7 @@ class Asks:
 
 @dataclass(frozen=True, slots=True)
 class Steps:
-    """A host handled an event. `state` updates its actor first, and `chain` its chain."""
+    """Trace event: a host handles an event. First, `state` and `chain` set attributes of its actor and its chain."""
 
     host: str
     state: dict[str, object] = field(default_factory=dict)
@@ -279,7 +279,7 @@ class Steps:
 
 
 class Is:
-    """Sets a host's `robbed`, `rotten`, `byzantine` or `home`."""
+    """Trace event: sets a host's attribute `robbed`, `rotten`, `byzantine` or `home`."""
 
     def __init__(self, host: str, **plight: object) -> None:
         self.host, self.plight = host, plight
@@ -292,7 +292,7 @@ class Is:
 
 @dataclass(frozen=True, slots=True)
 class Restarts:
-    """A host has a new process."""
+    """Trace event: a host restarts with a new process."""
 
     host: str
 
@@ -303,7 +303,7 @@ class Restarts:
 
 @dataclass(frozen=True, slots=True)
 class Falls:
-    """A host is down."""
+    """Trace event: a host goes down."""
 
     host: str
 
@@ -314,7 +314,7 @@ class Falls:
 
 @dataclass(frozen=True, slots=True)
 class Reads:
-    """A host reads `value` where `owner` wrote `key`."""
+    """Trace event: from now on, `host` reads `value` under `key` in the memory of `owner`."""
 
     host: str
     owner: str
@@ -328,7 +328,7 @@ class Reads:
 
 
 class Ends:
-    """The liveness phase ends with these hosts as the core."""
+    """Trace event: the liveness phase ends. `core` names the hosts that must have converged."""
 
     def __init__(self, *core: str) -> None:
         self.core = core
@@ -353,7 +353,7 @@ def row(owner: str, seq: int, text: str = "batch", *, root: str = "state", flag:
 def batch_of(
     owner: str, seq: int, *, hlc: int = 0, root: str = "state", by: str = "", federation: bytes = _COLONY.federation
 ) -> bytes:
-    """A batch of `owner`, signed by the owner or by `by`."""
+    """Return a batch in the log of `owner`. The queen of `by` signs it, or the owner's queen if `by` is empty."""
     ops = batch.encode_ops([b"op"])
     header = Header(
         federation=federation,

@@ -2,7 +2,7 @@
 
     GovernedHarness(OneVote).play(Says("s1", PREPARE_A), Says("s1", PREPARE_B))
 
-The real `SafetyRules` sign the statements. A queen may have several instances.
+The real `SafetyRules` sign the statements. One queen may have several instances of them, to equivocate.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ PEER = HOMES["s2"].peer
 
 
 class StubChain:
-    """A stub chain that holds only `pages`, from the first height on."""
+    """A stub chain. `pages` holds its (block, certificate) pairs, from height 1 on."""
 
     def __init__(self, harness: CheckerHarness) -> None:
         self._harness = harness
@@ -125,7 +125,7 @@ def proposal(number: int, deadline_ms: int = NOW_MS + 60_000, proposer: str = "s
 
 
 def ballot(tx: bytes, voter: str, choice: Choice = Choice.APPROVE, weight: int = 1) -> bytes:
-    """A ballot on the proposal in a transaction."""
+    """Return a ballot transaction for the proposal in `tx`."""
     body = decode_tx(tx)
     assert isinstance(body, ProposalTx)
     asked = peek_proposal(body.proposal)
@@ -157,7 +157,7 @@ def mind(name: str) -> SafetyRules:
 
 @dataclass(frozen=True, slots=True)
 class Keeps:
-    """A queen's statement becomes durable."""
+    """Trace event: a queen's signed statement becomes durable."""
 
     host: str
     signed: Signed
@@ -169,7 +169,7 @@ class Keeps:
 
 @dataclass(frozen=True, slots=True)
 class Says:
-    """A queen sends a statement."""
+    """Trace event: a queen sends a signed statement."""
 
     host: str
     signed: Signed
@@ -180,7 +180,7 @@ class Says:
 
 @dataclass(frozen=True, slots=True)
 class Holds:
-    """A host holds one more block."""
+    """Trace event: a host appends a block to its chain."""
 
     host: str
     raw: bytes

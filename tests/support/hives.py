@@ -1,4 +1,4 @@
-"""Small hives made by hand, for quick tests. tests/interop/test_hives.py has the real ones."""
+"""Writes small claude-flow and ruflo hives for quick tests. tests/interop/test_hives.py uses the real programs."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def write(path: Path, value: object) -> Path:
 
 
 def claude_flow(directory: Path, rule: str = "majority") -> Path:
-    """The queen q and the workers a, b, c, d. The agent x is of a stopped swarm."""
+    """Write a claude-flow hive with the queen q and the workers a, b, c, d. The agent x is in a stopped swarm."""
     write(directory / ".hive-mind/config.json", {"version": "2.0.0", "defaults": {"consensusAlgorithm": rule}})
     for table in ("swarms (id, status)", "agents (id, swarm_id, type, role, status)", "tasks (agent_id, status)"):
         sql(directory / HIVE, f"CREATE TABLE {table}")
@@ -38,7 +38,7 @@ def claude_flow(directory: Path, rule: str = "majority") -> Path:
 
 
 def ruflo(directory: Path, decided: dict[str, str] | None = None) -> Path:
-    """A busy tester and an idle analyst."""
+    """Write a ruflo hive with a busy tester and an idle analyst."""
     history = [{"type": topic, "result": result} for topic, result in (decided or {}).items()]
     state = {"workers": ["a", "b"], "consensus": {"history": history}, "hiveToken": TOKEN}
     agents = {"a": {"agentType": "tester", "status": "busy"}, "b": {"agentType": "analyst", "status": "idle"}}
@@ -50,12 +50,12 @@ def ruflo(directory: Path, decided: dict[str, str] | None = None) -> Path:
 
 
 def store(directory: Path, namespace: str, key: str, value: object) -> None:
-    """Store a value in a `ruflo`."""
+    """Store a value in the memory of a hive that `ruflo` wrote."""
     statement = "INSERT OR REPLACE INTO memory_entries (namespace, key, content, updated_at) VALUES (?, ?, ?, ?)"
     text = value if isinstance(value, str) else json.dumps(value)
     sql(directory / MEMORY, statement, namespace, key, text, 1000 * time.time())
 
 
 def stored(directory: Path, namespace: str) -> dict[str, str]:
-    """Read a namespace of a `ruflo`."""
+    """Read one namespace from the memory of a hive that `ruflo` wrote."""
     return dict(sql(directory / MEMORY, "SELECT key, content FROM memory_entries WHERE namespace = ?", namespace))

@@ -1,4 +1,4 @@
-"""A home behind a real router, Debian's miniupnpd on nftables, and a host outside. All are namespaces.
+"""A home network behind a real router (Debian's miniupnpd on nftables) and a host outside, in network namespaces.
 
     10.77.0.1 (inside 0), 10.77.0.2 (inside 1) -- 10.77.0.3 router 11.0.0.1 -- 11.0.0.2 (outside)
 
@@ -36,7 +36,7 @@ table inet filter {
 
 
 class HomeRouter:
-    """`inside` has two machines and the router, and `outside` one machine."""
+    """A NAT router between two LANs. `inside` has two machines and the router, and `outside` has one machine."""
 
     def __init__(self, directory: Path, inside: Lan, outside: Lan) -> None:
         self.inside, self.outside, self._directory = inside, outside, directory
@@ -51,7 +51,7 @@ class HomeRouter:
             command("ip", "-n", name, "route", "replace", "default", "via", inside.ipv4(_ROUTER))
 
     def start(self, protocol: str, address: str = PUBLIC) -> None:
-        """Start or restart it with one protocol, this outside address, and no mappings."""
+        """Start or restart the router with one port mapping protocol, this outside address, and no mappings."""
         if self._process is not None:
             self._process.kill()
             self._process.wait()
@@ -81,6 +81,6 @@ class HomeRouter:
 
 @contextmanager
 def home_router(directory: Path) -> Iterator[HomeRouter]:
-    """The network, with a router that is not started yet."""
+    """Create both LANs, and yield their router, which is not started yet."""
     with Lan(3, ipv6=False) as inside, Lan(1, ipv6=False, dhcp=False, site=1) as outside:
         yield HomeRouter(directory, inside, outside)

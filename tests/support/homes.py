@@ -1,4 +1,4 @@
-"""A small home with everything in it, for tests that damage, copy, lock or move it."""
+"""Creates a small home with every kind of file, for tests that damage, copy, lock or move a home."""
 
 from __future__ import annotations
 

@@ -57,7 +57,7 @@ def varint(number: int) -> bytes:
 
 
 def prefixed(content: bytes) -> bytes:
-    """`content` after its length."""
+    """Return `content` with its length as a varint prefix."""
     return varint(len(content)) + content
 
 
@@ -89,7 +89,7 @@ class Attacker:
         return await self.muxer.open_stream()
 
     async def speak(self, protocol: str) -> INetStream:
-        """A stream on which the victim has accepted `protocol`."""
+        """Open a stream, and negotiate `protocol` with the victim."""
         return await self.bare.host.new_stream(self.victim, [TProtocol(protocol)])
 
     async def send_rpc(self, *rpcs: bytes) -> None:
@@ -99,7 +99,7 @@ class Attacker:
             await stream.write(prefixed(rpc))
 
     async def frame(self, kind: int, flags: int, stream_id: int, length: int, content: bytes = b"") -> None:
-        """Write one Yamux frame as it is."""
+        """Write one Yamux frame without validating it."""
         await self.muxer._write_frame(struct.pack(YAMUX_HEADER_FORMAT, 0, kind, flags, stream_id, length) + content)
 
     async def flood_streams(self, count: int) -> None:
@@ -126,11 +126,11 @@ class Attacker:
         return streams
 
     def go_deaf(self) -> None:
-        """Never again read from the connection, so that TCP holds the victim's writes back."""
+        """Stop reading from the connection, so that TCP backpressure blocks the victim's writes."""
         self.muxer.secured_conn.read = _never
 
     async def wait_thrown_out(self) -> None:
-        """Until the victim has closed every connection to us."""
+        """Wait until the victim has closed every connection to the attacker."""
         while self.connected:
             await self.muxer.event_shutting_down.wait()
 
@@ -144,7 +144,7 @@ async def _never(*_: object) -> bytes:
 async def connected_attacker(
     address: str, topic: str = "topic", *, seed: int = 66, keys: KeyPair | None = None
 ) -> AsyncIterator[Attacker]:
-    """A stranger connected to the victim at `address` (with /p2p/…)."""
+    """Connect a stranger to the victim at `address`, which ends in /p2p/…, and yield it."""
     async with bare_host(keys or ed25519_keys(seed)) as bare:
         yield Attacker(bare, await bare.connect(address), topic)
 
@@ -154,7 +154,7 @@ Strike = Callable[[Attacker], Awaitable[None]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Malformed:
-    """Messages that no honest peer sends. They are `deadly` if they crash a stock py-libp2p host."""
+    """An attack with malformed messages. `deadly` is true if it crashes a stock py-libp2p host."""
 
     strike: Strike
     deadly: bool = False
@@ -251,7 +251,7 @@ def prune_with_exchange(topic: str, decoy: BareHost, addresses: Iterable[str]) -
 
 
 def signed_by(number: int, topic: str, data: bytes = b"x") -> bytes:
-    """An RPC with one message whose author is a key made for the purpose, properly signed."""
+    """Return an RPC with one validly signed message. The author's key is derived from `number`."""
     keys = libp2p.create_identity_from_seed(number.to_bytes(32, "big"))
     author = ID.from_pubkey(keys.public_key).to_bytes()
     message = rpc_pb2.Message(from_id=author, data=data, seqno=b"12345678", topicIDs=[topic])

@@ -28,18 +28,18 @@ from wire.frame import LENGTH_SIZE, encode_frame, pack_message
 from wire.types import KIB, Channel, ContentType, MessageType
 
 HOUR_MS = 3_600_000
-TURN_S = 0.05  # between two attempts, where a higher rate proves nothing more
+TURN_S = 0.05  # the pause between two attempts; a higher rate would prove nothing more
 STRANGERS = 24
 IDLE_CONNECTIONS = 400
-COSTLY = 3 * BURST  # messages in one RPC: a flood by itself, however slowly this process runs
+COSTLY = 3 * BURST  # messages in one RPC: enough to exceed the rate limit, however slowly this process runs
 Stroke = Callable[["Rogue"], Awaitable[None]]
 
 
-# One attempt of each kind; the loop in `main` repeats it
+# Each function makes one attempt of its attack. The loop in `main` repeats it.
 
 
 async def garbage(rogue: Rogue) -> None:
-    """Random bytes instead of a handshake, of a protocol name, and of a frame."""
+    """Send random bytes in place of a handshake, a protocol name, and a frame."""
     async with await tcp_to(rogue.address) as raw:
         await raw.send_all(os.urandom(KIB))
     stream = await rogue.attacker.stream()
@@ -114,7 +114,7 @@ async def silence(rogue: Rogue) -> None:
 
 
 async def lies_in_hello(rogue: Rogue) -> None:
-    """A member that claims to be another one."""
+    """Send a HELLO that claims to come from another member."""
     await rogue.greet(rogue.inviter.swarm)
 
 
@@ -147,13 +147,13 @@ async def gossip_flood(rogue: Rogue) -> None:
 
 
 async def stranger_flood(rogue: Rogue) -> None:
-    """A stranger that sends more than it may."""
+    """Send large frames as a stranger, faster than the limit for strangers allows."""
     lane = await rogue.attacker.speak(Channel.MESH)
     await _for_ever(lane, encode_frame([pack_message(999, os.urandom(256 * KIB))]))
 
 
 async def streams(rogue: Rogue) -> None:
-    """Open streams without end."""
+    """Open 1,000 streams, and wait until the victim disconnects."""
     await rogue.attacker.flood_streams(1000)
     await rogue.attacker.wait_thrown_out()
 
@@ -216,7 +216,7 @@ def tell(line: str) -> None:
 
 
 async def main(attack: str, address: str, ticket: Ticket | None) -> None:
-    """Connect, attack, and reconnect."""
+    """Connect and attack. Without a ticket, reconnect with a new identity after each disconnect."""
     came_in = False
     keys = new_keys()
     while True:

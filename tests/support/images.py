@@ -1,11 +1,11 @@
 """Snapshots of an idle world: a slow setup runs once, and every test gets its own copy.
 
 An image is a pickle that includes closures, because timers and messages in flight are closures. Classes, modules and
-plain functions are shared. The `anchors` keep their identity and receive the image's state.
+plain functions are shared. The `anchors` are the root objects: a restore changes them in place.
 
-image = Image.of(anchors)                 # of the state that they have
-image.restore(others)                     # others, made in the same way, have it now, too
-once(sim.found, anchors)                  # run it, or restore what it led to from the same state
+image = Image.of(anchors)                 # capture their current state
+image.restore(others)                     # copy that state into other anchors of the same kind
+once(sim.found, anchors)                  # run it, or restore its cached result for the same state
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class Image:
         return cls(out.getvalue(), tuple(writer.shared))
 
     def restore(self, anchors: Sequence[object]) -> None:
-        """Give these the state of the image."""
+        """Overwrite the state of `anchors` with the image's state."""
         reader = _Reader(io.BytesIO(self.state))
         reader.known = (*anchors, *self.shared)
         for anchor, state in zip(anchors, reader.load(), strict=True):
@@ -60,7 +60,7 @@ class Memory:
 
 
 def once(act: Callable[[], None], anchors: Sequence[object], *arguments: object) -> None:
-    """Run `act`, or restore its cached result. It must depend only on `anchors` and the arguments."""
+    """Run `act`, or restore the cached state after it. `act` must depend only on `anchors` and `arguments`."""
     try:
         before = (Image.of(anchors), arguments) if Memory.wanted else None
     except _NO_IMAGE:

@@ -27,14 +27,14 @@ from typing import NamedTuple, Self
 class _Page(NamedTuple):
     body: bytes
     type: str
-    package: str = ""  # set if the page is its archive
+    package: str = ""  # set if the page is a package's archive
 
 
 class Index:
     """A package index that serves inside a `with` block. `host` is for --allow-host."""
 
     def __init__(self) -> None:
-        self.downloads: Counter[str] = Counter()  # of archives, by package
+        self.downloads: Counter[str] = Counter()  # the number of archive downloads, by package
         self.requests: list[str] = []  # all paths that were asked for
         self._pages: dict[str, _Page] = {}
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), _handler(self))

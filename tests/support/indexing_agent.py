@@ -2,8 +2,8 @@
 
     python indexing_agent.py DIRECTORY
 
-`DIRECTORY/booked` has the files, a line each. While it works, it holds the lock of `DIRECTORY/runner`; if another one
-does, too, it says so in `DIRECTORY/twice`. It keeps what it has found, and ends when it is told to drain.
+`DIRECTORY/booked` lists the files, one a line. The agent locks `DIRECTORY/runner` while it works, and creates
+`DIRECTORY/twice` if another process has that lock. It saves its partial results, and exits when told to drain.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Helpers for tests of lenders in the small world: placing a task, speaking for agents, and watching messages."""
+"""Helpers for tests of simulated lenders: they place tasks, fake agents' reports, and record messages."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def pass_days(sim: SimFederation, days: float) -> None:
 
 
 def needed(sim: SimFederation, name: str) -> set[bytes]:
-    """The directories that the next sweep would keep."""
+    """Return the root hashes of the directories that the next sweep of the chunk store would keep."""
     finders = sim.node(name).services.find(Transfers)._finders
     return {root for find in finders.values() for root in find(sim.world.now)}
 

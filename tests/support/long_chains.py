@@ -1,7 +1,7 @@
 """Long chains for tests of state sync: votes, decisions, epochs, creators and queens.
 
-story = Story(epochs=3, calm=20)          # a governed chain: so many epochs, so many calm blocks in each
-records = story.course(height)            # as another member serves it
+story = Story(epochs=3, calm=20)          # a governed chain of 3 epochs, each with 20 ordinary blocks
+records = story.course(height)            # what a member sends to a node at `height` for state sync
 """
 
 from __future__ import annotations
@@ -39,12 +39,12 @@ class Story:
             self.decide()
 
     def decide(self) -> None:
-        """Add a proposal. Earlier ones are approved in order, some blocks later."""
+        """Append a block with a proposal and its ballots. Two of three proposals get the ballots of all members."""
         self._number += 1
         harness, names = self.harness, self.harness.order
         tx, raw = proposal_tx(harness.federation, names[self._number % len(names)], self._number, harness.wall_ms)
         ballots = [ballot_tx(harness.federation, name, self._number, raw) for name in names]
-        half = ballots if self._number % 3 else ballots[:1]  # every third stays open, and expires
+        half = ballots if self._number % 3 else ballots[:1]  # every third proposal stays open, and expires
         self.grow(tx, *half)
 
     def renew(self, number: int) -> None:
@@ -59,7 +59,7 @@ class Story:
         self.states[self.chain.height] = self.chain.state
 
     def fresh(self) -> Chain:
-        """Another node's chain, of height 0."""
+        """Return a new chain with the same genesis and no blocks."""
         return Chain.from_genesis(self.chain.genesis.raw)
 
     def course(self, height: int = 0) -> list[Record]:
@@ -70,7 +70,7 @@ class Story:
         return self.states[height].hash
 
     def sync_to(self, height: int, *, whole: bool = True) -> Record:
-        """A state sync to just before `height`."""
+        """Return a state sync record: the block at `height`, its certificate, and the state before that block."""
         ((block, certificate),) = self.chain.blocks(height, 0)
         return Record(block, certificate, encode(self.states[height - 1], whole=whole))
 

@@ -1,4 +1,4 @@
-"""Run other people's programs where they cannot call home: loopback only, a clean environment, a scratch home.
+"""Runs third-party programs without internet access: loopback only, a clean environment, and a scratch home.
 
     subprocess.run(loopback_only(["claude", "-p", prompt], home=tmp_path, path=npm.coding_agents(), model=model))
 

@@ -1,4 +1,4 @@
-"""A legacy federation of whole nodes in the small world. Its creator alpha governs, and may never return.
+"""A simulated federation from before consensus: its creator alpha governs alone, and may never return.
 
 sim = of_before("beta", "gamma", "delta")        # all are down
 start(sim, "beta", "gamma", "delta")             # updated, and ready to govern
@@ -16,12 +16,12 @@ READY = NodeConfig(govern_patience=60 * SECOND, voting=VotingPolicy(default=Choi
 
 
 def of_before(*names: str) -> SimFederation:
-    """A legacy federation in which alpha wrote a value and all nodes stopped."""
+    """Return a federation that alpha governs alone. Alpha has written a value, and all nodes are stopped."""
     sim = SimFederation("alpha", *names, config=CREATORS_RULE)
     sim.form()
     sim.world.ask(sim["alpha"], MemoryPut(key="plan", value=b'"by alpha"'))
     sim.settle()
-    sim.world.run(30 * SECOND)  # all know where the others are
+    sim.world.run(30 * SECOND)  # let every node learn the others' addresses
     for host in sim.hosts.values():
         sim.world.stop(host)
     return sim

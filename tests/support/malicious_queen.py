@@ -50,13 +50,13 @@ def two_proposals(message: bytes, key: SigningKey) -> Iterator[bytes]:
 
 
 def two_ballots(message: bytes, key: SigningKey) -> Iterator[bytes]:
-    """Send both a yes and a no."""
+    """Follow each of the queen's own ballots with one for the opposite choice."""
     yield message
     yield from _ballot(message, key, opposite)
 
 
 def boasts(message: bytes, key: SigningKey) -> Iterator[bytes]:
-    """Send a ballot that claims more weight than all others."""
+    """Replace each of the queen's own ballots with one that claims more weight than all others have."""
     yield from list(_ballot(message, key, heavy)) or [message]
 
 
@@ -86,7 +86,7 @@ def _packed(kind: MessageType, body: PrePrepare) -> bytes:
 
 
 class EquivocatingNetwork(CorruptingNetwork):
-    """Changes outgoing messages deterministically; gossip has no votes."""
+    """Passes each direct message through `lie`, deterministically. Gossip stays unchanged: it carries no votes."""
 
     def __init__(self, network: Network, lie: Lie, key: SigningKey) -> None:
         super().__init__(network, Rng(0), 0.0)

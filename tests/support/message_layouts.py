@@ -1,4 +1,4 @@
-"""The layout and the bounds of each message, as a version sends it to the nodes of df3967e.
+"""Lists the layout and the bounds of each message that a version sends to nodes of commit df3967e.
 
 `PYTHONPATH=ROOT python -P message_layouts.py` prints those of the version in ROOT as JSON.
 """

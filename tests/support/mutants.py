@@ -128,7 +128,7 @@ class Copy:
                 shutil.copy2(ROOT / name, root / name)
 
     def killer(self, mutant: Mutant, command: str) -> str | None:
-        """Run the command on a mutant, and return its failure or None."""
+        """Run the command on a mutant. Return its last line of output if it fails, or None if the mutant survives."""
         limit_s = self._limits.get(command) or self._measured(command)
         file = self.root / mutant.path
         text, stat = file.read_text(), file.stat()

@@ -4,7 +4,7 @@ arrival = Arrival(members=3, keys=40, line=200_000)
 arrival.start()
 while not arrival.in_step:
     arrival.step()
-arrival.ratio                                    # 1 where the line was used in full
+arrival.ratio                                    # 1 if the link's whole bandwidth was used
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class Arrival:
             self.write({f"k{key}": VALUE for key in range(keys)})
         self.world.run_until(self.sim.equal)
         self.need = members * keys * len(VALUE) * SECOND // line
-        self.shown = [0.0]  # its progress, step by step
+        self.shown = [0.0]  # the newcomer's progress (0 to 1) after each step
 
     def write(self, values: dict[str, bytes]) -> None:
         """Write these values at every running member."""
@@ -66,7 +66,7 @@ class Arrival:
 
     @property
     def ratio(self) -> float:
-        """The time taken, relative to the logs' pure transfer time."""
+        """The time taken, divided by the time that the link needs to transfer the logs."""
         return self.took / self.need
 
     @property
@@ -86,5 +86,5 @@ class Arrival:
 
     @property
     def blamed(self) -> int:
-        """Offences that the newcomer saw in others."""
+        """The number of offences that the newcomer has recorded against its peers."""
         return sum(record.kind is TraceKind.OFFENCE for record in self.late.trace)

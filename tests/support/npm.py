@@ -18,7 +18,7 @@ INSTALL_S = 900
 
 @cache
 def node_directory() -> Path:
-    """The first directory with a Node.js that is new enough: on the PATH, or `node/bin` of the cache."""
+    """Return the first directory on the PATH, or else `node/bin` of the cache, with a Node.js that is new enough."""
     for directory in (*os.get_exec_path(), CACHE / "node" / "bin"):
         if node := shutil.which("node", path=directory):
             version = subprocess.run([node, "--version"], capture_output=True, text=True, check=True).stdout
@@ -50,11 +50,11 @@ def install(name: str, *packages: str, scripts: bool = False) -> str:
 
 
 def coding_agents() -> str:
-    """A PATH with the agents of all presets. The install script of opencode links its binary."""
+    """Install the agents of all presets, and return a PATH. Install scripts run: opencode's links its binary."""
     return install("coding-agents", *(f"{one.package}@{one.version}" for one in PRESETS.values()), scripts=True)
 
 
 def claude_code() -> Path:
-    """The program `claude`, which comes with its ACP agent."""
+    """Return the path of the program `claude`, which the package of its ACP agent installs."""
     coding_agents()
     return min((CACHE / "coding-agents").glob("node_modules/@anthropic-ai/claude-agent-sdk-*/claude"))

@@ -1,7 +1,7 @@
 """Three homes of one federation from a version without consensus, for upgrade tests.
 
     alpha, beta, gamma = unpack(directory)      # stopped, as they were left; `expected()` says what is in them
-    alpha, beta, gamma = unpack(directory, days=400)       # their nodes' clocks show that many days after
+    alpha, beta, gamma = unpack(directory, days=400)       # their clocks show 400 days after their creation
 
 `elders/homes.tar.gz` holds them, with all their keys: **they are for tests only, and known to everybody.**
 `python -m tests.support.old_homes` made them with the code of `COMMIT`, the last one without consensus. It needs the
@@ -9,9 +9,9 @@ repository's history, and makes different homes each time. Their clock showed th
 later, because a certificate lasts a year. Their history:
 
 - alpha founded the federation `elders`, and let beta and gamma in;
-- all wrote, gamma removed something again;
-- beta began a second term, and wrote in that, too;
-- gamma, whose journal has the least size, wrote until its state was in snapshots, was killed, and started again.
+- all wrote values, and gamma removed one of its own;
+- beta began a second term, and wrote more values;
+- gamma, with the smallest journal limit, wrote until its state was in snapshots, was killed, and started again.
 """
 
 from __future__ import annotations
@@ -80,14 +80,14 @@ def expected() -> dict[str, Any]:
 
 
 def make() -> None:
-    """Build the old code from the history and have it make the homes."""
+    """Check out the old version from git's history, and run it to create the homes."""
     with tempfile.TemporaryDirectory() as temporary:
         place = Path(temporary)
         code = place / "code"
         subprocess.run(["git", "worktree", "add", "--quiet", "--detach", str(code), COMMIT], check=True)
         try:
             os.environ["PYTHONPATH"] = _clock(place / "clock", _BEGAN_S)
-            os.chdir(code)  # `python -m bootstrap.cli` is the old one here
+            os.chdir(code)  # here `python -m bootstrap.cli` runs the old version
             _live(place / "homes")
         finally:
             os.chdir(_PLACE)
@@ -96,7 +96,7 @@ def make() -> None:
 
 
 def _live(directory: Path) -> None:
-    """Play the three homes' history."""
+    """Create the three homes, and perform the steps that the module's docstring lists."""
     directory.mkdir()
     with Federation(directory) as federation:
         alpha, beta, gamma = homes = [federation.home(name).init() for name in NAMES]

@@ -1,4 +1,4 @@
-"""Merkle tries as the documents define them, in a few lines and with nothing but SHA-256."""
+"""A minimal Merkle trie that follows the protocol documents and uses only SHA-256."""
 
 from __future__ import annotations
 
@@ -24,7 +24,6 @@ def trie_nodes(entries: Mapping[bytes, bytes], prefix: str = "") -> dict[str, by
 
 
 def trie_root(entries: Mapping[bytes, bytes]) -> bytes:
-    """The root hash."""
     return trie_nodes(entries).get("", _tagged(b"empty"))
 
 

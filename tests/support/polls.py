@@ -1,8 +1,8 @@
 """Asks real nodes for decisions, and reads their votes from the journals, where each is saved before it is sent.
 
-polls.ask(home, 1)          # until the answer is a decision, whatever happens to the node meanwhile
-polls.read(home)            # after each kill: it said nothing else than before in the same place
-polls.check(home)           # in the end: it has every decision that was acknowledged to anybody
+polls.ask(home, 1)          # propose, and retry until a decision arrives, even across restarts
+polls.read(home)            # after each kill: assert that no vote conflicts with an earlier one
+polls.check(home)           # in the end: assert that it has every acknowledged decision
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ PATIENCE_S = 90.0
 
 
 def journal(home: Home) -> list[bytes]:
-    """Its segments as they are on the disk."""
+    """Return the bytes of each journal segment on the node's disk."""
     return [path.read_bytes() for path in sorted((home.directory / "state").glob("journal-*.log"))]
 
 
@@ -43,14 +43,14 @@ class VoteRecords:
     said: dict[tuple[object, ...], bytes] = field(default_factory=dict)
 
     def ask(self, home: Home, number: int) -> None:
-        """Propose, until the answer is a decision."""
+        """Submit a proposal, and retry until the node returns a decision."""
         details = {"kind": "task", "target": f"t{number}", "priority": "high"}
         asked = {"subject": "PRIORITY_CHANGE", "action": "set_priority", "details": details, "wait": True}
         for _ in patiently(PATIENCE_S):
             try:
                 self.acknowledged.append(home.call("propose", {**asked, "deadline_s": 60}))
             except (ZenmeshError, OSError):
-                continue  # it has just started, or cannot reach a quorum
+                continue  # the node has just started, or cannot reach a quorum
             return
 
     def read(self, home: Home) -> None:
@@ -59,7 +59,7 @@ class VoteRecords:
             assert self.said.setdefault((home.name, *place), body) == body, f"{home.name} said two things as {place}"
 
     def check(self, home: Home) -> None:
-        """Assert that its log has each acknowledged decision."""
+        """Assert that the node's chain has each acknowledged decision."""
         self.read(home)
         rows = {row["proposal"]: row for row in home.call("decisions")["decisions"]}
         for one in self.acknowledged:

@@ -1,6 +1,6 @@
-"""An agent that posts letters: each must be posted once, whatever is killed meanwhile.
+"""An agent that posts letters as effects: each must be posted exactly once, even if processes are killed.
 
-A letter is posted by a line in the file that `$LETTERS` names. Its task names the letters and how long each takes.
+Posting appends a line to the file that `$LETTERS` names. The task names the letters and how long each takes.
 """
 
 from __future__ import annotations

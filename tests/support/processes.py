@@ -7,11 +7,11 @@
         beta.kill()
 
 `Home` is a home directory and the commands that work on it; it holds the running process, if any. `wait_until` asks
-the control socket until a condition holds and shows the log of the node when it does not. Whatever a `Federation`
-started it kills at its end.
+the control socket until a condition holds and shows the log of the node when it does not. A `Federation` kills its
+nodes when its block ends.
 
 In tests, commands and nodes are forks of a process that has imported all they need (`tests.support.forking`). Tests
-about the real command, and benchmarks, start it: `launch=subprocess.Popen`.
+about the real command, and benchmarks, start new processes: `launch=subprocess.Popen`.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _COMMAND_S = 60.0
 _STOP_S = 10.0
 _POLL_S = 0.02
 _IN_TESTS = "PYTEST_VERSION" in os.environ
-_LONGEST_POLL_S = 0.2 if _IN_TESTS else _POLL_S  # a status costs 3 ms of CPU, but benchmarks time their waits
+_LONGEST_POLL_S = 0.2 if _IN_TESTS else _POLL_S  # a status costs 3 ms of CPU, but benchmarks need exact times
 _LOG_TAIL = 4000
 
 Status = dict[str, Any]
@@ -100,7 +100,7 @@ class Home:
         self._log: IO[bytes] | None = None
 
     def cli(self, *arguments: str, check: bool = True) -> Ran:
-        """`zenmesh ARGUMENTS --home THIS --json`."""
+        """Run `zenmesh ARGUMENTS --home HOME --json`."""
         return zenmesh(*arguments, "--home", str(self.directory), "--json", check=check)
 
     def cli_text(self, *arguments: str) -> str:
@@ -112,7 +112,7 @@ class Home:
         return self
 
     def configure(self, **settings: object) -> Home:
-        """Change fields of config.toml; those of a table as a dict. A node reads them when it starts."""
+        """Change fields of config.toml. Pass a table's fields as a dict. The node reads them when it starts."""
         file = self.directory / "config.toml"
         values = tomllib.loads(file.read_text())
         for name, value in settings.items():
@@ -121,7 +121,7 @@ class Home:
         return self
 
     def lend(self, **pool: object) -> Home:
-        """Give it a pool of agents, by the fields of an `[[agents]]` table."""
+        """Add a pool of agents to config.toml, as an `[[agents]]` table with these fields."""
         lines = [f"{name} = {json.dumps(value)}" for name, value in pool.items()]
         with (self.directory / "config.toml").open("a") as file:
             file.write("\n".join(["", "[[agents]]", *lines, ""]))
@@ -185,7 +185,7 @@ class Home:
         return self.process
 
     def call(self, operation: str, fields: Mapping[str, object] | None = None) -> dict[str, Any]:
-        """Ask the node's control socket directly: a hundred times quicker than a command."""
+        """Call an operation on the node's control socket, which is a hundred times quicker than a command."""
         return Client(find_socket(self.directory), timeout_s=30.0).call(operation, fields)
 
     def metrics(self) -> dict[str, float]:
@@ -195,7 +195,7 @@ class Home:
         return {name.removeprefix("zenmesh_"): float(number) for name, number in rows}
 
     def status(self) -> Status:
-        """`zenmesh status`, by the socket."""
+        """Return the result of `zenmesh status`, read through the control socket."""
         return self.call("status")
 
     def put(self, key: str, value: object, *, replicated: bool = False) -> None:
@@ -203,7 +203,7 @@ class Home:
         self.call("memory/put", {"key": key, "value": value, "replicated": replicated})
 
     def get(self, key: str) -> dict[str, Any]:
-        """`{swarm: value}`; empty when nobody has the key."""
+        """Return the values of `key` as `{swarm: value}`. The result is empty if no swarm has the key."""
         try:
             values: dict[str, Any] = self.call("memory/get", {"key": key})["values"]
             return values
@@ -285,8 +285,8 @@ class Federation:
         agents: Mapping[str, Mapping[str, object]] | None = None,
         **settings: object,
     ) -> list[Home]:
-        """Nodes with these names, in one federation created by the first, all OPERATIONAL and agreeing. `agents` has
-        a pool for some of them."""
+        """Start a federation of these swarms, and wait until all are OPERATIONAL and agree. The first is the creator.
+        `agents` maps a swarm's name to the fields of its pool."""
         homes = [self.home(name).init().configure(**settings) for name in names]
         for home in homes:
             if agents and home.name in agents:
@@ -313,13 +313,13 @@ class Federation:
 
 
 def all_vote(status: Status) -> bool:
-    """Wait until the queens govern and each has a vote."""
+    """Return True if the status shows that the queens govern and every member has a vote."""
     queens = status["consensus"]["governed_by"] == "queens" and status["consensus"]["voting"]
     return queens and all(row["state"] == "ACTIVE" for row in status["members"])
 
 
 def agree(homes: Sequence[Home], timeout_s: float = 60.0) -> str:
-    """Wait until all show the same state root and height. Return the root."""
+    """Wait until all nodes show the same state root and height. Return the root."""
     seen: list[tuple[Any, Any]] = []
     for _ in patiently(timeout_s, _LONGEST_POLL_S):
         statuses = [home.status() for home in homes]
@@ -331,7 +331,7 @@ def agree(homes: Sequence[Home], timeout_s: float = 60.0) -> str:
 
 
 def patiently(timeout_s: float, longest_pause_s: float = _POLL_S) -> Iterator[None]:
-    """Yield the turns of a polling loop, at least two. The pause between them grows with the time waited."""
+    """Drive a polling loop: yield until the timeout, at least twice. The pauses grow with the time waited."""
     began = time.monotonic()
     yield
     while (waited := time.monotonic() - began) < timeout_s:

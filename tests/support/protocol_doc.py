@@ -1,22 +1,22 @@
 """Generates parts of the protocol's documents from the code: tables, layouts of messages, a worked example.
 
-A document holds tables between two comments, wholly from `protocol_tables` and its neighbours:
+The generators in `TABLES` write everything between two comments like these:
 
     <!-- table registry -->
     <!-- end -->
 
 The layouts of structs stand in fences of the language `layout`, one struct after another. Names, types and order come
-from the code, the words from the author:
+from the code, and the descriptions from the author:
 
-    SyncTree  a note about all of it
+    SyncTree  a note about the whole struct
       swarm   bytes16
       term    uint
-      seq     uint         as in the request       with words, unless the name says all (`COMMON`)
+      seq     uint         as in the request       a description, unless the name is clear (`COMMON`)
       nodes?  [TreeNode]   …                       a field that may be missing
       …                                            later versions may add fields
 
-`rewritten` gives a document with all this as it should be. `EXAMPLE` holds the named bytes of `protocol_examples`. To
-bring all of it up to date after a change:
+`rewritten` returns a document with up-to-date blocks. `EXAMPLE` holds the named bytes of `protocol_examples`. To
+update all documents and the example after a change:
 
     python -m tests.support.protocol_doc
 """
@@ -60,7 +60,7 @@ _SPOKEN = (
     *(messages, work_messages, migration_messages, manifest, sync, admission, blocks, certificates, genesis),
     *(snapshot, tickets, batch, ops, bft, proposals, accusations, permits),
 )
-_CALLED: dict[type, str] = {  # what has no name of its own
+_CALLED: dict[type, str] = {  # structs that have another name in the documents
     genesis._Body: "Genesis",
     tickets._Body: "Ticket",
     ops._Entry: "StateEntry",
@@ -90,14 +90,14 @@ _WIDTH = 118
 
 
 def documents() -> list[Path]:
-    """Every page with such blocks."""
+    """Return the pages that contain a generated table or a layout."""
     pages = {path: path.read_text() for path in sorted((ROOT / "docs").rglob("*.md"))}
     return [path for path, text in pages.items() if _BLOCK.search(text) or _FENCE.search(text)]
 
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """One block of a document."""
+    """A generated table or a struct's layout in a document."""
 
     kind: str
     name: str
@@ -105,7 +105,7 @@ class Block:
 
     @property
     def expected(self) -> str:
-        """The text that the code asks for."""
+        """The text that the block must have, generated from the code."""
         if self.kind == "table":
             return TABLES[self.name]()
         return layout(self.name, *words(self.text))
@@ -126,7 +126,7 @@ def _layouts(fence: str) -> Iterator[Block]:
 
 
 def rewritten(text: str) -> str:
-    """`text` with every block as it should be."""
+    """Return `text` with every table and layout regenerated."""
 
     def anew(match: re.Match[str]) -> str:
         block = Block(*match.groups())
@@ -147,7 +147,7 @@ def words(text: str) -> tuple[str, dict[str, str]]:
     note = head.partition("  ")[2].strip()
     told: dict[str, str] = {}
     for line in rest.splitlines():
-        if line.startswith("   "):  # goes on from the line before
+        if line.startswith("   "):  # continues the previous line
             last = next(reversed(told))
             told[last] = f"{told[last]} {line.strip()}".strip()
         elif line.strip() not in ("", "…"):
@@ -157,7 +157,7 @@ def words(text: str) -> tuple[str, dict[str, str]]:
 
 
 def layout(name: str, note: str, written: Mapping[str, str]) -> str:
-    """The fields of the struct `name`, aligned."""
+    """Format the struct `name` in aligned columns, with its `note` and the field descriptions in `written`."""
     info = inspect.type_info(STRUCTS[name])
     assert isinstance(info, inspect.StructType)
     assert info.array_like, "on the wire everything is a positional array"
@@ -211,7 +211,7 @@ def type_text(kind: Any) -> str:
 
 
 def _one_of(values: Iterable[object]) -> str:
-    """The values that a field takes: text stands in quotes."""
+    """Format the allowed values of a field. Strings are quoted."""
     return "one of " + ", ".join(f'"{value}"' if isinstance(value, str) else f"{value}" for value in values)
 
 
@@ -233,7 +233,7 @@ def _number(value: int | None) -> str:
 
 
 def example() -> str:
-    """The steps of the example with their values; bytes as hex."""
+    """Return the worked example as JSON: each step with its values, and bytes as hex."""
     steps = {
         step: {"about": ABOUT[step]}
         | {name: value.hex() if isinstance(value, bytes) else value for name, value in values().items()}

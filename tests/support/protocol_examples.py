@@ -136,7 +136,7 @@ def _tickets() -> Values:
 
 
 def _block() -> Values:
-    """Both admissions: the JOIN, and the PROMOTE that follows it."""
+    """Return the example's two blocks that admit beta: the JOIN, and the PROMOTE that follows it."""
     chain = Chain.from_genesis(_chain().genesis.raw)
     ticket = _ticket()
     transaction = join_tx(ticket.grant, _joiner_certificate(), seal_join(ticket, _joiner_certificate()))
@@ -192,7 +192,7 @@ def _batch() -> Values:
 
 
 def _trie() -> Values:
-    """Seventeen entries: one more than a bucket holds."""
+    """Return the example values of a trie with 17 entries, which is one more than a bucket holds."""
     items = [(sha256(b"path %d" % n), sha256(b"digest %d" % n)) for n in range(17)]
     by_path = sorted(items)
     return {

@@ -24,7 +24,7 @@ def aligned(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     return "\n".join(["```text", *(line.rstrip() for line in lines), "```", ""])
 
 
-_LAYOUTS: dict[str, dict[MessageType, str]] = {  # by the page that has them
+_LAYOUTS: dict[str, dict[MessageType, str]] = {  # grouped by the page that describes the layouts
     "On this page": {
         MessageType.HELLO: "Hello",
         MessageType.HEARTBEAT: "envelope of Heartbeat",

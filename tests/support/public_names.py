@@ -1,4 +1,4 @@
-"""The public names of a version, with their parameters, and which of them another version no longer serves.
+"""Lists the public names of a version with their parameters, and finds those that another version breaks.
 
 `PYTHONPATH=ROOT python -P public_names.py ROOT` prints the names of the version in ROOT as JSON.
 """
@@ -60,7 +60,7 @@ def broken(name: str, before: Parameters | None) -> str | None:
 
 
 def _refused_call(before: Parameters, value: Any) -> str | None:
-    """Try the shortest and the longest old call, by position and by keyword."""
+    """Bind the shortest and the longest old call to the new signature. Return why one fails, or None."""
     for given in (before, [parameter for parameter in before if parameter[2]]):
         for last_by_position in (Parameter.POSITIONAL_OR_KEYWORD, Parameter.POSITIONAL_ONLY):
             places = [name for name, kind, _ in given if kind <= last_by_position]

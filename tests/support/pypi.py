@@ -13,8 +13,8 @@ from tests.support.npm import CACHE, INSTALL_S
 
 
 def installed(name: str, *packages: str) -> Path:
-    """Return the Python of a virtual environment that has `packages` (NAME==VERSION), and behind them the libraries
-    of the running environment. It finds this repository by the working directory, or by PYTHONPATH."""
+    """Install `packages` (NAME==VERSION) in a virtual environment, and return its Python. That Python also sees the
+    running environment's libraries. It finds this repository through the working directory or PYTHONPATH."""
     place, wanted = CACHE / f"{name}-{sys.implementation.cache_tag}", " ".join(packages)
     python = place / "bin" / "python"
     place.mkdir(parents=True, exist_ok=True)
@@ -36,10 +36,10 @@ def installed(name: str, *packages: str) -> Path:
 
 
 def libraries(python: Path) -> Path:
-    """The directory of what `installed` added. In PYTHONPATH, it gives those packages to the running Python."""
+    """Return the site-packages of a Python from `installed`. Put it in PYTHONPATH to use those packages here."""
     return Path(sysconfig.get_path("purelib", "venv", {"base": python.parents[1]}))
 
 
 def ray() -> Path:
-    """A Python with Ray. Ray looks for its own address through a public one: run it with `loopback_only`."""
+    """Return a Python with Ray. Run it with `loopback_only`: Ray contacts a public address to learn its own."""
     return installed("ray", "ray==2.61.0")

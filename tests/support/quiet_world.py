@@ -91,7 +91,7 @@ def heard(world: World, name: str) -> list[bytes]:
 
 
 def arrivals(world: World, name: str) -> list[int]:
-    """The arrival times of these messages."""
+    """Return the arrival time of each message that the host received on a link."""
     return [at for at, event in recorder(world, name).told if isinstance(event, MessageReceived)]
 
 

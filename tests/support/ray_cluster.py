@@ -21,7 +21,7 @@ _SMALL = {"RAY_enable_worker_prestart": "0", "RAY_prestart_worker_first_driver":
 
 
 class RayCluster(ExitStack):
-    """The first machine is the head. No machine sees the directories `hidden`. Each has a mock of a GPU's device."""
+    """A Ray cluster whose first machine is the head. No machine sees `hidden`, and each has a mock GPU device."""
 
     def __init__(self, directory: Path, hidden: Sequence[Path]) -> None:
         super().__init__()
@@ -33,7 +33,7 @@ class RayCluster(ExitStack):
         self._machines: dict[str, subprocess.Popen[bytes]] = {}
 
     def start(self, name: str, *options: str, without: Sequence[str] = ()) -> None:
-        """Start a machine with this host name, and `without` these programs."""
+        """Start a machine with this host name. The programs at the paths in `without` are hidden from it."""
         home, log = self.directory / name, self.directory / f"{name}.log"
         home.mkdir()
         machine = ["bwrap", "--dev-bind", "/", "/", "--die-with-parent", "--unshare-pid", "--proc", "/proc"]

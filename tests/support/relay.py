@@ -1,4 +1,4 @@
-"""A real `zenmesh relay`, and two homes behind NATs with an internet between them."""
+"""Runs a real `zenmesh relay`, and builds two home networks behind NATs with a simulated internet between them."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ table ip router {
 
 
 class RelayProcess:
-    """A relay with its directory. It keeps its port over restarts, and is killed at the end of a `with` block."""
+    """Runs `zenmesh relay`. The relay keeps its port across restarts, and is killed at the end of a `with` block."""
 
     def __init__(self, directory: Path, host: str = "127.0.0.1", launch: Launch = QUICK, netns: str = "") -> None:
         self.directory = directory
@@ -72,24 +72,24 @@ class RelayProcess:
         return parse_relay((self.directory / "address").read_text().splitlines()[0])
 
     def scrape(self) -> str:
-        """The text of its metrics."""
+        """Return the text of the relay's /metrics page."""
         url = f"http://{self.started['metrics'][0]}/metrics"
         return command(*self._inside, sys.executable, "-I", "-c", _GET, url)
 
     def metrics(self) -> dict[str, float]:
-        """Its numbers, by name without `zenmesh_relay_`."""
+        """Return the relay's metrics, by name without the prefix `zenmesh_relay_`."""
         rows = (line.split() for line in self.scrape().splitlines() if line and not line.startswith("#"))
         return {name.removeprefix("zenmesh_relay_"): float(number) for name, number in rows}
 
 
 def carrier(home: Home, other: Home) -> str | None:
-    """Return the carrier of the link between two nodes: "" for a direct link, None without a link."""
+    """Return the name of the relay between two nodes: "" for a direct link, None if they have no link."""
     rows = [row for row in home.call("peers")["peers"] if (row["swarm"], row["state"]) == (other.name, "established")]
     return (rows[0]["carried_by"] or "") if rows else None
 
 
 def wait_carried(home: Home, other: Home, relay: RelayProcess | None, timeout_s: float = 90.0) -> None:
-    """Wait until the link goes through `relay`, or is direct."""
+    """Wait until the link between two nodes goes through `relay`, or is direct if `relay` is None."""
     wanted = "" if relay is None else f"relay {relay.address.name}"
     home.wait_until(lambda _: carrier(home, other) == wanted, f"a link to {other.name} {wanted}", timeout_s)
 
@@ -100,7 +100,7 @@ def relays_of(count: int) -> Callable[[dict[str, Any]], bool]:
 
 
 class Internet:
-    """A rented host, a stranger's host and two routers with public addresses; a home behind each router."""
+    """A simulated internet: the relay's host, a stranger's host, and two NAT routers with a home behind each."""
 
     HOST, STRANGER, ROUTERS, HOMES = 0, 1, (2, 3), (4, 5)
 
@@ -126,7 +126,7 @@ class Internet:
         return f"192.168.1.{home + 10}"
 
     def launch(self, home: int) -> Launch:
-        """Starts processes in one of the two homes."""
+        """Return a launcher that starts processes in the network of home 0 or 1."""
         return functools.partial(forked, netns=self.lan.names[self.HOMES[home]])
 
     def relay(self, directory: Path) -> RelayProcess:
@@ -148,6 +148,6 @@ class Internet:
 
 @contextmanager
 def internet() -> Iterator[Internet]:
-    """The whole network, in namespaces of its own. It needs root."""
+    """Create the simulated internet in network namespaces, and yield it. This needs root."""
     with Lan(6, ipv6=False, dhcp=False) as lan:
         yield Internet(lan)

@@ -2,7 +2,7 @@
 
     python -m tests.support.relay_strangers ADDRESS HOST…
 
-They come from each HOST of this machine. The program prints a line after each round, and ends with its input or after
+Each HOST is a local source address. The program prints a line after each round. It exits when stdin closes or after
 `ROUNDS`.
 """
 

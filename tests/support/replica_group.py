@@ -65,7 +65,7 @@ def proposal_body(
 def proposal_tx(
     federation: bytes, proposer: str, number: int, now_ms: int, action: str = "set_priority", **details: object
 ) -> tuple[bytes, bytes]:
-    """(transaction, proposal as sealed) by one queen."""
+    """Return a proposal by one queen, as a pair: the transaction, and the signed proposal in it."""
     details = details or {"kind": "task", "target": f"t{number}", "priority": "high"}
     body = proposal_body(federation, swarm(proposer), number, now_ms, action, details)
     raw = seal_proposal(body, queen(proposer))
@@ -73,7 +73,7 @@ def proposal_tx(
 
 
 def ballot_tx(federation: bytes, voter: str, number: int, proposal: bytes, choice: Choice = Choice.APPROVE) -> bytes:
-    """One queen's vote on a proposal."""
+    """Return a transaction with one queen's ballot on a proposal."""
     body = BallotBody(
         federation, sha256(b"proposal %d" % number)[:16], sha256(proposal), swarm(voter), 1, choice, 1, ""
     )
@@ -118,7 +118,7 @@ class ReplicaGroup:
         self.now: Instant = 0
         self.start_ms = self.builder.now_ms
         self.cut: set[tuple[str, str]] = set()
-        self.fuses: dict[str, int] = {}  # effects that a replica still carries out before it is killed
+        self.fuses: dict[str, int] = {}  # by replica: how many more effects it carries out before it crashes
         self.notes: list[tuple[str, Note]] = []
         self.sent = 0
         self.convicted: list[tuple[str, Convict]] = []
@@ -143,7 +143,7 @@ class ReplicaGroup:
         return member
 
     def twin(self, name: str) -> Member:
-        """A second process with the keys of `name`."""
+        """Add a second replica with the keys of `name`, and return it."""
         return self._add(name + "'", twin_of=name)
 
     def _replica(self, chain: Chain, key: SigningKey, name: str, journal: list[bytes] | None = None) -> Replica:
@@ -179,7 +179,7 @@ class ReplicaGroup:
         }
 
     def heal(self) -> None:
-        """End the partition and reconnect all."""
+        """End the partition, and reconnect all replicas."""
         self.cut = set()
         for member in self.members.values():
             for other in self.members.values():

@@ -102,7 +102,7 @@ class ReplicaHarness:
         return self._did(self.replica.met(swarm(name)))
 
     def grow(self, block: bytes, certificate: bytes | None = None) -> list[Effect]:
-        """Append a block from outside, certified by all voters."""
+        """Append a block as if a peer had served it. By default, all voters certify it."""
         voters = [name for name in self.order if self.chain.validators().position(swarm(name)) is not None]
         proof = certificate or self.certificate(Phase.COMMIT, self.core(block), voters)
         assert self.chain.append(block, proof)
@@ -132,18 +132,18 @@ class ReplicaHarness:
         return [say.body for say in self.of(Say) if say.message is kind]
 
     def voted(self, kind: MessageType) -> list[bytes]:
-        """The hashes of the blocks on which it just voted."""
+        """Return the block hashes in the votes of this kind that the replica just sent."""
         votes = [cbor.decode_as(body, Vote) for body in self.says(kind)]
         assert all(vote.voter == swarm(self.me) for vote in votes)
         return [open_core(vote.core, self.federation).block_hash for vote in votes]
 
     def proposed(self) -> list[bytes]:
-        """The blocks that it just proposed."""
+        """Return the blocks that the replica just proposed."""
         return [cbor.decode_as(body, PrePrepare).block for body in self.says(MessageType.PRE_PREPARE)]
 
     @property
     def blamed(self) -> str:
-        """The replica's last blame of the sender; empty if none."""
+        """The reasons for which the replica blamed a sender in its last step; empty if it blamed nobody."""
         return "; ".join(blame.error.detail for blame in self.of(Blame))
 
     @property
@@ -250,7 +250,7 @@ class ReplicaHarness:
         return ViewChange(sealed, lock.certificate if lock else None, lock.block if lock else None)
 
     def call(self, view: int, name: str, lock: Locked | None = None, **changes: Any) -> list[Effect]:
-        """Send `name`'s VIEW_CHANGE."""
+        """Deliver a VIEW_CHANGE from `name` to the replica."""
         message = cbor.encode_struct(self.change(view, name, lock, **changes))
         return self.hear(MessageType.VIEW_CHANGE, message, name)
 
@@ -277,6 +277,6 @@ class ReplicaHarness:
         return NewView(sealed, headers, forced.certificate if forced else None, forced.block if forced else None)
 
     def begin(self, view: int, *args: Any, **says: Any) -> list[Effect]:
-        """Send the leader's NEW_VIEW."""
+        """Deliver the leader's NEW_VIEW to the replica."""
         message = cbor.encode_struct(self.new_view(view, *args, **says))
         return self.hear(MessageType.NEW_VIEW, message, self.leader(view))

@@ -2,11 +2,11 @@
 
     ring = Ring()
     alice = LogWriter(ring, "alpha")
-    first = alice.write(put("k", b"v"))     # a sealed batch; the writer holds what it wrote
-    twin = alice.twin()                     # the same key and the same past: from here on they contradict each other
+    first = alice.write(put("k", b"v"))     # a signed batch, which the writer also stores
+    twin = alice.twin()                     # the same key and history; further writes of both fork the log
     forged = alice.forge([put("k", b"w")], hlc=0)       # the next batch, signed, with a header that breaks a rule
 
-`picture` is everything that a replica or a log holds, as a value: "nothing changed" is one comparison.
+`picture` and `whole_picture` capture the state of a log or a replica, so one comparison shows that nothing changed.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ class LogWriter:
         deliver(self.replica, [batch for other in others for batch in other.batches])
 
     def twin(self, common: int | None = None) -> LogWriter:
-        """Another writer of this author, whose log is the first `common` batches (all of them)."""
+        """Return another writer of this author. Its log has the first `common` batches, or all by default."""
         twin = object.__new__(LogWriter)
         twin.ring, twin.author, twin.key = self.ring, self.author, self.key
         twin.replica = Replica(FEDERATION, self.ring, self.replica.limits, verify)
@@ -157,7 +157,7 @@ def writer_of(count: int, limits: Limits | None = None) -> LogWriter:
 
 
 def parted(common: int, one: int, other: int) -> tuple[LogWriter, LogWriter]:
-    """Return two writers of one author with `common` shared batches, followed by conflicting ones."""
+    """Return two writers of one author that share `common` batches, and then add `one` and `other` batches."""
     left = writer_of(common)
     right = left.twin()
     for number in range(one):
@@ -207,14 +207,14 @@ def settle(replicas: Sequence[Replica], written: Sequence[bytes]) -> None:
 
 
 def picture(log: OwnerLog) -> tuple[object, ...]:
-    """Everything that a log holds."""
+    """Return the whole state of a log as a comparable value."""
     kept = tuple(log.batches_from(log.first_retained))
     heads = tuple(log.head_at(seq) for seq in range(log.seq + 1))
     return (log.head, log.flag, log.cut, dict(log.entries), log.size, log.trie.root, kept, log.retained_bytes, heads)
 
 
 def whole_picture(replica: Replica) -> tuple[object, ...]:
-    """Everything that a replica holds."""
+    """Return the whole state of a replica as a comparable value."""
     logs = {author: picture(log) for author, log in replica.logs.items()}
     return logs, dict(replica.proofs), dict(replica.dirty), replica.root(), replica.rows()
 

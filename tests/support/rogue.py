@@ -53,7 +53,7 @@ class Keys(NamedTuple):
 
 
 class _OwnKeys:
-    """A ring that knows one author, for composing its log."""
+    """A key ring with only the rogue's own author, for composing its log."""
 
     def __init__(self, author: Author, key: SigningKey) -> None:
         self._author, self._key = author, key
@@ -80,11 +80,11 @@ class Rogue:
     recorded: list[bytes] = field(default_factory=list)
 
     def replica(self) -> Replica:
-        """An empty replica to compose its own log in."""
+        """Return an empty replica in which the rogue can compose its own log."""
         return Replica(self.federation, _OwnKeys(self.author, self.queen))
 
     def batch(self, value: bytes = b"1", *, ahead_ms: int = 0) -> bytes:
-        """The first batch of its own log; another `value` makes another first batch."""
+        """Return the first batch of the rogue's log. Two calls with different values make a fork."""
         op = Op(collection="memory", key="rogue", kind=OpKind.PUT, value=value, observed=())
         return self.replica().compose(self.author, [op], hlc_of(now_ms() + ahead_ms), self.queen)
 
@@ -148,7 +148,7 @@ class Rogue:
         await self.attacker.bare.pubsub.publish(self.attacker.topic, pack_message(kind, payload))
 
     async def take_part(self) -> None:
-        """Join the topic's mesh, and record what is said there."""
+        """Join the gossip mesh of the topic, and record three batches from it."""
         pubsub = self.attacker.bare.pubsub
         subscription = await pubsub.subscribe(self.attacker.topic)
         await pubsub.wait_for_mesh(self.attacker.victim, self.attacker.topic)

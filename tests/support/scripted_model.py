@@ -5,11 +5,11 @@
         ...                                  # give `prompt` to an agent that uses `model.url`
         assert "Fix it." in model.requests[-1].text
 
-`prompt` ends with a mark. A request that offers tools gets the next step of the newest script that it has the mark
-of. Agents also ask for titles and the like, without tools: those get "ok". `model.queue` holds steps for the next
+`prompt` ends with its script's mark. A request with tools gets the next step of the newest script whose mark it
+contains. Requests without tools, such as those for titles, get "ok". `model.queue` holds steps for the next
 requests, whatever they ask. A step may be a function that takes the `Request`, and may block.
 
-The model is strict: it refuses what `vendor_rules` says that a real server refuses, and keeps those in `refused`.
+The model is strict: it refuses the requests that real servers refuse (`vendor_rules`), and lists them in `refused`.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ from typing import Any
 
 from tests.support.vendor_rules import account_of, refusals
 
-INPUT_TOKENS, CACHED_TOKENS = 1200, 200  # per answer; the second is a part of the first
-OUTPUT_TOKENS, THOUGHT_TOKENS = 40, 10  # likewise
+INPUT_TOKENS, CACHED_TOKENS = 1200, 200  # per answer; the cached tokens are part of the input tokens
+OUTPUT_TOKENS, THOUGHT_TOKENS = 40, 10  # per answer; the thought tokens are part of the output tokens
 
 Json = dict[str, Any]
 
-_STOPS = {  # in Messages, Chat, Responses and Gemini
+_STOPS = {  # the stop reason for each flaw, in the APIs Messages, Chat, Responses and Gemini
     "": ("end_turn", "stop", "", "STOP"),
     "cut": ("max_tokens", "length", "max_output_tokens", "MAX_TOKENS"),
     "blocked": ("refusal", "content_filter", "content_filter", "SAFETY"),
@@ -66,7 +66,7 @@ class Shell:
 
 @dataclass(frozen=True)
 class Raw:
-    """Answer with exactly this. Parts are sent as they come; if they raise ConnectionError, the answer is cut."""
+    """Answer with this HTTP response. `parts` is streamed; if it raises ConnectionError, the response is cut off."""
 
     status: int
     parts: Iterable[bytes] = (b'{"error": {"message": "scripted failure"}}',)
@@ -121,7 +121,7 @@ def _objects(value: object) -> Iterator[Json]:
 
 
 class ScriptedModel(ExitStack):
-    """Listens at `url` and at the Unix socket `socket`. With a `key`, it refuses requests that lack it."""
+    """The model server. It listens at `url` and at the Unix socket `socket`, and requires `key` if one is given."""
 
     def __init__(self, key: str = "", tls: ssl.SSLContext | None = None) -> None:
         super().__init__()
@@ -142,11 +142,11 @@ class ScriptedModel(ExitStack):
         return f"{text} {mark}"
 
     def on(self, mark: str, *steps: Step) -> None:
-        """Take these steps in a conversation that has the words `mark`."""
+        """Register a script: take these steps in any conversation that contains the text `mark`."""
         self._scripts.append((mark, deque(steps)))
 
     def answer(self, request: Request) -> Raw:
-        """Take the next step."""
+        """Return the response to a request: a refusal, a token count, or the next step of its script."""
         if self.key and not {self.key, f"Bearer {self.key}"} & set(request.headers.values()):
             return Raw(401)
         if re.search("count_tokens|countTokens|input_tokens", request.path):
@@ -185,7 +185,7 @@ class _Handler(BaseHTTPRequestHandler):
             super().handle()
 
     def log_message(self, *_: object) -> None:
-        """Tests read `requests` instead."""
+        """Log nothing. Tests read `ScriptedModel.requests` instead."""
 
     def do_POST(self) -> None:
         headers = {name.lower(): value for name, value in self.headers.items()}
@@ -217,7 +217,7 @@ def _shell_call(request: Request, command: str) -> Call:
 
 
 def stream_of(events: Iterable[Json | str]) -> Raw:
-    """An answer of server-sent events."""
+    """Return a response that streams `events` as server-sent events."""
 
     def encode(event: Json | str) -> bytes:
         if isinstance(event, str):

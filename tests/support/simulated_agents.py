@@ -53,10 +53,10 @@ class SimulatedAgents:
         self.runs: list[Run] = []
         self.work: Callable[[Run], bytes] = lambda run: json.dumps({"by": run.host}).encode()
         self.fails: Callable[[Run], str] = lambda run: ""
-        self.ends: Callable[[Run], dict] = lambda run: {}  # more fields of RunEnded
-        self.asks = False  # a coding agent asks before it ends
-        self.dies = False  # a run that fails took its agent with it
-        self.effects: tuple[str, ...] = ()  # each run asks for these before it ends
+        self.ends: Callable[[Run], dict] = lambda run: {}  # overrides fields of RunEnded
+        self.asks = False  # if set, a coding agent asks a question before it ends
+        self.dies = False  # if set, a failed run is reported as if its agent had died
+        self.effects: tuple[str, ...] = ()  # each run requests these effects before it ends
         self.workspaces: dict[str, Workspaces] = defaultdict(Workspaces)  # by host
         self._disk = SimulatedDisk(rng=Rng(0))
         self.shelf = _SharedChunks(self._disk)

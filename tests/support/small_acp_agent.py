@@ -1,18 +1,18 @@
-"""The smallest agent of the Agent Client Protocol. Its answer is all the messages that its session has had.
+"""A minimal agent of the Agent Client Protocol. It answers with all messages of its session so far.
 
 It runs each line of a message that begins with `$ ` in a shell. The last word of a message can make it do more:
 
     wait      work until it is cancelled or steered
     stream    say half a line, then as `wait`
     ask       ask "Which colour?" (the field `colour`: Red or Blue), and add "colour: ANSWER" to the history
-    choices   add "model: …, effort: …, process: …" to the history. It knows small and large, low and high
+    choices   add "model: …, effort: …, process: …" to the history. The values are small or large, low or high
     propose   propose a plan although it is not in plan mode
     crash     exit
     refuse    refuse
 
 In plan mode it proposes "# Plan" and the history, and runs the commands once that is approved. It begins in plan mode
 if its directory has a file `.plan`. With the argument `--plain` it has no steering, modes, choices or images.
-If it has a model, it asks that once in each turn that is no command, and ignores the answer.
+If it has a model, it calls the model once in each turn, except for slash commands, and ignores the answer.
 """
 
 import json
@@ -60,7 +60,7 @@ def text_of(call):
 
 
 def receive():
-    """Take one message during a turn. Return its result if it is an answer."""
+    """Handle one message from the client during a turn. Return its `result` if it is a response."""
     message = json.loads(sys.stdin.readline() or sys.exit())
     if message.get("method") == "session/cancel":
         raise Cancelled

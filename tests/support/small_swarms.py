@@ -1,4 +1,4 @@
-"""A test federation: keys from a seed, a federation with a creator, applicants, and their boot code.
+"""A simulated federation for tests: its swarms' keys, the genesis, and the code that starts their nodes.
 
 sim = SimFederation("alpha", "beta", "gamma")  # alpha created the federation; the others hold its tickets
 sim.form()                                    # all started, admitted and OPERATIONAL
@@ -46,7 +46,7 @@ class Swarm:
     certificates: dict[tuple[bytes | None, int], bytes] = field(default_factory=dict)
     intent: JoinIntent | None = None
     anchor: Anchor | None = None
-    machine: int = 1  # counts its machines; each has its own key
+    machine: int = 1  # the number of the swarm's current machine; each has its own node key
     lives_ms: int = YEAR_MS  # the lifetime of its certificates, from the start of the world
 
     @property
@@ -61,8 +61,8 @@ class Swarm:
         return peer_id_of(self._key(b"node" * self.machine).public)
 
     def certify(self, federation: FederationId | None, known_ms: int = 0, member: Member | None = None) -> bytes:
-        """Return the certificate for a federation (None: for its genesis), made once per term. If `member` names
-        another node, use the term after that node's."""
+        """Return the cached certificate of the current term for `federation` (None: for a genesis). If `member` shows
+        that another node holds this term or a later one, first advance to the term after it."""
         if member is not None and member.peer != self.peer and member.term >= self.term:
             self.term = member.term + 1
         made = self.certificates.get((federation, self.term))
@@ -115,7 +115,7 @@ class Spare(Swarm):
         return b""
 
 
-# The creator governs while its node holds back the handover, as during an upgrade to the queens' rule.
+# With this configuration the creator governs alone, as before an upgrade: its node does not hand over to the queens.
 CREATORS_RULE = NodeConfig(govern=False)
 
 
@@ -135,7 +135,7 @@ class SimFederation:
         self.config = config or NodeConfig()
         self.pools: Mapping[str, tuple[Pool, ...]] = {}  # agents, by the name of the machine
         self.limits = Limits()
-        self.anchors: list[object] = []  # more objects that the test holds and `form` changes
+        self.anchors: list[object] = []  # further objects that `form` changes and must restore from an image
         self.swarms = {name: Swarm(name, name.encode() + bytes([seed % 256])) for name in names}
         self.hosts: dict[str, Host] = {}
         for name, lives in (lives_ms or {}).items():
@@ -168,13 +168,13 @@ class SimFederation:
         return name
 
     def name_backups(self, of: str, *names: str) -> None:
-        """Certify these backups with the swarm's root key, and wait until their chains show it."""
+        """Certify these backups with the swarm's root key, and wait until they run as nodes and are in sync."""
         self.certify_backups(of, *names)
         self.world.run_until(lambda: all(isinstance(self[name].machine, Node) for name in names))
         self.settle()
 
     def certify_backups(self, of: str, *names: str) -> None:
-        """As `zenmesh backup add`: returns when the queen has answered."""
+        """Certify these backups as `zenmesh backup add` does. Return when the queen has answered."""
         spares = [spare for name in names if isinstance(spare := self.swarms[name], Spare)]
         backups = tuple(spare.named() for spare in spares)
         outcome = self.world.ask(self[of], self.renewal(of, YEAR_MS + self.world.now, backups=backups))
@@ -207,9 +207,9 @@ class SimFederation:
         return [host.machine for host in self.hosts.values() if isinstance(host.machine, Node)]
 
     def form(self, names: Sequence[str] | None = None) -> None:
-        """Start everyone, admit everyone, wait until all are OPERATIONAL and equal.
+        """Start and admit the named swarms (default: all), and wait until they are OPERATIONAL and in sync.
 
-        It runs once per initial state; equal federations get an image of the first.
+        This runs once for each initial state. Later federations with the same state restore an image of the result.
         """
         names = tuple(names or self.swarms)
         anchors = (self, self.world, *self.swarms.values(), *self.hosts.values(), *self.anchors)
@@ -228,7 +228,7 @@ class SimFederation:
         return str(outcome.result["ticket"])
 
     def settle(self, limit: int = 60 * SECOND) -> None:
-        """Wait until every running machine is an OPERATIONAL member and all hold the same."""
+        """Wait until every running machine is an OPERATIONAL member, and all have the same state and chain."""
         self.world.run_until(self.settled, limit)
 
     def settled(self) -> bool:
@@ -248,7 +248,7 @@ class SimFederation:
         return len({(n.context.replica.root(), n.context.chain.head_hash) for n in self.nodes()}) <= 1
 
     def _assemble(self, swarm: Swarm, host: Host, recovered: Recovered) -> Machine:
-        """The node of a member, or the joiner of an applicant."""
+        """Build a host's state machine: a `Node` for a member, or a `Joiner` for an applicant."""
         now = self.world.now
         wall_ms, swarm_id = host.clocks.wall_ms(now), swarm_id_of(swarm.root.public)
         if swarm.genesis is None:

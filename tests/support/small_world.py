@@ -1,4 +1,4 @@
-"""The simulator of `chaos/`, for tests that drive it step by step.
+"""Adapts the simulator of `chaos/` for tests that drive it step by step.
 
 Links, gossip, processes, stores and clocks are those of the simulator. This module adds what a test needs: hosts that
 begin as applicants, durations in place of times, hooks for messages and orders, and errors that fail the test.
@@ -44,8 +44,8 @@ class Host(chaos.host.Host):
         super().__init__(name, home, address, SimulatedDisk(), clocks)
         self.assemble = assemble
         self.trace: list[TraceRecord] = []
-        self.proposals: list[Mapping[str, object]] = []  # those that the operator was asked about
-        self.concluded: list[str] = []  # those that need no answer any more
+        self.proposals: list[Mapping[str, object]] = []  # the proposals that the operator was asked to vote on
+        self.concluded: list[str] = []  # the ids of proposals that need no vote any more
         self.may_halt = False  # if set, a halt stops the node and sets `halted`; else the test fails
         self.halted = ""
         self._store((), {}, None)
@@ -160,7 +160,7 @@ class Process(chaos.process.Process):
 
 
 class _NoTrace(chaos.trace.Trace):
-    """Records nothing. That saves time, and a hash in progress cannot be copied into an image."""
+    """A trace that records nothing. This saves time, and the real trace's running hash cannot be put in an image."""
 
     def __init__(self) -> None:
         pass
@@ -179,7 +179,7 @@ class World(chaos.world.World):
     def __init__(self, seed: int = 1) -> None:
         super().__init__(Scenario(seed=seed, swarms=1))
         self.now, self.trace = SECOND, _NoTrace()
-        self.tamper: Callable[[Host, PeerId, Send], bytes | None] | None = None  # None as its result drops a message
+        self.tamper: Callable[[Host, PeerId, Send], bytes | None] | None = None  # may return None to drop a message
         self.instruct: Callable[[Host, msgspec.Struct], None] = lambda host, order: None
 
     def _found(self, scenario: Scenario) -> None:

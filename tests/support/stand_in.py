@@ -1,11 +1,11 @@
 """Stand-ins: a home's real node with a change, run as its own process in place of `zenmesh run`.
 
-    home.launch = launching("tests.support.crashing_node", word)  # its node is that module's from the next start on
+    home.launch = launching("tests.support.crashing_node", word)  # from the next start, that module is the node
 
-    if __name__ == "__main__":                                  # and there:
+    if __name__ == "__main__":                                  # in that module:
         stand_in(sys.argv[1:], change)
 
-`change` gets the word and the home before the node is built. Its result wraps the node's network; None leaves the
+`change` gets `word` and the home before the node is built. Its result wraps the node's network; None leaves the
 network unchanged.
 """
 

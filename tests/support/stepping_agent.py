@@ -1,4 +1,4 @@
-"""An agent of the first `lines` contract: it notes each start in its working directory, and ends when told to.
+"""An agent of the first version of the JSON lines contract. It logs each start in its working directory.
 
     python stepping_agent.py NAME
 

@@ -2,7 +2,7 @@
 
 pair = Pair()
 pair.write(pair.left, "alpha", {"k": b"v"})
-report = pair.sync()                 # both sessions to their end; what moved, and what it cost
+report = pair.sync()                 # run both sessions to their end, and report the traffic
 assert pair.left.root() == pair.right.root()
 """
 
@@ -60,18 +60,18 @@ class Report:
 
 
 class Pair:
-    """Left is side 0, right is side 1."""
+    """Two replicas with one key ring. `left` is side 0, and `right` is side 1."""
 
     def __init__(self, left: Limits | None = None, right: Limits | None = None) -> None:
         self.ring = Ring()
         self.left = Replica(FEDERATION, self.ring, left)
         self.right = Replica(FEDERATION, self.ring, right)
         self.staging = (Staging(), Staging())
-        self._nonces = count(1 << 40)  # as large as those of nodes
+        self._nonces = count(1 << 40)  # as large as the nonces of real nodes
         self._clock = count(1)
 
     def write(self, replica: Replica, name: str, values: Mapping[str, bytes | None], term: int = 1) -> bytes:
-        """One batch of puts (None: a deletion) to the log of `name`."""
+        """Write one batch of puts to the log of `name`, and return it. A value of None deletes its key."""
         author = self.ring.author(name, term)
         ops = [
             Op(
@@ -102,7 +102,7 @@ class Pair:
         stop: Callable[[], bool] = lambda: False,
         between: Callable[[], None] = lambda: None,
     ) -> Report:
-        """Exchange messages until both are silent or `stop` says so; `tamper(side, message)` sees what each sends."""
+        """Exchange messages until both sides are silent or `stop` is true. `tamper` may change or drop each one."""
         pair = sessions or self.sessions()
         report = Report()
         while not stop():
@@ -122,7 +122,7 @@ class Pair:
         return report
 
     def _receive(self, session: SyncSession, side: int, code: int, payload: bytes) -> list[SyncEvent]:
-        if code == 5:  # FORK travels beside the session
+        if code == 5:  # FORK messages bypass the session
             (self.left, self.right)[side].receive_fork(payload)
             return []
         events = session.receive_message(code, payload)

@@ -1,4 +1,4 @@
-"""A legacy federation, and a hand-made block by which its members take over from its creator.
+"""Builds a chain that its creator governs alone, and the block by which the members take over from the creator.
 
 builder = of_before("beta", "gamma", "delta")
 block = supported(builder, "beta", "gamma")

@@ -1,4 +1,4 @@
-"""A borrower who talks with one coding agent of an `AgentDriver`: she reads its events, steers it and replies."""
+"""Plays a borrower who talks with one coding agent of an `AgentDriver`: reads its events, steers it and replies."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Turn:
         return [event for pair in self.pairs if isinstance(event := decode(*pair), kind)]
 
     async def event(self, kind: type[Kind], number: int = 1) -> Kind:
-        """Wait for the first event of a kind, or a later one."""
+        """Wait for the event of this kind with this `number`, counted from 1, and return it."""
         await eventually(lambda: len(self.all(kind)) >= number or self.outcome)
         assert len(self.all(kind)) >= number, (self.outcome, self.pairs)
         return self.all(kind)[number - 1]
@@ -50,7 +50,7 @@ class Turn:
         self._desk.order(TellRun(run=self.run, **fields))
 
     def reply(self, id_: str, **fields: Any) -> None:
-        """Reply as a node does: a message follows, in case the question is already closed."""
+        """Reply to a question as a node does: also send a plain message, in case the question is already closed."""
         self.tell(reply=Reply(id_, **fields))
         self.tell(words=Words(id_, "a reply that came too late"))
 
@@ -60,13 +60,13 @@ class Turn:
         return self.outcome
 
     async def answer(self) -> str:
-        """Wait for its end, which must be a success."""
+        """Wait for the run to end, assert that it succeeded, and return the agent's answer."""
         ended = await self.ended()
         assert ended.value is not None, (ended, self.pairs)
         return str(msgspec.json.decode(ended.value))
 
     async def changed(self) -> list[str]:
-        """The names of the files that it returns."""
+        """Wait for the run to end, and return the paths of the returned files that do not start with a dot."""
         root = (await self.ended()).files
         entries = files.entries_of(root, self._desk.chunks) if root else ()
         return [name for entry in entries if not (name := entry.path.decode()).startswith(".")]

@@ -19,7 +19,7 @@ PATIENCE_S = 120.0
 
 
 class Terminal:
-    """Runs `zenmesh` as the person of a home, with the same notes as `tests.support.coding.typed`."""
+    """Runs `zenmesh` as the owner of a home, with the same XDG_STATE_HOME as `tests.support.coding.typed`."""
 
     def __init__(self, home: Home, directory: Path, *arguments: str, columns: int = 100, lines: int = 40) -> None:
         self.screen = pyte.HistoryScreen(columns, lines, history=10_000)
@@ -77,11 +77,11 @@ class Terminal:
             self._master = -1
 
     def shows(self, words: str, times: int = 1) -> None:
-        """Wait until the terminal has these words so often."""
+        """Wait until `words` appears at least `times` times in the terminal."""
         self.wait_until(lambda: self.text.count(words) >= times, repr(words))
 
     def is_idle(self) -> None:
-        """Wait until no clock runs."""
+        """Wait until the terminal shows no spinner."""
         self.wait_until(lambda: not any(0x2800 <= ord(one) <= 0x28FF for one in self.text), "the end of the work")
 
     def wait_until(self, holds: Callable[[], object], what: str) -> None:
@@ -97,7 +97,7 @@ class Terminal:
         return self.process.wait(PATIENCE_S)
 
     def _read(self) -> bool:
-        """Return False once the command has closed the terminal."""
+        """Feed pending output to the screen. Return False once the command has closed the terminal."""
         try:
             if select.select([self._master], [], [], 0.1)[0]:
                 self.raw += (more := os.read(self._master, 1 << 20))

@@ -124,11 +124,11 @@ class TransferNode:
         await until(lambda: peer not in self.machine.links)
 
     def offer(self, root: bytes, peer: PeerId) -> None:
-        """Let `peer` fetch a directory."""
+        """Allow `peer` to fetch the directory `root`."""
         self.machine.transfers.offer(root, peer)
 
     async def fetch(self, root: bytes, peer: PeerId) -> str:
-        """Fetch a directory, and return the error if there is one."""
+        """Fetch a directory. Return the error message, or "" on success."""
         errors: list[str] = []
         ended = trio.Event()
 
@@ -143,7 +143,7 @@ class TransferNode:
 
 @asynccontextmanager
 async def transfer_node(directory: Path, seed: int) -> AsyncIterator[TransferNode]:
-    """A node whose disk is `directory`."""
+    """Run a `TransferNode` that stores its data in `directory`, and yield it."""
     reporter: Any = SimpleNamespace(trace=lambda *_: None, offence=lambda *_: None)
     store, _ = Store.open(directory / "state")
     async with open_network(LISTEN, bytes([seed]) * 32, lambda *_: False) as network, trio.open_nursery() as nursery:

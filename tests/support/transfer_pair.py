@@ -40,7 +40,7 @@ BODIES = {MessageType.CHUNK: Chunk, MessageType.CHUNK_REQUEST: ChunkRequest}
 
 
 class Machine:
-    """One node. Only its disk survives a crash."""
+    """A simulated node with only `Transfers`. Only its disk survives a crash."""
 
     def __init__(self, name: str, nodes: Nodes) -> None:
         self.peer = PeerId(name)
@@ -52,7 +52,7 @@ class Machine:
         self.start()
 
     def start(self) -> None:
-        """A new process on the same disk."""
+        """Start a new process on the same disk."""
         self.timers = Timers()
         self.counters: Counter[str] = Counter()
         context: Any = SimpleNamespace(
@@ -69,7 +69,7 @@ class Machine:
         self.do(self.transfers.begin)
 
     def hold(self, chunks: int) -> bytes:
-        """Store a directory of small chunks, each of which represents a large one."""
+        """Store a directory of `chunks` files, and return its root. Each file's tiny chunk stands for a full one."""
         names = [self.store.put(self._nodes.rng.bytes(8)) for _ in range(chunks)]
         entries = [Entry(b"%04d" % at, Kind.FILE, CHUNK, 0, name) for at, name in enumerate(names)]
         pages = [self.store.put(cbor.encode_struct(Page(tuple(entries[at : at + 9])))) for at in range(0, chunks, 9)]
@@ -104,21 +104,21 @@ class Machine:
                     raise AssertionError(f"transfers do not {effect}")
 
     def _work(self, order: Any, transfers: Transfers) -> None:
-        if transfers is self.transfers:  # else it was killed meanwhile
+        if transfers is self.transfers:  # otherwise the process was killed in the meantime
             answer = self.worker.carry_out(order)
             if answer is not None:
                 self.do(lambda now, out: transfers.notices()[type(answer)](answer, now, out))
 
 
 class Nodes:
-    """All nodes, each linked with each, and one clock."""
+    """A fully connected network of `Machine`s, with one simulated clock."""
 
     def __init__(self, seed: int, *names: str) -> None:
         self.rng = Rng(seed)
         self.now: Instant = SECOND
-        self.loss = 0.0  # the share of requests that their lane drops
-        self.takes = 10  # milliseconds for a chunk
-        self.sent: Counter[str] = Counter()  # chunks with data, by their sender
+        self.loss = 0.0  # the share of chunk requests that are lost
+        self.takes = 10  # the milliseconds that sending one chunk takes
+        self.sent: Counter[str] = Counter()  # the number of chunks with data that each node has sent
         self.arrived: Counter[str] = Counter()
         self._numbers = count()
         self._heap: list[tuple[Instant, int, Callable[[], None]]] = []

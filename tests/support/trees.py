@@ -110,7 +110,7 @@ def scramble(top: Path, draw: random.Random, steps: int = 15, *, any_link: bool 
 
 
 def killed_at(step: int, work: Callable[[], object]) -> bool:
-    """Run `work` in a process that dies before its rename number `step`. Return False if it needed fewer."""
+    """Run `work` in a child process that dies before rename number `step`. Return False if it never got that far."""
     if not (child := os.fork()):
         rename, count = os.rename, itertools.count()
         os.rename = lambda *names, **places: os._exit(9) if next(count) == step else rename(*names, **places)
@@ -122,7 +122,7 @@ def killed_at(step: int, work: Callable[[], object]) -> bool:
 
 
 class LentDirectory:
-    """A borrower's directory, and turns of an agent on it. `task` is the agent's directory."""
+    """A borrower's directory on which a test runs an agent's turns. `task` is the agent's working directory."""
 
     def __init__(self, directory: Path, task: Path) -> None:
         self.directory, self.task = directory, task
@@ -131,7 +131,7 @@ class LentDirectory:
         self.sent = self.result = b""
 
     def turn(self, agent: str | Callable[[Path], object], *exclude: str) -> object:
-        """Send the repository, or continue. Return what the agent printed."""
+        """Send the repository or the next turn's files, run `agent`, and pack its changes. Return its output."""
         if self.sent:
             self.sent = files.send_next_turn(self.sent, self.result, self.store, self.told.append, exclude=exclude)
         else:

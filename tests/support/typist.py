@@ -33,7 +33,7 @@ _PATIENCE_S = 60.0
 _STOP_S = 20.0
 _POLL_S = 0.1
 _RELAY = ".zenmesh-relay"
-_BINARIES = Path(sys.executable).parent  # where `make` puts the command
+_BINARIES = Path(sys.executable).parent  # where `make` installs the `zenmesh` command
 
 
 class Machine:

@@ -51,7 +51,7 @@ wait
 
 
 class UserSession:
-    """`before` is a command that the user's systemd is started through, as root."""
+    """One user's systemd session. `before` is a wrapper command that runs as root and starts the user's systemd."""
 
     def __init__(self, name: str, lan: Lan, index: int, *, home: str = "", before: Sequence[str] = ()) -> None:
         self._name, self._lan, self._index, self._before = name, lan, index, before
@@ -62,7 +62,7 @@ class UserSession:
         self.typed: list[str] = []
 
     def __enter__(self) -> UserSession:
-        subprocess.run(["mount", "-t", "tmpfs", "tmpfs", self._scratch], check=True)  # installations have many files
+        subprocess.run(["mount", "-t", "tmpfs", "tmpfs", self._scratch], check=True)  # installs write many files
         self.files.mkdir(parents=True)
         for file in _CLIENT_FILES:
             if (Path.home() / file).is_file():
@@ -113,12 +113,12 @@ class UserSession:
         subprocess.run(["chown", "-R", f"{UID}:{UID}", self.files], check=True)
 
     def type(self, line: str, *, online: bool = False) -> Ran:
-        """Run a command that counts as one of the user's."""
+        """Run a command, and record it in `typed` as a step that the user had to take."""
         self.typed.append(line)
         return self.run(line, online=online)
 
     def run(self, line: str, *, online: bool = False, check: bool = True) -> Ran:
-        """Run a command in a new terminal, that is a login shell."""
+        """Run a command in a new login shell, as in a new terminal."""
         clients = {name: value for name, value in os.environ.items() if online and name.upper().startswith(_CLIENTS)}
         enter = ["nsenter", "--target", self._first, "--mount", "--pid", *([] if online else ["--net"])]
         shell = ["bash", "--login", "-c", f"cd && {line}"]
@@ -136,7 +136,7 @@ class UserSession:
 
 
 def _control_groups() -> Path:
-    """This process's group in the hierarchy of version 2."""
+    """Return the directory of this process's cgroup v2."""
     mounts = [line.split() for line in Path("/proc/mounts").read_text().splitlines()]
     own = Path("/proc/self/cgroup").read_text().rpartition("0::/")[2].strip()
     return Path(next(point for _, point, kind, *_ in mounts if kind == "cgroup2"), own)

@@ -23,7 +23,7 @@ def refusals(path: str, headers: Mapping[str, str], body: Json) -> Iterator[Refu
     else:
         yield from _openai(model, path, headers, body)
     roles = [message.get("role") for message in body.get("messages", ())]
-    if model.startswith("qwen") and "system" in roles[0 if "system" in body else 1 :]:  # its chat template
+    if model.startswith("qwen") and "system" in roles[0 if "system" in body else 1 :]:  # Qwen's template forbids it
         yield 500, {"code": 500, "type": "server_error", "message": "System message must be at the beginning"}
 
 

@@ -15,7 +15,7 @@ from bootstrap.live_chaos.swarm import Swarm
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
 
-# These flags keep Chromium from calling home.
+# These flags keep Chromium from contacting the internet.
 FLAGS = [
     "--disable-gpu",
     "--disable-quic",
@@ -38,7 +38,7 @@ class Site:
 
 @contextmanager
 def site(home: Path, *arguments: str) -> Iterator[Site]:
-    """Serve `home` on loopback."""
+    """Run `zenmesh web` for `home` on loopback, and yield its URLs."""
     with Swarm(home.name, home).web(*arguments) as link:
         url = urlsplit(link)
         yield Site(link, f"http://{url.netloc}", f"https://{url.netloc}", url.port or 0)
@@ -58,7 +58,7 @@ def chromium() -> Iterator[Browser]:
 
 @contextmanager
 def faults_of(page: Page, url: str) -> Iterator[list[object]]:
-    """Collect failed scripts, broken policies, and requests to other sites than `url`."""
+    """Collect script errors, console messages such as CSP violations, and requests to other sites than `url`."""
     faults: list[object] = []
     watchers = {
         "pageerror": lambda error: faults.append(error),

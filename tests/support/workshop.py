@@ -19,7 +19,7 @@ POOLS = {
 
 @contextmanager
 def borrower(directory: Path, **shell: object) -> Iterator[Home]:
-    """Yield alpha, once it knows all of beta's agents. `shell` are further fields of that pool."""
+    """Start both nodes, and yield alpha once it knows beta's agents. `shell` has more fields for the pool `shell`."""
     with Federation(directory) as federation:
         alpha, beta = (
             federation.home(name).init().configure(voting={"default": "approve"}) for name in ("alpha", "beta")

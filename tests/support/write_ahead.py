@@ -22,7 +22,7 @@ def kept(kind: RecordKind) -> Callable[[Persist], bool]:
     return lambda record: record.kind is kind
 
 
-# Each must be durable before it, or anything based on it, is sent.
+# Each entry matches one kind of record, which must be durable before anything that depends on it is sent.
 ROWS: dict[str, Callable[[Persist], bool]] = {
     "PRE_PREPARE": vote(MessageType.PRE_PREPARE),
     "PREPARE": vote(MessageType.PREPARE),

@@ -28,7 +28,7 @@ _ONE_THREAD = {"OMP_NUM_THREADS": "1", "MKL_NUM_THREADS": "1"}  # on a busy mach
 
 @contextmanager
 def llama_server(key: str, log: Path) -> Iterator[str]:
-    """Yield the address of a server that wants `key`."""
+    """Start llama-server with `key` as its API key, and yield its URL."""
     program = shutil.which("llama-server") or shutil.which("llama-server", path=CACHE / "llama.cpp" / "bin")
     assert program, f"this test needs llama-server, on the PATH or in {CACHE / 'llama.cpp'}"
     port = free_port()

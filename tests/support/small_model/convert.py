@@ -52,7 +52,7 @@ def add_weights(writer, config):
     for name, tensor in sorted(safetensors.deserialize(weights)):
         bits = numpy.frombuffer(tensor["data"], numpy.uint16).astype(numpy.uint32) << 16  # bfloat16 is half a float32
         values = bits.view(numpy.float32).reshape(tensor["shape"])
-        if "q_proj" in name or "k_proj" in name:  # llama.cpp rotates neighbours, and not the two halves of a head
+        if "q_proj" in name or "k_proj" in name:  # llama.cpp's RoPE pairs adjacent values, not the halves of a head
             values = values.reshape(-1, 2, half_head, values.shape[1]).swapaxes(1, 2).reshape(values.shape)
         values = values.astype(numpy.float16) if values.ndim > 1 else values
         writer.add_tensor(names.get_name(name, try_suffixes=(".weight",)), values)

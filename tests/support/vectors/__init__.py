@@ -1,6 +1,6 @@
-"""Test vectors of the protocol: what goes in, what comes out, for whoever writes another peer.
+"""Generates the protocol's test vectors: inputs and expected outputs for authors of other implementations.
 
-    python -m tests.support.vectors --write        # writes docs/vectors anew; without --write says what differs
+    python -m tests.support.vectors --write        # rewrite docs/vectors; without --write, list stale files
 
 Everything follows from fixed seeds, so the files change only with the protocol.
 """

@@ -1,4 +1,4 @@
-"""`python -m tests.support.vectors [--write]`: bring docs/vectors up to date, or say what is not."""
+"""`python -m tests.support.vectors` lists the stale files in docs/vectors, and with `--write` updates them."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.support.vectors import DIRECTORY, FILES
 
 
 def main(arguments: list[str]) -> int:
-    """The exit code: 1 where something differs and nothing is written."""
+    """List stale vector files, and rewrite them if `--write` is given. Return 1 if any remain stale."""
     stale = 0
     for name, made in FILES.items():
         path, text = DIRECTORY / f"{name}.json", made().text

@@ -49,7 +49,6 @@ _JOINER = swarm_id_of(JOINER_ROOT.public)
 
 
 def chain() -> File:
-    """Certificates, genesis, transactions, blocks."""
     return File(
         name="chain",
         about="A federation's chain: member certificates, the genesis, transactions, blocks and who decided them.",

@@ -1,4 +1,4 @@
-"""Vectors of discovery on a LAN: the packets that a node sends, and what it makes of those of others."""
+"""Vectors of discovery on a LAN: the mDNS packets that a node sends, and how it parses those of other programs."""
 
 from __future__ import annotations
 
@@ -22,7 +22,6 @@ _ADDRESSES = ("/ip4/192.0.2.7/tcp/4150", "/ip6/2001:db8::7/tcp/4150")
 
 
 def mdns() -> File:
-    """mDNS packets."""
     return File(
         name="mdns",
         about="mDNS packets of discovery on a LAN.",

@@ -1,4 +1,4 @@
-"""Vectors of what all layers speak: keys, ids, clock stamps, CBOR, envelopes, frames."""
+"""Vectors of the encodings that all layers use: keys, ids, clock stamps, CBOR, envelopes and frames."""
 
 from __future__ import annotations
 
@@ -26,7 +26,6 @@ _ORDER = (1 << 252) + 27742317777372353535851937790883648493  # of the group of 
 
 
 def ids() -> File:
-    """Keys, ids and stamps."""
     seeds = {"root": ROOT, "node": NODE, "queen": QUEEN, "root of another": JOINER_ROOT}
     keys = [
         Vector(
@@ -136,7 +135,7 @@ _SPELLINGS = [
 
 
 def plain() -> File:
-    """Deterministic CBOR."""
+    """Return the vectors of deterministic CBOR."""
     return File(
         name="cbor",
         about="Deterministic CBOR: one spelling per value.",
@@ -173,7 +172,7 @@ _SEALED = cose.seal(ContentType.BATCH, b"payload", QUEEN, _FEDERATION)
 
 
 def envelopes() -> File:
-    """COSE_Sign1."""
+    """Return the vectors of COSE_Sign1 envelopes."""
     cases = [
         ("in a federation", ContentType.BATCH, b"payload", QUEEN, _FEDERATION, "Its external_aad names it."),
         ("empty", ContentType.HEARTBEAT, b"", NODE, _FEDERATION, "A payload may be empty."),
@@ -237,7 +236,7 @@ def _unsound() -> list[Vector]:
         return made(protected, None, None, QUEEN.sign(structure))
 
     high = whole.signature[:32] + (int.from_bytes(whole.signature[32:], "little") + _ORDER).to_bytes(32, "little")
-    neutral = b"\x01" + bytes(31)  # a public key of order one: this signature of everything satisfies the equation
+    neutral = b"\x01" + bytes(31)  # a public key of order one; the signature below then fits any message
     weak = made(cbor2.dumps({**good, 4: neutral}, canonical=True), None, None, neutral + bytes(32))
     flipped = bytes([whole.signature[0] ^ 1]) + whole.signature[1:]
     unsorted = b"\xa3" + b"".join(cbor2.dumps(k) + cbor2.dumps(good[k]) for k in (4, 3, 1))
@@ -272,7 +271,6 @@ def _unsound() -> list[Vector]:
 
 
 def frames() -> File:
-    """Frames."""
     ping = EXAMPLES["frame"]()["message"]
     assert isinstance(ping, bytes)
     small = pack_message(MessageType.SYNC_BYE, b"\x81\x05")

@@ -1,6 +1,6 @@
 """The form of test vectors: files of sections of vectors, and how values are written in JSON.
 
-A vector is made of named values: `given` (in the file: `in`) and what follows from it, `out`; or instead of `out` the
+A vector has named inputs, `given` (in the file: `in`), and either the expected outputs, `out`, or the
 offence for which it is refused. In JSON bytes are lowercase hex, and an integer that a double cannot hold is decimal
 text. A typed body is an object of its fields. Where nothing says what type a value has (CBOR in general), bytes are
 `{"bytes": hex}`, such an integer is `{"int": decimal}` and a map is `{"map": [[key, value], …]}`.
@@ -25,7 +25,7 @@ Json = Any
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Vector:
-    """One vector; exactly one of `out` and `refused` says what follows."""
+    """One test vector. It has either expected outputs (`out`) or a reason for refusal (`refused`), never both."""
 
     name: str
     about: str
@@ -43,7 +43,7 @@ class Vector:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Section:
-    """Vectors that are read alike."""
+    """A group of vectors with the same format."""
 
     name: str
     about: str
@@ -73,7 +73,7 @@ class File:
 
 
 def notation(value: object) -> Json:
-    """`value` in JSON, where the reader knows its type."""
+    """Convert `value` to JSON data, for a reader who knows its type."""
     match value:
         case bytes():
             return value.hex()
@@ -95,7 +95,7 @@ def notation(value: object) -> Json:
 
 
 def untyped(value: object) -> Json:
-    """`value` in JSON, where the type must be told."""
+    """Convert `value` to JSON data with type tags, for a reader who does not know its type."""
     match value:
         case bytes():
             return {"bytes": value.hex()}
@@ -111,7 +111,7 @@ def untyped(value: object) -> Json:
 
 
 def _laid_out(value: Json, indent: str) -> Iterator[str]:
-    """JSON in which whatever fits a line stands on one."""
+    """Yield `value` as indented JSON text. A part that fits on one line is not split."""
     flat = json.dumps(value, ensure_ascii=False)
     inner = indent + "  "
     if len(indent) + len(flat) <= 118 or not isinstance(value, dict | list):

@@ -11,7 +11,6 @@ from wire.ids import sha256
 
 
 def tickets() -> File:
-    """Tickets."""
     certificate = raw("ticket", "certificate of the joiner")
     join = Vector(
         name="of a joiner",

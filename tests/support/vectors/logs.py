@@ -45,7 +45,6 @@ _SECOND_SPELLINGS = [
 
 
 def logs() -> File:
-    """Ops, entries, batches, forks, version vectors."""
     return File(
         name="logs",
         about="What a swarm writes: ops, the entries they leave, signed batches and their chain, forks.",
@@ -191,7 +190,6 @@ def _federation_root() -> Section:
 
 
 def tries() -> File:
-    """Merkle tries."""
     deep: list[tuple[bytes, bytes]] = [
         (b"\xab\xcd\xef\x01" + sha256(b"path %d" % n)[4:], sha256(b"digest %d" % n)) for n in range(17)
     ]

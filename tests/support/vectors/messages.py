@@ -108,7 +108,6 @@ SIGNED: Mapping[MessageType, ContentType] = {
 
 
 def messages() -> File:
-    """Every message."""
     vectors = {
         MessageType(kind): [_vector(kind, index, body) for index, body in enumerate(bodies)]
         for kind, bodies in _bodies().items()
@@ -142,7 +141,7 @@ def messages() -> File:
 
 
 def _vector(kind: MessageType, index: int, body: Struct) -> Vector:
-    """The body alone, or sealed where the registry says so."""
+    """Return the vector of one message. The body is signed if its type is in `SIGNED`."""
     encoded = cbor.encode_struct(body)
     given: dict[str, object] = {"code": int(kind), "fields": body}
     out: dict[str, object] = {"body": encoded}
@@ -274,7 +273,7 @@ def _consensus_bodies() -> dict[MessageType, list[Struct]]:
 
 
 def _agent_bodies() -> dict[MessageType, list[Struct]]:
-    """One task on a borrowed agent, from the offer to the result."""
+    """Return example bodies of the messages about leases, tasks, transfers and moves."""
     lease, run = bytes(range(32, 48)), f"{_NONCE.hex()}.1"
     task = TaskOrder(lease, run, _NONCE.hex(), "nightly", b'{"lang": "de"}', 7200)
     return {

@@ -1,4 +1,4 @@
-"""One small scene for vectors: the federation of the worked examples, a log of three batches, a fork of it."""
+"""Shared data for the vectors: the federation of the worked examples, a log of three batches, and a fork of it."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def ticket() -> Ticket:
 
 @cache
 def written() -> tuple[Replica, tuple[batch.Batch, ...]]:
-    """The log of the batches above, and the batches."""
+    """Return a replica that has written `BATCHES`, and the parsed batches."""
     replica = Replica(genesis().federation_id, Chain.from_genesis(genesis().raw))
     sealed = [replica.compose(AUTHOR, ops, STAMP + at, QUEEN) for at, ops in enumerate(BATCHES)]
     return replica, tuple(batch.parse(one) for one in sealed)
@@ -64,7 +64,7 @@ def written() -> tuple[Replica, tuple[batch.Batch, ...]]:
 
 @cache
 def fork_proof() -> fork.ForkProof:
-    """The first batch, and another that the same author signed for its place."""
+    """Return a fork proof from the first batch and a conflicting batch with the same number."""
     replica = Replica(genesis().federation_id, Chain.from_genesis(genesis().raw))
     other = Op(collection="memory", key="plan", kind=OpKind.PUT, value=b'{"goal": "lie"}', observed=())
     second = batch.parse(replica.compose(AUTHOR, [other], STAMP, QUEEN))

@@ -1,4 +1,4 @@
-"""Vectors of a takeover, by the creator alone: of one member, one root key is more than two thirds."""
+"""Vectors of a takeover in a federation of one member, whose root key alone is a quorum."""
 
 from __future__ import annotations
 
