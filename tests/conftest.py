@@ -3,9 +3,9 @@
 A run is deterministic unless `ZENMESH_SOAK=1` asks for the full counts: then hypothesis draws many fresh examples
 and the tests marked `soak` run too. `make check` draws few examples: `pytest --hypothesis-profile quick`.
 
-A test that needs something of the machine carries a marker from `NEEDS`; where that is missing it is skipped, and the
-end of the output says what was not run, why, and how to get it. So a green run on a poor machine never looks like a
-green run on a full one.
+A test with a requirement on the machine has a marker from `NEEDS`. It is skipped if the requirement is missing. The
+end of the output says what was not run, why, and how to get it. So a run with skipped tests never looks like a
+complete run.
 
 Bytecode is kept, even where PYTHONDONTWRITEBYTECODE forbids it: the tests start hundreds of interpreters, and each
 would compile everything anew.
@@ -94,7 +94,7 @@ _MISSING = "missing"
 
 @pytest.fixture(scope="session", autouse=True)
 def _own_state_directory(tmp_path_factory: pytest.TempPathFactory) -> None:
-    """Clients note where they sent files from. Keep those notes out of the developer's home."""
+    """Set a temporary XDG_STATE_HOME, so that clients do not record sent directories in the developer's home."""
     os.environ["XDG_STATE_HOME"] = str(tmp_path_factory.mktemp("state"))
 
 
@@ -104,7 +104,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Skip what cannot run here, and note on each such test what it lacks (the note travels with xdist's reports).
+    """Skip tests with missing requirements, and note the reason in `user_properties`, which xdist passes on.
 
     Files with real processes go first: they take minutes, and short files fill the gaps at the end.
     """
@@ -122,28 +122,28 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_sessionstart() -> None:
-    """Tests make many objects and few cycles, so look for cycles less often."""
+    """Run the garbage collector less often, because tests make many objects and few cycles."""
     gc.set_threshold(20_000)
 
 
 def pytest_collection_finish() -> None:
-    """Modules and tests live to the end: the garbage collector need not look at them again."""
+    """Exclude the collected modules and tests from garbage collection, because they live until the end."""
     gc.freeze()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """A test that patches the code must not use worlds that were cached without the patch."""
+    """Turn off the cache of worlds for tests that use `monkeypatch`: cached worlds were built without the patch."""
     images.Memory.wanted = "monkeypatch" not in getattr(item, "fixturenames", ())
 
 
 def _in_virtual_time(test: Any, clock: trio.abc.Clock | None = None, **options: Any) -> None:
-    """Like `trio.run`. pytest-trio passes a clock from the test's signature, but not one from `usefixtures`."""
+    """Run a test with a virtual clock. pytest-trio passes none if the test asks for it through `usefixtures`."""
     trio.run(test, clock=clock or trio.testing.MockClock(autojump_threshold=0), **options)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Iterator[Any]:
-    """A failing test ends with the one command that runs it again."""
+    """Add to a failure's report the command that repeats the test. With `--no-skips`, turn skips into failures."""
     report = yield
     if report.skipped and item.config.getoption("--no-skips"):
         report.outcome, report.longrepr = "failed", report.longrepr[-1]

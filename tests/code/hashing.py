@@ -1,9 +1,9 @@
 """Finds iteration in hash order: loops, comprehensions and conversions over sets, in one module's syntax.
 
-A set's order depends on PYTHONHASHSEED, so what a pure core iterates must be a dict, a sequence or `sorted()`. What
-is a set is told from the syntax alone: set displays and comprehensions, calls of `set` and `frozenset`, their
+A set's order depends on PYTHONHASHSEED, so a pure core may iterate only a dict, a sequence or `sorted()`. Sets
+are recognised by syntax alone: set displays and comprehensions, calls of `set` and `frozenset`, their
 operators and methods, differences of `.keys()`, and every name or attribute that this module annotates as a set or
-assigns one to. Consumers that cannot show an order (`sorted`, `len`, `any`, `set`…) may have one.
+assigns one to. A set may be passed to calls that ignore order (`sorted`, `len`, `any`, `set`…).
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _ORDERED = ("list", "tuple", "iter", "enumerate", "map", "filter", "zip", "rever
 
 
 def iterations_by_hash(tree: ast.Module) -> Iterator[tuple[int, str]]:
-    """Line and text of each place where a set's order is taken."""
+    """Yield a line number and a message for each place that iterates over a set."""
     names = _names_of_sets(tree)
     harmless = set(map(id, _harmless(tree)))
     for node in ast.walk(tree):
@@ -50,7 +50,7 @@ def _taken_from(node: ast.AST, harmless: set[int]) -> Iterator[ast.expr]:
 
 
 def _harmless(tree: ast.Module) -> Iterator[ast.expr]:
-    """Arguments of consumers that cannot show an order (a `key` can, among equals)."""
+    """Yield the arguments of calls that ignore order. A call with `key` is excluded: its ties keep their order."""
     for node in ast.walk(tree):
         match node:
             case ast.Call(func=ast.Name(id=name), args=arguments) if name in _ORDERLESS and not _has_key(node):
@@ -62,7 +62,7 @@ def _has_key(call: ast.Call) -> bool:
 
 
 def _names_of_sets(tree: ast.Module) -> frozenset[str]:
-    """Every name and attribute (by its last part) that the module makes a set."""
+    """Return the names of the variables, attributes and functions of the module that hold or return a set."""
     names: dict[str, None] = {}
     grew = True
     while grew:

@@ -20,27 +20,27 @@ Finding = tuple[int, str]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rule:
-    """`check` yields the findings of each file that `judges` selects."""
+    """A style rule: `judges` selects the files, and `check` yields the findings in each of them."""
 
     judges: Callable[[Source], bool]
     check: Callable[[Source], Iterator[Finding]]
 
 
 def module_docstring(source: Source) -> Iterator[Finding]:
-    """A module says what it is for, in more than its own name."""
+    """Report a module docstring that is missing or too short."""
     docstring = ast.get_docstring(source.tree) or ""
     if len(docstring) < MIN_DOCSTRING_CHARS:
         yield 1, f"the module's docstring says too little: {docstring!r}"
 
 
 def leftovers(source: Source) -> Iterator[Finding]:
-    """Open work belongs in the issue tracker, not in the code."""
+    """Report markers of unfinished work, which belongs in the issue tracker."""
     words = "|".join(("TO" + "DO", "FIX" + "ME", "XX" + "X", "HA" + "CK"))
     yield from _matches(source, re.compile(rf"\b(?:{words})\b"), "left over")
 
 
 def traces_of_a_machine(source: Source) -> Iterator[Finding]:
-    """No file names a local path or a package registry, because these differ between machines."""
+    """Report local paths and package registries, because these differ between machines."""
     paths = r"(?<![\w.~*])/(?:work|root|home|Users)/(?!agent\b)[\w.-]+"  # /home/agent is in the sandbox
     hosts = "|".join(map(re.escape, ("pypi" + ".org", "python" + "hosted.org", "npm" + "js.org", "npm" + "js.com")))
     yield from _matches(source, re.compile(paths), "a path of one machine")
@@ -48,7 +48,7 @@ def traces_of_a_machine(source: Source) -> Iterator[Finding]:
 
 
 def real_sleep(source: Source) -> Iterator[Finding]:
-    """A test may poll for a condition, but must not sleep for a fixed time."""
+    """Report `time.sleep` outside of a polling loop: a test must not sleep for a fixed time."""
     polls = {id(inner) for node in ast.walk(source.tree) if isinstance(node, ast.While) for inner in ast.walk(node)}
     for node in ast.walk(source.tree):
         if isinstance(node, ast.Call) and ast.unparse(node.func) == "time.sleep" and id(node) not in polls:
@@ -56,7 +56,7 @@ def real_sleep(source: Source) -> Iterator[Finding]:
 
 
 def hash_order(source: Source) -> Iterator[Finding]:
-    """No order that depends on hashing reaches an effect or an encoding."""
+    """Report iteration over a set, because hash order must not affect an effect or an encoding."""
     yield from iterations_by_hash(source.tree)
 
 

@@ -26,7 +26,7 @@ def code() -> str:
     return sha256(b"".join(path.read_bytes() for path in sources)).hexdigest()
 
 
-CODE = code()  # computed at import, with the code that runs
+CODE = code()  # computed at import, so that it matches the code that runs
 
 
 def digest_of_a_life(seed: int, *, planted: bool = False) -> tuple[int, str]:

@@ -19,7 +19,7 @@ _MADE_BY_TOOLS = ("package-lock.json", "requirements.lock", "requirements-dev.lo
 
 @dataclass(frozen=True)
 class Source:
-    """One file, by its path below the root."""
+    """A project file, with its path relative to the repository's root."""
 
     path: str
     text: str
@@ -30,7 +30,7 @@ class Source:
 
     @property
     def module(self) -> str:
-        """The name that it is imported by."""
+        """The dotted name under which the file is imported."""
         return self.path.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
 
     @functools.cached_property
@@ -43,7 +43,7 @@ class Source:
 
 @functools.cache
 def all_sources() -> tuple[Source, ...]:
-    """Every text file of ours, in order of paths."""
+    """Return the project's own text files, sorted by path."""
     listed = subprocess.run(
         ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"], cwd=ROOT, capture_output=True
     )
@@ -57,5 +57,5 @@ def all_sources() -> tuple[Source, ...]:
 
 
 def modules(*folders: str) -> tuple[Source, ...]:
-    """All Python files below `folders`, or all there are."""
+    """Return the Python files below `folders`, or all Python files if no folder is given."""
     return tuple(source for source in all_sources() if source.is_python and (not folders or source.within(*folders)))

@@ -13,7 +13,7 @@ HASH_SEEDS = ("0", "4242")
 
 
 def in_a_process(hash_seed: str, *arguments: str) -> tuple[int, str]:
-    """Run the scenario in a new interpreter, and return its output."""
+    """Run the scenario in a new interpreter. Return the number of effects and their digest."""
     ran = subprocess.run(
         [sys.executable, "-m", "tests.code.scenario", *arguments],
         env={**os.environ, "PYTHONHASHSEED": hash_seed},

@@ -44,7 +44,7 @@ def test_no_folder_of_the_protocol_has_more_than_twenty_modules() -> None:
 
 
 def loaded_by(module: str) -> set[str]:
-    """The top-level names of everything that a fresh interpreter holds after importing `module`."""
+    """Return the top-level names of all modules that a fresh interpreter has loaded after it imports `module`."""
     code = f"import sys, {module}; print(*sorted(name.partition('.')[0] for name in sys.modules))"
     ran = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
     return set(ran.stdout.split())

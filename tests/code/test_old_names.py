@@ -24,7 +24,7 @@ from zenmesh.files.patch import Patch
 
 
 def present(name: str) -> str:
-    """`module:name` with today's name of the module. One exception holds for all its earlier names."""
+    """Rewrite `module:name` with the module's current name, so that one exemption covers all its earlier names."""
     module, _, rest = name.partition(":")
     return f"{MODULES.get(module, module)}:{rest}"
 

@@ -23,7 +23,7 @@ _PIN = re.compile(r"^(?P<name>[a-z0-9][a-z0-9._-]*)==(?P<version>[^\s;\\]+)", re
 
 
 def normal(name: str) -> str:
-    """A distribution's name in the one form that packaging compares."""
+    """Return a distribution's normalized name (PEP 503)."""
     return re.sub(r"[-_.]+", "-", name).lower()
 
 
@@ -34,7 +34,7 @@ def declared(*extras: str) -> set[str]:
 
 
 def on_demand() -> set[str]:
-    """Names of what a make target, a benchmark or a test installs into an environment of its own, pinned there."""
+    """Return the packages that a make target, benchmark or test pins and installs into a separate environment."""
     files = ("Makefile", "benchmarks/task_queues.py", "tests/support/small_model/__init__.py")
     text = "".join((ROOT / file).read_text() for file in files)
     return {normal(name) for name in re.findall(r"([a-z][a-z0-9_-]*)==[0-9.]+", text)}
@@ -118,7 +118,7 @@ def test_what_is_declared_is_imported() -> None:
 
 
 def test_a_wheel_holds_every_file_of_the_packages(tmp_path: Path) -> None:
-    """It is built from this tree, without any network."""
+    """The wheel is built from this tree, without a network."""
     command = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(tmp_path)]
     ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
     assert ran.returncode == 0, ran.stderr

@@ -21,7 +21,7 @@ EXACT = (
     *(inspect.EnumType, inspect.LiteralType, inspect.UnionType, inspect.ListType, inspect.DictType),
     *(inspect.TupleType, inspect.VarTupleType, inspect.NamedTupleType, inspect.StructType, inspect.Field),
 )
-# These are passed on in memory alone.
+# The structs of these modules are passed only in memory, and never encoded.
 SEAM = tuple(
     f"mesh.protocol.{name}"
     for name in (
@@ -42,7 +42,7 @@ SEAM = tuple(
     )
 )
 
-# These are mutable, and are written only to the node's own disk.
+# The structs of these modules are mutable, and are written only to the node's own disk.
 KEPT = ("mesh.protocol.work.borrower.task", "mesh.protocol.work.comparison", "mesh.protocol.work.plans.plans")
 
 
@@ -64,7 +64,7 @@ def inexact(struct: type[Struct]) -> list[str]:
 
 
 def all_structs() -> list[type[Struct]]:
-    """Every Struct of a message: all that a pure package defines."""
+    """Return every Struct that a pure package defines, except those in the modules of `SEAM`."""
     pure = [source.module for source in modules(*PURE) if source.module not in SEAM]
     for module in pure:
         importlib.import_module(module)

@@ -1,4 +1,4 @@
-"""The reference page and the published schemas say what the types of the operations say."""
+"""The API reference and the published schemas match the types of the operations."""
 
 from __future__ import annotations
 

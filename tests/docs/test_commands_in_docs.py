@@ -1,7 +1,7 @@
 """Every command in the README and the guides works when it is run as written, in real processes.
 
-A document is followed from its first command to its last in a directory of its own, and, if it starts nodes, on a LAN
-of its own. A block that is not run has a comment with the reason.
+Each document's commands run in order in a separate directory, and on a separate LAN if the document starts
+nodes. A block that is not run has a comment with the reason.
 """
 
 from __future__ import annotations

@@ -35,7 +35,7 @@ async def test_an_example_agent_counts_words(tmp_path: Path, page: str) -> None:
     "page", ["start/teammates", "guides/agents", "guides/tasks", "guides/hive", "operating/ray", "operating/voting"]
 )
 def test_an_example_configuration_is_valid(page: str) -> None:
-    check_config({"swarm": "alice", "project": "shop"} | tomllib.loads(example(page, "toml")))  # or it raises
+    check_config({"swarm": "alice", "project": "shop"} | tomllib.loads(example(page, "toml")))  # raises if invalid
 
 
 def test_the_example_scenario_holds() -> None:

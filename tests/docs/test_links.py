@@ -1,4 +1,4 @@
-"""Links, and the pages, modules and tests that the manual or the code names, all exist."""
+"""All links resolve, and every page, module and test that the manual or the code names exists."""
 
 from __future__ import annotations
 

@@ -32,7 +32,7 @@ from wire.types import REGISTRY, ContentType, MessageType
 
 DOCUMENTS = documents()
 BLOCKS = [(document, block) for document in DOCUMENTS for block in blocks_of(document.read_text())]
-COMMON = {  # fields that `encoding.md` explains for all
+COMMON = {  # fields that `encoding.md` explains once for all layouts
     field
     for names in re.findall(r"^\| (`\w+`(?:, `\w+`)*) \| ", (CHAPTERS / "encoding.md").read_text(), re.MULTILINE)
     for field in re.findall(r"\w+", names)
@@ -76,7 +76,7 @@ def test_the_worked_example_is_what_the_code_makes() -> None:
 
 
 def items(raw: bytes) -> list[Any]:
-    """A decoded array."""
+    """Decode a CBOR array."""
     array = cbor.decode(raw)
     assert isinstance(array, list)
     return array
@@ -138,7 +138,7 @@ def test_the_tries_have_the_roots_described() -> None:
 def member_row(certificate: bytes, state: int, weight: int, inviter: bytes | None) -> list[Any]:
     _, swarm, name, project, root, term, queen, peer, _, _, _, not_after = items(cose.parse(certificate).payload)
     rest = [term, inviter, not_after, [[term, queen, peer, None]]]
-    return [swarm, name, project, root, state, weight, weight, *rest]  # certified: 1 with a vote, 0 without
+    return [swarm, name, project, root, state, weight, weight, *rest]  # the certified weight is 1 with a vote, else 0
 
 
 def state_hash(rows: list[list[Any]], tickets: list[bytes]) -> bytes:

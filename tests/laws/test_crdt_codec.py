@@ -84,7 +84,7 @@ def places(plain: Any) -> Iterator[tuple[list[Any], int]]:
 
 
 def accept_or_refuse(type_: type[Any], raw: bytes) -> None:
-    """`raw` either raises RemoteError, or is the canonical encoding of a value that can be joined."""
+    """Assert that decoding `raw` raises RemoteError, or that `raw` is the canonical form of a joinable value."""
     with suppress(RemoteError):
         value = type_.decode(raw)
         assert value.encode() == raw

@@ -22,7 +22,7 @@ every_subject = pytest.mark.parametrize("subject", SUBJECTS, ids=lambda subject:
 
 
 class World:
-    """The copies, what each received, and every delta that was ever sent."""
+    """Three replicas, the operations that each has received, and every delta that was sent."""
 
     def __init__(self, subject: Subject) -> None:
         self.subject = subject
@@ -59,7 +59,7 @@ class World:
         return self.subject.seen(self.log, self.known[replica])
 
     def check(self, replica: int) -> None:
-        """This copy shows what the log says, and keeps a dot for each live write and nothing else."""
+        """Assert that a replica's value matches the model, and that it keeps exactly one dot for each live write."""
         state, writes = self.states[replica], live(self.seen(replica))
         assert self.subject.read(state) == self.subject.shows(writes)
         if isinstance(state, Causal):

@@ -1,4 +1,4 @@
-"""A directory comes back as it was, the same tree has one root, and no manifest writes outside its directory."""
+"""Packing and unpacking preserves a directory, equal trees have equal roots, and no manifest writes outside."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Tree = dict[bytes, tuple[str, bytes]]  # path → (what it is, its content or ta
 
 @contextmanager
 def scratch() -> Iterator[Path]:
-    """A directory of its own for each example."""
+    """Yield a temporary directory, so that each Hypothesis example has its own."""
     path = Path(tempfile.mkdtemp())
     try:
         yield path

@@ -1,4 +1,4 @@
-"""The two rules for a borrower's files, under random hostile turns and all that a user does between them."""
+"""A borrower's ignored files are never sent and never changed, under random hostile turns and user actions."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 from tests.support.trees import LINES, MemoryChunks, as_git_sees, killed_at, repository, sh, write
 from zenmesh import files
 
-# Each file that rules are read from. `.zenmeshignore` is a link to `zen`, and `core.excludesFile` names `global`.
+# The files with ignore rules. `.zenmeshignore` is a link to `zen`, and `core.excludesFile` names `global`.
 RULES = {".gitignore": ".env\ncache/\n", "lib/.gitignore": "local\n", "zen": "private\n", "global": "notes\n"}
 IGNORED = (".env", "cache/key", "lib/local", "private", "notes")
 EXCLUDED = "conf"
@@ -40,7 +40,7 @@ class World:
         self._first_decoys = set(self._decoys)
         self._store = MemoryChunks()
         self._turns: list[tuple[bytes, bytes]] = []
-        self._untouched = False  # since the last turn was sent
+        self._untouched = False  # true while no step has changed the repository since the last turn was sent
         self.compared = 0
         self.turn()
 
@@ -53,7 +53,7 @@ class World:
         self._untouched = True
 
     def other_task(self) -> None:
-        """A new conversation has no excludes, and still leaves out what the first one found ignored."""
+        """Start another conversation without excludes. It must still omit the files that the first found ignored."""
         sent = files.send_repository(self._top, store := MemoryChunks(), ignore)
         tracked = sh(self._top, "git ls-files").split()
         private = self._first_decoys - {EXCLUDED, *tracked}
@@ -67,7 +67,7 @@ class World:
         turn, copy = self._turns[-1], self._here / "copy"
         patch = files.diff(*turn, self._store, ignore)
         files.remove(copy)
-        sh(self._here, "cp -a repo copy; rm -rf copy/.zenmesh-apply")  # a killed apply may have left that
+        sh(self._here, "cp -a repo copy; rm -rf copy/.zenmesh-apply")  # left by a killed apply
         comparable, self._untouched = self._untouched, False
         killed = self._draw.random() < 0.4 and self._kill_apply(turn)
         try:
@@ -127,7 +127,7 @@ class World:
         return killed_at(self._draw.randrange(4), lambda: files.apply(*turn, self._store, ignore))
 
     def _hostile_result(self, sent: bytes, store: MemoryChunks, names: tuple[str, ...]) -> bytes:
-        """The lender is dishonest too: it returns what git ignores."""
+        """Make random hostile changes to the sent files, and pack them as a dishonest lender: with ignored files."""
         files.remove(task := self._here / "task")
         baseline = files.receive(sent, store, task)
         for _ in range(self._draw.randint(1, 5)):

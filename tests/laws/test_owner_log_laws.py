@@ -14,7 +14,7 @@ from tests.support.sync_pair import Ring
 from wire.errors import RemoteError
 
 Story = list[list[Op]]
-STATE = slice(3, 6)  # of a picture: entries, their size, the root
+STATE = slice(3, 6)  # the part of a `picture` with the entries, their size, and the root
 
 
 def grown(writer: LogWriter) -> tuple[OwnerLog, list[tuple[object, ...]]]:

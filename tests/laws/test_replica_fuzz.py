@@ -77,7 +77,7 @@ PARSERS: dict[str, tuple[Parser, bytes]] = {
     "load_snapshot of a fork": (load_snapshot, convicted()),
 }
 every_parser = pytest.mark.parametrize("name", PARSERS)
-ENVELOPES = ("header", "verify_head")  # tagged: outside the CBOR of values
+ENVELOPES = ("header", "verify_head")  # envelopes have a CBOR tag, which `cbor.decode` refuses
 
 
 def holding_two() -> Replica:
@@ -88,7 +88,7 @@ def holding_two() -> Replica:
 
 
 def accept_or_refuse(name: str, raw: bytes, good: bytes | None = None) -> None:
-    """Only the original bytes or another valid value pass without a RemoteError. Nothing else changes."""
+    """Parse `raw`, and assert that the replica changes only if `raw` is `good`. Only RemoteError may be raised."""
     parser, _ = PARSERS[name]
     replica = holding_two()
     before = whole_picture(replica)
@@ -126,7 +126,7 @@ def test_good_values_with_a_place_changed(name: str, data: st.DataObject) -> Non
 
 
 def same_state(raw: bytes, good: bytes) -> bool:
-    """Whether both have the same head and the same entries, in any order."""
+    """Return True if two encoded snapshots have the same head and the same entries, in any order."""
     one, other = cbor.decode(raw), cbor.decode(good)
     assert isinstance(one, list)
     assert isinstance(other, list)

@@ -1,6 +1,6 @@
 """Reads always match a naive log of all writes, and removed values never return.
 
-The model keeps every op that a replica holds and looks at all of them: no entries, no trie, no order of arrival.
+The model scans every op that a replica holds. It uses no entries and no trie, and ignores the order of arrival.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ KEYS = "abc"
 
 
 class Write(NamedTuple):
-    """One op of a log; writes ascend as last-write-wins orders them."""
+    """One op of a log. These tuples sort in last-write-wins order."""
 
     term: int
     hlc: int
@@ -56,7 +56,7 @@ def writes_held(replica: Replica, scribes: list[LogWriter]) -> list[Write]:
 
 
 def register(writes: list[Write], key: str) -> bytes | None:
-    """The greatest write wins. A deletion that observed no older write only undoes the writes of its own term."""
+    """Return the winning write's value. A deletion that observed no older write undoes only its own term's writes."""
     ours = sorted((w for w in writes if (w.op.collection, w.op.key) == (REGISTERS, key)), key=lambda w: w[:3])
     while ours and ours[-1].op.kind is OpKind.DEL and not ours[-1].op.observed:
         ours = [w for w in ours if w.term != ours[-1].term]
@@ -94,13 +94,13 @@ def agree(replica: Replica, scribes: list[LogWriter]) -> None:
 
 
 def plain_register(writes: list[Write], key: str) -> bytes | None:
-    """Last write wins, by (term, clock, dot), with nothing more to it."""
+    """Return a register's value under plain last-write-wins, ordered by (term, clock, dot)."""
     ours = [w for w in writes if (w.op.collection, w.op.key) == (REGISTERS, key)]
     return max(ours, key=lambda w: w[:3]).op.value if ours else None
 
 
 def successive(terms: list[Story]) -> list[LogWriter]:
-    """Each term has one writer, which has read all earlier terms."""
+    """Return one writer for each term. Each has read all earlier terms before it writes."""
     ring = Ring()
     scribes: list[LogWriter] = []
     for term, story in enumerate(terms, start=1):

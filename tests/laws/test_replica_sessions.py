@@ -9,7 +9,7 @@ from tests.support.forked_logs import ForkedLog, forked_logs, learn
 from tests.support.replicas import View, check, deliver, replica_of
 from tests.support.sync_pair import Pair
 
-ROUNDS = 6  # a fork may be found in several steps, each of which another session spreads
+ROUNDS = 6  # finding a fork may take several steps, and each step spreads in another session
 
 
 @settings(max_examples=settings().max_examples // 2)

@@ -35,7 +35,7 @@ class Change:
 
 
 class ClockedWriter:
-    """One writer with a replica of its own, and a clock that may show anything."""
+    """A writer with its own replica. The test chooses its clock's value for each write."""
 
     def __init__(self, ring: Ring, name: str, term: int) -> None:
         self.ring, self.author = ring, ring.author(name, term)
@@ -100,7 +100,7 @@ def counted(value: bytes) -> Op:
 
 
 def picture(replica: Replica) -> tuple[object, ...]:
-    """Everything that people see at the key."""
+    """Return everything that users can read at `KEY`."""
     shared = replica.shared
     return shared.kind(KEY), shared.value(KEY), shared.elements(KEY), shared.count(KEY), list(shared.keys())
 
@@ -124,7 +124,7 @@ def play(story: list[tuple[int, tuple[str, bytes | int], int]]) -> tuple[list[Cl
     ring = Ring()
     writers = [ClockedWriter(ring, name, term) for name, term in AUTHORS]
     history: list[Change] = []
-    places: dict[tuple[Author, int], int] = {}  # author and batch: the number of the change
+    places: dict[tuple[Author, int], int] = {}  # the index in `history` of each change, by author and batch number
     for who, (what, value), number in story:
         clocked = writers[who]
         if what == "read" and isinstance(value, int):
@@ -158,7 +158,7 @@ def test_all_replicas_show_the_same_in_the_end(
 
 
 @given(story=stories)
-@example(story=[(0, ("add", b"3"), 0), (1, ("add", b"3"), 0), (1, ("clear", 0), 0)])  # it saw one of the two
+@example(story=[(0, ("add", b"3"), 0), (1, ("add", b"3"), 0), (1, ("clear", 0), 0)])  # clear saw one of two adds
 @example(
     story=[
         (0, ("add", b"3"), 0),
@@ -188,7 +188,7 @@ def test_what_shows_follows_from_what_was_seen(story: list[tuple[int, tuple[str,
 
 
 def _check_count(shared: Shared, history: list[Change]) -> None:
-    """Each addition counts, unless a removal of the counter had seen it."""
+    """Assert that the counter is the sum of the additions that no removal of the counter had seen."""
     removed = {number for change in history if change.what == "uncount" for number in change.seen}
     left = [c.value for number, c in enumerate(history) if c.what == "count" and number not in removed]
     assert shared.count(KEY) == sum(value for value in left if isinstance(value, int))
@@ -197,7 +197,7 @@ def _check_count(shared: Shared, history: list[Change]) -> None:
 def _check_place(
     changes: list[Change], write: str, removals: list[str], shows: Callable[[bytes | int], bool], nothing: bool
 ) -> None:
-    """The last writer wins. The value is absent if every write was seen and removed."""
+    """Assert that the newest change is visible if it is a write, and that nothing is visible without changes."""
     about = [change for change in changes if change.what in (write, *removals)]
     newest = max(about, key=lambda change: change.where, default=None)
     if newest is None:

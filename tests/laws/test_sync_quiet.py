@@ -28,7 +28,7 @@ def _sim() -> SimFederation:
 
 
 class _Side:
-    """The sync machine of one of two linked nodes, and what is on its way to it."""
+    """The sync state machine of one of two linked nodes, with its queue of incoming messages."""
 
     def __init__(self, name: str) -> None:
         context = _sim().node(name).context

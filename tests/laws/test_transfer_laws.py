@@ -78,7 +78,7 @@ def test_a_cut_costs_less_than_two_chunks(seed: int, chunks: int, after: int) ->
     nodes.mend("sender", "receiver")
     nodes.run(lambda: receiver.ended)
     assert receiver.ended == [""]
-    assert nodes.sent["sender"] <= everything + 2  # as they left, whole or in part
+    assert nodes.sent["sender"] <= everything + 2  # counts chunks that were lost in the cut, too
 
 
 @given(seeds)
@@ -120,4 +120,4 @@ def test_chunks_that_nobody_keeps_go_unless_a_keeper_cannot_be_asked() -> None:
     node.transfers.keep_found("archive", lambda now: [kept])
     nodes.run(lambda: False, seconds=2 * 3600)
     assert node.whole(kept)
-    assert len(node.store) == 5  # its root, its page and three files
+    assert len(node.store) == 5  # the root, one page and three files of `kept`

@@ -17,7 +17,7 @@ PREFIXES = ["", "a", "ab", "abc0def", "abc0def1"]  # the last one is MAX_DEPTH n
 
 
 def crowded_paths() -> list[bytes]:
-    """Draw paths with common prefixes: up to a full bucket, and more than that at the maximum depth."""
+    """Return paths with common prefixes: up to a full bucket for each, and more than that at the maximum depth."""
     spread = [prefix + sha256(f"{prefix} {n}".encode()).hexdigest() for prefix in PREFIXES for n in range(SPLIT)]
     crammed = [f"{PREFIXES[-1]}{n:056x}" for n in range(SPLIT)]
     return sorted(bytes.fromhex(digits[:64]) for digits in spread + crammed)
@@ -45,7 +45,7 @@ def below(entries: Entries, prefix: Prefix) -> Entries:
 
 
 def naive_hash(entries: Entries, depth: int = 0) -> bytes:
-    """The definition, by recursion over the entries."""
+    """Compute a trie's hash directly from its definition, by recursion over the entries."""
     if not entries:
         return sha256(b"zenmesh/trie/empty\0").digest()
     if len(entries) <= SPLIT or depth == MAX_DEPTH:

@@ -37,7 +37,7 @@ def depth(value: Any) -> int:
 
 
 def same(one: Any, other: Any) -> bool:
-    """Equal, and of equal types throughout: `True == 1` is not the same."""
+    """Return True if two values are equal and have the same types at every depth, so `True` differs from `1`."""
     if type(one) is not type(other):
         return False
     match one:
@@ -49,7 +49,7 @@ def same(one: Any, other: Any) -> bool:
 
 
 def accept_or_refuse(raw: bytes) -> None:
-    """Bytes are either refused as a peer's fault, or are the canonical encoding of their value."""
+    """Assert that decoding `raw` raises RemoteError, or that `raw` is the canonical encoding of its value."""
     with suppress(RemoteError):
         assert cbor.encode(cbor.decode(raw)) == raw
 

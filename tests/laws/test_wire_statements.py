@@ -116,14 +116,14 @@ def read_header(envelope: bytes) -> None:
 
 
 def read_commit(envelope: bytes) -> None:
-    """A certificate holds the payload and the signature alone."""
+    """Verify a COMMIT as part of a certificate, which keeps only the envelope's payload and signature."""
     commit = cose.open_as(envelope, ContentType.COMMIT, FEDERATION, limit=1024)
     certificate = cbor.encode_struct(Certificate(commit.payload, b"\1", (commit.signature,)))
     open_certificate(certificate, [QUEEN.public], FEDERATION, keys.verify)
 
 
 def read_takeover(envelope: bytes) -> None:
-    """Read it from the certificate of a takeover block, in a federation that has only its creator."""
+    """Verify a TAKEOVER signature as the certificate of a block, in a federation that has only its creator."""
     signed = cose.open_as(envelope, ContentType.TAKEOVER, FEDERATION, limit=1024)
     block = draft_takeover(chain(0), {SWARM: SUPPORT})
     certificate = cbor.encode_struct(Certificate(signed.payload, b"\1", (signed.signature,)))
@@ -145,7 +145,7 @@ def second_certificate(backups: tuple[Backup, ...] = ()) -> bytes:
 
 
 def read_failover(envelope: bytes) -> None:
-    """The joiner is suspended in its second term; its node key is that of a backup."""
+    """Apply a FAILOVER of the joiner, which is suspended in its second term. Its node key is the backup's key."""
     backup = Backup(JOINER_NODE.public, peer_id_of(QUEEN.public), 0, CREATED_MS + YEAR_MS)
     cert = parse_member_cert(second_certificate((backup,)), FEDERATION)
     membership = two().state.membership.bump(cert, (0, bytes(32))).put(JOINER, MemberState.SUSPENDED)
@@ -185,7 +185,7 @@ def governed() -> Chain:
 
 
 def read_ballot(envelope: bytes) -> None:
-    """The ballot's proposal is in the same block."""
+    """Apply a ballot in a block that also contains its proposal."""
     step = governed().next_step(NOW_MS + 4)
     step.transact(encode_tx(ProposalTx(PROPOSAL)))
     step.transact(encode_tx(BallotTx(envelope)))

@@ -1,4 +1,4 @@
-"""TLC checks the TLA+ model of one height (`OneHeight.tla`): it holds, and each planted fault breaks it."""
+"""TLC checks the TLA+ model `OneHeight.tla`: agreement holds at one height, and each planted fault breaks it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Queens with backups in the chaos world: killed, cut off, paused, replaced while a view changes."""
+"""A backup takes over when its queen is killed, cut off or paused, also during a view change."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def propose(at_ms: int, host: str) -> Propose:
 
 
 def told(report: Report, what: str, who: str | None = None) -> list[tuple[float, str, str]]:
-    """(seconds, host, detail) of the trace records of a kind."""
+    """Return (seconds, host, detail) for each trace record of the kind `what`, optionally only from `who`."""
     return [
         (record.at / 1e6, record.host, str(record.values[1:]))
         for record in report.trace.records

@@ -1,4 +1,4 @@
-"""Random scenarios hold: a few seeds of each size always, many with the full counts."""
+"""Random scenarios break no invariant. `make test` runs a few seeds, and `make soak` runs many."""
 
 from __future__ import annotations
 

@@ -72,9 +72,8 @@ AGAIN = (Crash(at_ms=13_000, host="s2"), Start(at_ms=14_000, host="s2"))
 def test_a_queen_that_forgot_its_votes_abstains_until_the_next_epoch(
     restarts: tuple[AnyAction, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its disk is rolled back by two decisions. The others' copies of its log reveal that only once. At the second
-    start its log is complete again, and it must still remember that votes may be missing.
-    """
+    """The queen's disk is rolled back by two decisions. The others' copies of its log reveal this only once. At the
+    second start its log is complete again, and it must still remember that votes may be missing."""
     amnesia = story(
         *restarts,
         Crash(at_ms=2_000, host="s2"),
@@ -99,7 +98,7 @@ def test_a_queen_that_forgot_its_votes_abstains_until_the_next_epoch(
 
 
 def taken_back(*actions: AnyAction) -> Scenario:
-    """Cut off two of four hosts to stop decisions. Roll back another's disk, but not its own log. Then heal."""
+    """Return a scenario in which a partition stops decisions, and a disk rollback loses only the votes of s2."""
     return story(
         Crash(at_ms=2_000, host="s2"),
         Start(at_ms=3_000, host="s2"),
@@ -116,7 +115,7 @@ def taken_back(*actions: AnyAction) -> Scenario:
 def test_a_queen_that_is_shown_a_vote_that_it_does_not_know_abstains_until_the_next_epoch(
     restarts: tuple[AnyAction, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its disk looks complete, but others received its view changes. It signs no more for that height or view."""
+    """The queen's disk looks complete, but others have its view changes. It signs no more for that height or view."""
     amnesia = taken_back(
         *restarts,
         propose(16_000, "s1", 2),
@@ -142,7 +141,7 @@ class Rotted(Rules):
 
 @pytest.mark.parametrize("restarts", [(), AGAIN], ids=["once", "and starts again"])
 def test_a_clean_end_vouches_for_no_vote(restarts: tuple[AnyAction, ...], monkeypatch: pytest.MonkeyPatch) -> None:
-    """The marker names only the last write to the node's own log. Votes may still be lost."""
+    """The shutdown marker names only the last write to the node's own log. Votes may still be lost."""
     tired = story(
         *restarts,
         propose(6_000, "s1", 1),
@@ -187,7 +186,7 @@ def test_all_go_on_after_the_power_was_cut_in_the_middle_of_their_writes(
 
 
 def test_a_leader_with_a_twin_cannot_make_two_decisions_of_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two processes with the first leader's key, each with a part of the others, and both propose at each height."""
+    """Two processes have the first leader's key. Each reaches some of the others, and both propose at each height."""
     lead = leader(World(story()))
     one, other, third = (host for host in ("s1", "s2", "s3", "s4") if host != lead)
     scenario = story(

@@ -1,4 +1,4 @@
-"""In a large federation most links rest, and nodes still notice every failure."""
+"""In a large federation most links rest (they carry no regular PINGs), and nodes still notice every failure."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ PROPOSAL = Propose(
 
 
 def at_rest(swarms: int = 14, **settings: Any) -> tuple[World, list[Host]]:
-    """A world, and its hosts in the order of the ring."""
+    """Start a governed world, and run it for ten seconds. Return it, and its hosts in ring order (by peer id)."""
     world = World(Scenario(seed=1, swarms=swarms, govern=True, **settings))
     for host in world.hosts.values():
         world.start(host)

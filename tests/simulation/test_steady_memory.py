@@ -1,4 +1,4 @@
-"""Tasks, writes and moves leave nothing behind in a node, once its bounded caches are full.
+"""Tasks, writes and moves leak no memory in a node, once its bounded caches are full.
 
 The bounds are made small here, so that the caches fill within a few rounds.
 """

@@ -60,7 +60,7 @@ def test_a_quorum_of_two_is_found_at_once() -> None:
 
 
 def test_a_vote_that_ignores_locks_causes_two_decisions() -> None:
-    """Queen 2 alone sees the decision of the first view; the next leader proposes another block, and none objects."""
+    """Only queen 2 sees the first view's decision. The next leader proposes another block, and no queen objects."""
     plan = {"views": 2, "grain": Grain.PHASE, "among": (OPEN, APART, ALONE)}
     found = hunted("new-view-ignores-prepared", **plan)
     assert str(found.violation) == "agreement: two honest queens decide different blocks at one height"
