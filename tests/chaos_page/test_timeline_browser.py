@@ -51,7 +51,7 @@ class Seen:
 
 
 def browse(folder: Path, text: str) -> Seen:
-    """Open a page in Chromium without a screen; it ends when the page is done."""
+    """Load a page in headless Chromium. Return its DOM, its console lines and a screenshot."""
     (folder / "page.html").write_text(text)
     options = [
         *("--headless", "--no-sandbox", "--disable-gpu", "--hide-scrollbars", "--no-first-run"),
@@ -69,7 +69,7 @@ def browse(folder: Path, text: str) -> Seen:
 
 @pytest.fixture(scope="module", params=[3, 10], ids=["3 swarms", "10 swarms"])
 def seen(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> tuple[int, Seen]:
-    """A run with faults and a violation, seen by the browser."""
+    """Open the timeline of a run with faults and a violation. Return the number of swarms and the page."""
     scenario = Scenario(seed=1, swarms=request.param, name="seen", actions=FAULTS, faults_s=10, settle_s=2)
     report = run(scenario, keep=True)
     text = page(report.trace, scenario, title="a run that is looked at", violations=[BROKEN])

@@ -38,7 +38,7 @@ Launch = Callable[..., "subprocess.Popen[Any]"]
 
 @contextlib.contextmanager
 def _locked(path: Path) -> Iterator[None]:
-    """Only one process at a time (xdist's workers are several)."""
+    """Hold an exclusive file lock, because several xdist workers may install at once."""
     with path.open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield
@@ -60,7 +60,7 @@ def _fetch_packages(directory: Path) -> None:
 
 
 def install(config: pytest.Config, directory: Path) -> Path:
-    """Install the program in `directory`."""
+    """Copy the JavaScript peer into `directory`, and link it to the cached npm packages."""
     digest = hashlib.sha256((SOURCES / "package-lock.json").read_bytes()).hexdigest()[:16]
     packages = Path(config.cache.mkdir(f"js_peer-{digest}"))  # type: ignore[union-attr]
     with _locked(packages / "lock"):
@@ -74,7 +74,7 @@ def install(config: pytest.Config, directory: Path) -> Path:
 
 
 class JsPeer:
-    """One peer process; `launch` replaces Popen (network namespaces). It ends with the context."""
+    """The JavaScript peer's process, as a context manager. `launch` can start it in a network namespace."""
 
     def __init__(
         self,
@@ -134,7 +134,7 @@ class JsPeer:
         after: int = 0,
         timeout_s: float = _WAIT_S,
     ) -> Event:
-        """The first event of this name, from number `after` on, that fits; an AssertionError if none comes."""
+        """Wait for the first event from index `after` on that has this name and satisfies `fits`."""
 
         def found() -> Event | None:
             return next((event for event in self.events[after:] if event["event"] == name and fits(event)), None)
@@ -145,7 +145,7 @@ class JsPeer:
         return event
 
     def do(self, command: Event, answer: str = "done") -> Event:
-        """Give a command, and wait for its end, or for the event that answers it."""
+        """Send a command and wait until it is done. Return the event named `answer`."""
         before = len(self.events)
         self.tell(command)
         self.wait_for("done", lambda event: event["do"] == command["do"], after=before)

@@ -29,13 +29,13 @@ def project(directory, module):
 
 
 def add_field(module, field):
-    """Return a command that adds a field and its test, however often it runs."""
+    """Return an idempotent shell command that adds a field to a module, and a test of that field."""
     test = f"import {module}\\n\\ndef test_field():\\n    assert {module}.FIELDS[1] == '{field}'\\n"
     return f"echo \"FIELDS = ['id', '{field}']\" > {module}.py && printf \"{test}\" > test_field.py"
 
 
 class Job:
-    """The model's part in one turn. It answers by the request alone, since a kill repeats requests."""
+    """Scripts the model for one turn. Each answer depends only on the request, since a kill repeats requests."""
 
     def __init__(self, model, words, command, answer="Done."):
         self.asked, self.go = threading.Event(), threading.Event()

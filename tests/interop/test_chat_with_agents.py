@@ -28,7 +28,7 @@ ASK = {
 
 
 def propose(preset, plan):
-    """The steps by which this agent's model shows a plan."""
+    """Return the scripted model steps that make this preset's agent propose a plan."""
     if preset == "codex":
         return [Say(f"<proposed_plan>\n{plan}\n</proposed_plan>")]
 

@@ -81,7 +81,7 @@ def repeat_result(request):
 
 
 def knowing(*words):
-    """A step that says which of these words the conversation lacks."""
+    """Return a model step that replies with those `words` that are missing from the request."""
     return lambda request: Say(f"missing: {[word for word in words if word not in request.text]}")
 
 

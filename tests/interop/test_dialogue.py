@@ -64,7 +64,7 @@ def sent(driver, directory, more=None):
 
 
 def work(model):
-    """The requests that offer tools."""
+    """Return the requests of the agent's main loop: they offer tools, and demand no output format."""
     return [one for one in model.requests if one.tools and "format" not in one.body.get("text", {})]
 
 
@@ -78,7 +78,7 @@ def asking(preset):
 
 
 def writing(preset):
-    """Gemini CLI has no shell in plan mode."""
+    """Return model steps that try to create a file. Gemini CLI gets none: it has no shell in plan mode."""
     return [] if preset == "gemini" else [Shell("touch early")]
 
 

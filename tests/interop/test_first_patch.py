@@ -35,7 +35,7 @@ def model():
 
 @pytest.fixture(scope="module")
 def users(model):
-    """Alice has a checkout. Bob has only the script, a URL, and a home whose name needs quoting."""
+    """Yield Alice, who has a checkout, and Bob, who has only `install.sh`, a URL and a home that needs quoting."""
     to_model = [sys.executable, "-I", "-S", bridge.__file__, str(model.port), str(model.socket)]
     with Lan(2) as lan, UserSession("alice", lan, 0, before=to_model) as alice:
         with UserSession("bob", lan, 1, home="bob o'neil") as bob:

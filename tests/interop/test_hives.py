@@ -61,7 +61,7 @@ class Project:
         return self.run("memory", *words, "--namespace", namespace, *options)
 
     def wait_for(self, namespace, key, *, there=True):
-        """Watch the files, since each of the hive's commands takes seconds."""
+        """Wait until a key is in the hive's stores, or gone. Read the files, since hive commands take seconds."""
         stores = open_hive(self.directory).stores
         for _ in patiently(TURN_S / 2):
             made = [entries for store in stores if (entries := store.entries()) is not None]
@@ -71,7 +71,7 @@ class Project:
 
     @contextmanager
     def tools(self):
-        """The hive's MCP server, as its agents use it."""
+        """Start the hive's MCP server, and yield a function that calls one of its tools."""
 
         def ask(method, **params):
             server.stdin.write(json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}) + "\n")

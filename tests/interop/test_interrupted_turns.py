@@ -38,7 +38,7 @@ class Conversation:
         assert f"+{self.words[-1]}-noted" in typed(self.bob, "task", "diff", self.id).out
 
     def expect_a_look(self):
-        """Make the next attempt or turn report what its history and its tree lack."""
+        """Script the next attempt or turn to report which earlier words are missing from its history or files."""
         lacks = []
 
         def look(request):
@@ -65,7 +65,7 @@ class Conversation:
 
 
 class Thinking:
-    """A model that does not answer until the test lets it."""
+    """A model step that blocks until the test sets `over`, and then fails with status 500."""
 
     def __init__(self):
         self.asked, self.over = threading.Event(), threading.Event()

@@ -181,12 +181,12 @@ def test_what_a_user_puts_arrives_in_chained_batches_with_the_root_they_sign(com
 
 
 def writes(key: str, event: Event) -> bool:
-    """Whether the peer applied this batch, and its first op is on the key."""
+    """Return True if the event reports an applied batch whose first op is on `key`."""
     return event["outcome"] == "applied" and event["ops"][0]["key"] == key
 
 
 def agree(company: Company) -> None:
-    """The peer computes the same root over all logs as the nodes do."""
+    """Wait until the JavaScript peer and both nodes have the same state root and height."""
     for _ in patiently(20.0):
         state = company.peer.do({"do": "state"}, answer="state")
         seen = [

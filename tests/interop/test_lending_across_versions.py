@@ -67,7 +67,7 @@ def wait_for(home: Home, task: str, **wanted: str) -> dict[str, Any]:
 def test_a_task_moves_to_the_other_version_and_back(
     homes: Homes, earlier: Earlier, tmp_path: Path, user: str, first: str, second: str
 ) -> None:
-    """The command line is the old one, also at the new node."""
+    """A running task moves between an old and a new lender. The old command line submits it, even to a new node."""
     borrower, finish = homes[user], tmp_path / "finish"
     (tmp_path / "sent").write_text("grüße")
     homes[second].call("drain")

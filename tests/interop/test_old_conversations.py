@@ -81,7 +81,7 @@ def test_conversations_go_on_while_the_nodes_are_upgraded(
 def test_with_an_old_node_a_branch_has_one_commit_and_history_is_refused(
     swarms: dict[str, Home], tmp_path: Path, new: str
 ) -> None:
-    """The commands are new, also where the borrower's node has not been restarted."""
+    """One of the two nodes is upgraded. The borrower uses the new command line, even if its node is old."""
     upgrade(swarms[new])
     borrower, repo = swarms["borrower"], repository(tmp_path / "repo", {"log": ""})
     borrower.launch = QUICK

@@ -1,4 +1,4 @@
-"""Old nodes that predate idle links, in a federation that is large enough for links to rest.
+"""Old nodes, which probe every link, work in a federation so large that new nodes leave some links idle.
 
 The tests share one federation. The last one kills members.
 """
@@ -49,7 +49,7 @@ def formed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Homes]:
 
 @pytest.fixture
 def homes(formed: Homes) -> Homes:
-    """The federation, once all members are healthy and links rest."""
+    """Return the federation once all members are healthy and the new nodes have stopped probing idle links."""
     for home in formed.values():
         home.wait_until(all_well, "all members linked and well", PATIENCE_S)
     deadline = time.monotonic() + PATIENCE_S
@@ -83,7 +83,7 @@ def received(status: Status, *kinds: str) -> int:
 
 
 def watch(homes: Homes, periods: int) -> tuple[dict[str, int], list[dict[str, Status]]]:
-    """Return the PINGs and PONGs that each node got in these periods, and all statuses meanwhile."""
+    """Poll all nodes for `periods` seconds. Return how many PINGs and PONGs each got, and the status samples."""
     samples: list[dict[str, Status]] = []
     while not samples or samples[-1]["old-1"]["uptime_s"] < samples[0]["old-1"]["uptime_s"] + periods:
         time.sleep(1)
@@ -94,7 +94,7 @@ def watch(homes: Homes, periods: int) -> tuple[dict[str, int], list[dict[str, St
 
 
 def links_rest(probes: dict[str, int]) -> bool:
-    """An old node probes all its 14 links. A new one probes 9: to old nodes, to its ring, and one in the sweep."""
+    """Return True if new nodes get fewer probes: they probe 9 of 14 links (old nodes, ring, one in the sweep)."""
     old, new = ([count for name, count in probes.items() if is_old(name) == wanted] for wanted in (True, False))
     return max(new) < 0.85 * min(old)
 
@@ -137,7 +137,7 @@ def test_old_nodes_do_not_take_quiet_nodes_for_dead(homes: Homes) -> None:
 
 @pytest.mark.parametrize("name", ["new-2", "new-guest-1"])
 def test_all_notice_a_member_that_hangs(homes: Homes, name: str) -> None:
-    """Its sockets stay open, so only probes can tell."""
+    """A paused member keeps its sockets open, so only probes can detect the failure."""
     homes[name].pause()
     try:
         wait_noticed(homes, [name])

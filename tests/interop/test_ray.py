@@ -1,5 +1,6 @@
-"""Agents on a real Ray cluster. Ray looks for its own address through a public one, so the cluster, the nodes and
-the tests of `ray_scenarios.py` all run in one namespace with loopback only."""
+"""Runs `ray_scenarios.py` on a real Ray cluster. Ray finds its own address through a public one, so everything runs
+in a network namespace that has only loopback.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Claude Code and Codex change their lender's project, and she sends the change back. Only the model is scripted."""
+"""Claude Code and Codex change their lender's project, and she asks for a revision. Only the model is scripted."""
 
 import shlex
 import subprocess

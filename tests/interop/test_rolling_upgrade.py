@@ -48,7 +48,7 @@ def takes_part(status: Status) -> bool:
 
 
 def decide(home: Home, target: str) -> str:
-    """Get a decision through this node, and return its id."""
+    """Submit a proposal at this node, wait for the decision, and return the proposal's id."""
     details = {"kind": "task", "target": target, "priority": "high"}
     asked = {"subject": "PRIORITY_CHANGE", "action": "set_priority", "details": details, "deadline_s": 60}
     proposal = str(home.call("propose", asked)["proposal"])

@@ -1,4 +1,4 @@
-"""Real coding agents wait, paused, for the next turn, and what they leave on disk is the whole conversation."""
+"""Real coding agents stay paused between turns, and their files on disk hold the whole conversation."""
 
 from __future__ import annotations
 

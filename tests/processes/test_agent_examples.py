@@ -42,7 +42,7 @@ async def examples(tmp_path: Path, *types: str) -> AsyncIterator[AgentDriver]:
 
 
 def texts(directory: Path, seed: int = 7) -> Path:
-    """A corpus of made-up texts."""
+    """Create a corpus of random texts and one binary file in `directory`."""
     rng = random.Random(seed)
     words = ["der", "Apfel", "Straße", "STRASSE", "Baum", "don’t", "42", "o", "neunzig"]
     directory.mkdir()
@@ -55,7 +55,7 @@ def texts(directory: Path, seed: int = 7) -> Path:
 async def index(
     driver: AgentDriver, corpus: Path, out: Path, **fields: Any
 ) -> tuple[Any, dict[str, dict[str, list[int]]]]:
-    """The result and the index of `corpus`."""
+    """Run the indexer agent on `corpus`. Return its result and the index that it wrote."""
     root = pack(corpus, driver.chunks)
     ended = await driver.work("indexer-1", {"lang": "de"}, files=root, want_files=True, **fields)
     assert ended.files is not None, ended

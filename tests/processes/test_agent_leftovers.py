@@ -125,7 +125,7 @@ async def test_export_and_doctor_pass_over_what_a_running_task_holds(tmp_path: P
 
 
 def test_the_same_holds_for_an_ordinary_user(tmp_path: Path) -> None:
-    """Modes do not stop root, so a suite that runs as root would not meet them."""
+    """Repeat some tests of this file as an ordinary user, because file modes do not restrict root."""
     bubblewrap()
     as_user = ["unshare", "--user", "--map-user=1000", "--map-group=1000"] if os.geteuid() == 0 else []
     again = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/again"]
@@ -136,7 +136,7 @@ def test_the_same_holds_for_an_ordinary_user(tmp_path: Path) -> None:
 
 
 def any_line(rng: random.Random) -> bytes:
-    """A message with members of any type, sometimes damaged."""
+    """Return a random line of the agent protocol, with fields of any type. One line in five is corrupted."""
     values = ["null", "true", "-1", "0.5", "1e999", "9" * 5000, "NaN", '"\\ud800"', '"\\u001b[2J\\u0000"', '"TASK"']
     values += ["{}", '{"programs": [1, {}]}', "[" * 900 + "]" * 900, "[" * 5000, json.dumps("ü" * 9000)]
     op = rng.choice(["ready", "progress", "output", "output", "effect", "done", "result", "error", "other"])

@@ -1,4 +1,4 @@
-"""Limits count all that an agent uses, and the next task works after one has passed them."""
+"""Resource limits count all that an agent uses. After a task exceeds one, the next task still works."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ async def test_one_tasks_temporary_files_do_not_fail_the_next(tmp_path: Path) ->
 
 
 async def test_a_closed_agent_takes_disk_only_by_writing(tmp_path: Path) -> None:
-    """One call could otherwise fill the node's disk between two measurements."""
+    """The sandbox blocks fallocate, since one call could fill the disk between two checks of disk usage."""
     async with working(tmp_path, shell(closed=True), sandbox=bubblewrap(tmp_path)) as driver:
         assert await driver.printed("fallocate -l 1M x; fallocate --posix -l 1M y; stat -c %s x y") == "0\n1048576"
 

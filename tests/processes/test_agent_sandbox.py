@@ -59,7 +59,7 @@ def program() -> str | None:
 
 
 async def look(tmp_path: Path, program: str | None, port: int, *, runs_code: bool) -> dict[str, Any]:
-    """Return the agent's report on a home with a key, a program beside it, and a private file elsewhere."""
+    """Run an agent that tries to read files, write, connect and see processes. Return what it could do."""
     home, private = tmp_path / "home", tmp_path / "private"
     key, script = home / "node.key", home / "agents" / "look.py"
     script.parent.mkdir(parents=True)
@@ -96,7 +96,7 @@ async def test_without_a_sandbox_everything_is_seen(tmp_path: Path, port: int) -
 
 
 async def test_a_program_in_a_sandbox_is_asked_before_it_is_ended(tmp_path: Path, program: str) -> None:
-    """The sandbox itself would end at the first signal, and everything in it."""
+    """SIGTERM must go to the program. Sent to the sandbox, it would end all processes inside at once."""
     code = 'trap "echo politely > said; exit 0" TERM; touch begun; while :; do sleep 0.01; done'
     pool = Pool(type="test", command=("sh", "-c", code))
     async with working(tmp_path, pool, sandbox=Sandbox(program=program)) as driver:
@@ -130,7 +130,7 @@ async def test_a_closed_agent_writes_to_its_own_mounts_only(tmp_path: Path) -> N
 
 @pytest.mark.parametrize("closed", [False, True])
 async def test_no_pool_reads_a_key_file_or_the_home(tmp_path: Path, closed: bool) -> None:
-    """This also holds if `readable` exposes their parent directory under another name."""
+    """Keys and the home stay hidden even if `readable` exposes their parent directory through a symlink."""
     user, link = tmp_path / "user", tmp_path / "link"
     home, key = user / "node", user / "model.key"
     home.mkdir(parents=True)
@@ -154,7 +154,7 @@ async def test_a_key_file_that_is_replaced_is_hidden_again(tmp_path: Path) -> No
 
 @pytest.mark.parametrize("closed", [False, True])
 async def test_no_agent_sees_the_files_or_sockets_of_another(tmp_path: Path, closed: bool) -> None:
-    """This includes a standby, which keeps the agent's own files when it takes over."""
+    """A standby process is isolated too. When it takes over, it gets only the files of its own agent."""
     pools = shell(Mode.LINES, standby=1, count=2, closed=closed), shell(type="other")
     work = "/proc/$PPID/cwd"
     async with working(tmp_path, *pools, sandbox=bubblewrap(tmp_path)) as driver:
@@ -192,7 +192,7 @@ async def test_a_known_project_is_a_read_only_copy_without_secrets(tmp_path: Pat
 
 @pytest.mark.parametrize("closed", [False, True])
 async def test_a_key_can_be_changed_unseen_while_a_task_runs(tmp_path: Path, closed: bool) -> None:
-    """A key in the home may be changed in any way. A key elsewhere must be written in place."""
+    """A new key stays hidden from a running agent. A key file outside the home must be written in place."""
     home, outer, new = tmp_path / "node", tmp_path / "model.key", tmp_path / "new"
     home.mkdir()
     for file in (inner := home / "model.key", outer, new):
@@ -208,7 +208,7 @@ async def test_a_key_can_be_changed_unseen_while_a_task_runs(tmp_path: Path, clo
 
 
 async def test_a_closed_agent_has_no_kernel_keyring(tmp_path: Path) -> None:
-    """No namespace hides the keyring of the lender's session. This only asks for a new one of the agent's thread."""
+    """Namespaces do not hide the lender's keyring, so keyctl is blocked. The test asks only for a thread keyring."""
     keyctl = {"x86_64": 250, "aarch64": 219}.get(platform.machine()) or pytest.skip("an unknown processor")
     code = f"import ctypes; print(ctypes.CDLL(None).syscall({keyctl}, 0, -1, 1))"
     async with working(tmp_path, shell(closed=True), sandbox=bubblewrap(tmp_path)) as driver:

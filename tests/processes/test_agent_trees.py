@@ -38,12 +38,12 @@ for line in heard():
 
 @pytest.fixture
 def mark() -> str:
-    """An argument of `sleep` that no other process has."""
+    """Return a unique argument for `sleep`, by which a test finds its own processes."""
     return f"600.{time.time_ns()}"
 
 
 def marked(mark: str) -> list[int]:
-    """The processes that have `mark` as an argument, but for this one."""
+    """Return the ids of the processes that have `mark` as an argument."""
     found = []
     for process in Path("/proc").glob("[0-9]*"):
         try:
@@ -122,7 +122,7 @@ runpy.run_path({program!r}, {{"open": open}}, run_name="__main__")
 async def test_where_there_are_no_subreapers_the_tree_is_walked(
     tmp_path: Path, mark: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """On such systems only, a process escapes if it leaves both its parent and its session."""
+    """Without subreapers, the supervisor still ends each process that keeps its parent or its session."""
     program = tmp_path / "elsewhere.py"
     program.write_text(ELSEWHERE.format(program=supervisor.__file__, path=sys.path))
     monkeypatch.setattr(supervisor, "__file__", str(program))

@@ -19,7 +19,7 @@ def state_of(home: Home, swarm: str) -> tuple[str, int, str]:
 
 
 def backup_of(federation: Federation, queen: Home, name: str) -> tuple[Home, str]:
-    """(the running home of a backup that its queen has named, its peer id)."""
+    """Create, register and start a backup of `queen`. Return its home and its peer id."""
     home = federation.home(name)
     made = home.cli("init", "--swarm", queen.name, "--project", "demo", "--backup-of", queen.invite()).json
     conforms(made, "init")

@@ -32,7 +32,7 @@ Contents = dict[tuple[str, str], bytes]
 
 
 def stopped_home(tmp_path: Path) -> Path:
-    """The home of a member that wrote and read, compacted or not, and was stopped in order."""
+    """Return the home of a member that wrote and replicated entries, and then stopped cleanly."""
     with Federation(tmp_path) as federation:
         homes = federation.form("alpha", "beta")
         for number in range(KEYS):

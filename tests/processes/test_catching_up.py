@@ -18,7 +18,7 @@ NAMES = ("alpha", "beta", "gamma")
 
 
 def decide(home: Home, until_height: int) -> None:
-    """Propose through the control socket, because one command per proposal would take minutes."""
+    """Make decisions up to `until_height`. Use the control socket, since commands would take minutes."""
     number = 0
     while home.call("status")["height"] < until_height:
         for _ in range(8):

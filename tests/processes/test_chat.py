@@ -47,7 +47,7 @@ def shop(tmp_path: Path) -> Path:
 
 
 def turn(chat: Terminal, bob: Home, text: str) -> dict:
-    """Send a prompt, and return its task once the chat has shown its end."""
+    """Send a prompt, and return its task once the chat shows that the turn has ended."""
     before = chat.text.count("cat history")
     chat.enter(text)
     chat.shows("cat history", before + 1)

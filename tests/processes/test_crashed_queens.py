@@ -27,7 +27,7 @@ SILENT = ("VIEW_CHANGE", "NEW_VIEW")  # these are only sent if the leader hangs
 
 
 class Cluster:
-    """Four nodes that may die, and what they decided so far."""
+    """Four nodes that the test kills at crash points, with a record of their votes and decisions."""
 
     def __init__(self, federation: Federation, crash_point: CrashPoint) -> None:
         self.crash_point = crash_point
@@ -87,9 +87,7 @@ class Cluster:
                 self._accuse_one()
 
     def _accuse_one(self) -> None:
-        """Pause a node until it is accused, and resume it before its links close. It is not the leader or the asked
-        node.
-        """
+        """Pause a node that neither leads nor proposes until it is accused. Resume it before its links close."""
         witness, *others = self.homes
         leads = self.leader()
         hangs = next(home for home in others if home is not leads)

@@ -33,7 +33,7 @@ def propose(home: Home, *options: str, target: str = "t1", check: bool = True) -
 
 
 def answers(home: Home) -> float:
-    """Count the hook's answers. Two of three queens may decide before the third hook answers."""
+    """Count the hook's votes and its cancelled runs. Two of three queens may decide before the third votes."""
     counted = home.metrics()
     return counted.get("hook_votes_total", 0) + counted.get("hook_overtaken_total", 0)
 

@@ -1,4 +1,4 @@
-"""A person brings five machines in, one after another, with tickets of the first one."""
+"""Five swarms join one after another, all with tickets from the first member."""
 
 from __future__ import annotations
 

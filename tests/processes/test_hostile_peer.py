@@ -28,9 +28,7 @@ MANY_GUESTS = ("--action", "set_parameter", "--details", '{"name": "max_unvouche
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Case:
-    """The offences that the victim must count. A `member` attacks with a member's keys, and its score must
-    show it.
-    """
+    """The offences that the victim must count. If the attacker has a `member`'s keys, its score must also drop."""
 
     counts: tuple[str, ...]
     member: bool = False
@@ -95,7 +93,7 @@ class HonestNodes:
                 process.kill()
 
     def write_and_read(self) -> None:
-        """Each writes something new, which the others read."""
+        """Write a new value at each node, and wait until every node has all the values."""
         number = next(self._numbers)
         for writer in self.homes:
             writer.put("news", [writer.name, number])

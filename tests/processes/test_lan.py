@@ -43,7 +43,7 @@ def federation_on(lan: Lan, tmp_path: Path, version: int) -> Iterator[list[Home]
 
 
 def launch(lan: Lan, number: int) -> functools.partial[subprocess.Popen[bytes]]:
-    """Start nodes with the real command, because a fork would not see in /sys which interfaces are bridges."""
+    """Return a launcher that runs the real command in a namespace. A fork would not see its bridges in /sys."""
     return functools.partial(lan.exec, number)
 
 
@@ -59,7 +59,7 @@ def full(status: dict[str, object]) -> bool:
 
 
 def without_book(home: Home) -> None:
-    """Forget every address of the others."""
+    """Delete the node's address book."""
     for path in (home.directory / "state").glob("book*"):
         path.unlink()
 
@@ -123,7 +123,7 @@ def add_interface(lan: Lan, number: int, name: str, address: str) -> None:
 
 
 def work_together(federation: Federation, lan: Lan, mdns: bool) -> None:
-    """The second node joins by a ticket of the first, and both hear each other."""
+    """Start two nodes, join the second by ticket, and check that its write reaches the first."""
     alice, bob = (federation.home(name, launch(lan, number)).init() for number, name in enumerate(("a", "b")))
     alice.create_federation()
     alice.run(listen=list(ANY.values()), mdns=mdns).wait_ready()

@@ -20,7 +20,7 @@ LETTERS = 4
 
 
 def agents(home: str = "") -> list[int]:
-    """The processes that post letters, of one home or of all."""
+    """Return the process ids of the posting agents of `home`, or of all homes."""
     found = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():

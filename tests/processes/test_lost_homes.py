@@ -47,7 +47,7 @@ def test_without_an_archive_the_members_say_which_term_is_over(tmp_path: Path) -
 
 
 def test_the_only_member_comes_back_from_an_archive(tmp_path: Path) -> None:
-    """No other member can confirm its new term, so the root key does. Each step names the next one."""
+    """No other member can confirm the new term, so the root key does. Each message names the next command."""
     with Federation(tmp_path) as federation:
         alpha = federation.govern("alpha")[0]
         alpha.put("plan", 1)
@@ -81,7 +81,7 @@ def test_the_only_member_comes_back_from_an_archive(tmp_path: Path) -> None:
 
 
 def test_the_only_member_goes_on_after_damage_to_its_disk(tmp_path: Path) -> None:
-    """Its votes may be lost, and no other member can report them. A new term has no earlier votes."""
+    """The member may have lost its own votes, and nobody can report them. So it starts a new term."""
     with Federation(tmp_path) as federation:
         alpha = federation.govern("alpha")[0]
         for number in range(6):

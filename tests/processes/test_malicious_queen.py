@@ -49,7 +49,7 @@ def leader_of(homes: list[Home]) -> Home:
 
 
 def turn(liar: Home, lie: str, honest: list[Home]) -> None:
-    """Restart the node as a Byzantine one, and wait until the others are linked to it."""
+    """Restart `liar` as a Byzantine node, and wait until all four nodes are linked."""
     assert liar.stop() == 0
     liar.launch = launching("tests.support.malicious_queen", lie)
     liar.run()
@@ -85,7 +85,7 @@ def test_every_lie_is_told() -> None:
 
 
 def all_agree(homes: list[Home], proposals: list[str]) -> None:
-    """Every node has the same decisions."""
+    """Wait until every node has decided these proposals, and check that the outcomes are equal."""
     for _ in patiently(20.0):
         known = [decisions(home) for home in homes]
         if all(set(proposals) <= set(one) for one in known):
@@ -95,7 +95,7 @@ def all_agree(homes: list[Home], proposals: list[str]) -> None:
 
 
 def anyone_can_convict(liar: Home, witness: Home, proposal: str, directory: Path) -> None:
-    """A later decision includes the block with the evidence, so the genesis is enough to verify it."""
+    """Check that an exported later decision and the genesis are enough to prove the liar's equivocation."""
     genesis, file = directory / "genesis", directory / "decision.json"
     witness.cli("federation", "genesis", "--out", str(genesis))
     witness.cli("decisions", "--id", proposal, "--output", str(file))

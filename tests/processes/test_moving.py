@@ -40,7 +40,7 @@ PATIENCE_S = 60.0
 
 @dataclass(frozen=True)
 class Pair(Network):
-    """Only the link between the two `worse` nodes is degraded."""
+    """A network in which only the link between the two nodes in `worse` is degraded."""
 
     def between(self, one: int, other: int) -> Way:
         return self.way if self.worse == {one, other} else CLEAR
@@ -58,7 +58,7 @@ class Lines(Relays):
 
 
 class Scene:
-    """A task of the office, whose agent can move from the source to the destination."""
+    """Three nodes with a running task: the borrower (`office`), and the source and destination of a move."""
 
     def __init__(self, directory: Path, federation: Federation, lines: Lines, pythons: Sequence[str]) -> None:
         self.directory = directory
@@ -112,7 +112,7 @@ class Scene:
         return self.office.call("task/show", {"task": self.task})
 
     def move(self, step: Step) -> None:
-        """Have the agent move; return when the move is at this step, past it, or has ended."""
+        """Start a move, and wait until it has reached `step` or has ended."""
         self.change(SLOW)
         self.source.call("migrate", {"agent": "indexer-1"})
         for _ in patiently(PATIENCE_S):
@@ -157,7 +157,7 @@ class Scene:
 
 @contextmanager
 def scene(directory: Path, *others: str) -> Iterator[Scene]:
-    """The last nodes run on `others`, interpreters."""
+    """Yield a `Scene`. Its last nodes run on the Python interpreters in `others`."""
     pythons = [*[sys.executable] * (len(NAMES) - len(others)), *others]
     lines = Lines()
     try:
@@ -206,7 +206,7 @@ def test_the_link_is_away_for_a_while(tmp_path: Path, how: str, step: Step) -> N
 
 @pytest.mark.parametrize("how", [pytest.param("silent", marks=pytest.mark.soak), "closed"])
 def test_the_link_stays_away(tmp_path: Path, how: str) -> None:
-    """The move is given up, and the task goes on where it is."""
+    """If the link stays down, the move is aborted and the task continues at the source."""
     with scene(tmp_path) as it:
         it.move(Step.PREPARE)
         it.change(BROKEN[how])
@@ -222,7 +222,7 @@ def _runs(python: Path) -> bool:
 
 @pytest.fixture
 def other_python(tmp_path: Path) -> str:
-    """An interpreter of another version that we support, with the libraries of the lock file."""
+    """Create a venv of another supported Python version with the locked dependencies. Return its `python`."""
     names = [f"python3.{minor}" for minor in (13, 12, 11) if minor != sys.version_info.minor]
     places = [*os.get_exec_path(), *Path.home().glob(".pyenv/versions/*/bin")]  # pyenv's own commands may be off
     found = [path for name in names for path in (Path(place, name) for place in places) if _runs(path)]

@@ -40,12 +40,12 @@ with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as s:
 
 
 def reaches(lan: netns.Lan, source: int, address: str) -> bool:
-    """Whether the host at `address` answers node `source`: it refuses the connection, as no one listens there."""
+    """Return True if the host at `address` answers node `source`. A refused connection counts as an answer."""
     return lan.run(source, ["python3", "-c", _CONNECT, address]).returncode == 0
 
 
 def comes_to_reach(lan: netns.Lan, source: int, address: str) -> bool:
-    """Like `reaches`, but retry: a host asks for an unreachable neighbour only once a second."""
+    """Retry `reaches` until it succeeds, because Linux looks up an unreachable neighbour only once a second."""
     return any(reaches(lan, source, address) for _ in patiently(PATIENCE_S))
 
 
@@ -93,12 +93,12 @@ def test_a_way_that_loses_all_is_as_good_as_cut_until_it_heals() -> None:
 
 
 def lans() -> Lans:
-    """Two LANs: nodes 0 and 1, node 2."""
+    """Two LANs: the first has nodes 0 and 1, and the second has node 2."""
     return Lans(((0, 1), (2,)))
 
 
 def meet(net: Lans, one: int, other: int) -> bool:
-    """Whether a node reaches another at its IPv4 and at its IPv6 address; a busy machine may need a second go."""
+    """Return True if node `one` reaches `other` over IPv4 and IPv6. Retry, because the machine may be busy."""
     for _ in patiently(PATIENCE_S):
         reached = {net.exec(one, ["python3", "-c", _CONNECT, at]).wait() == 0 for at in net.addresses(other)}
         if reached == {True}:
@@ -107,7 +107,7 @@ def meet(net: Lans, one: int, other: int) -> bool:
 
 
 def part(net: Lans, one: int, other: int) -> bool:
-    """Whether a node can reach neither address of another."""
+    """Return True if node `one` reaches no address of `other`."""
     return all(net.exec(one, ["python3", "-c", _CONNECT, at]).wait() != 0 for at in net.addresses(other))
 
 

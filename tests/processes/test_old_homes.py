@@ -38,9 +38,7 @@ def aged(tmp_path: Path) -> Iterator[list[Home]]:
 
 
 def start(home: Home, *others: Home) -> Home:
-    """Run a node with the others' new addresses, because their old ones are invalid here. The node asks its operator
-    instead of approving automatically.
-    """
+    """Start a node that leaves votes to its operator. Pass the addresses of `others`: the stored ones are stale."""
     home.configure(voting={"rules": {"set_priority": "ask"}})
     return home.run(*(word for other in others for word in ("--bootstrap", other.addresses()[0])))
 
@@ -147,7 +145,7 @@ def test_members_whose_certificates_ended_before_have_time_to_renew(aged: list[H
 
 @pytest.fixture
 def four(homes: list[Home]) -> list[Home]:
-    """The three homes and delta, which alpha admitted before it was lost. No node runs."""
+    """Let alpha admit a fourth member, delta. Return all four homes, with their nodes stopped."""
     alpha, beta, gamma = homes
     start(alpha.configure(govern=False)).wait_until(lambda status: status["addresses"], "its address")
     delta = Home(alpha.directory.with_name("delta"), "delta", alpha.launch).init(project="elders")
@@ -167,7 +165,7 @@ def four(homes: list[Home]) -> list[Home]:
 
 
 def carry(request: Path, *signers: Home) -> list[str]:
-    """Sign with each root key in its own location. Return the signature files."""
+    """Sign a takeover request with the root key of each signer. Return the signature files."""
     files: list[str] = []
     for home in signers:
         key, file = home.directory / "keys" / "root.key", request.with_name(f"{home.name}.signed")

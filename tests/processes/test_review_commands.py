@@ -35,7 +35,7 @@ def nodes(tmp_path_factory):
 
 @pytest.fixture
 def lent(nodes, tmp_path, request):
-    """Alice, Bob, her repository, and a function with which he asks for a change."""
+    """Yield Alice, Bob, her repository, and a function that submits Bob's change to her agent."""
     (alice, bob), type_ = nodes, f"api{request.node.location[1]}"
     repo = repository(tmp_path / "orders api", PROJECT)
     notify = f'sh -c \'cat > "$0.new"; mv "$0.new" "$0"\' {shlex.quote(str(tmp_path / "notified"))}'

@@ -1,4 +1,4 @@
-"""Agents of four swarms count together, with real processes: a cut network and kill -9 change no sum."""
+"""Agents of four real nodes increment one shared counter. Partitions and kill -9 do not change the total."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ PATIENCE_S = 120.0
 
 
 class Agent(threading.Thread):
-    """Counts each piece of work under its own name, and retries until the node acknowledges it."""
+    """Increments the counter with a unique id each time, and retries until the node acknowledges it."""
 
     def __init__(self, swarm: Swarm, number: int, over: threading.Event) -> None:
         super().__init__(daemon=True)

@@ -71,7 +71,7 @@ def test_a_conversation_goes_on_when_its_relay_dies_in_a_turn(team: Team, tmp_pa
     wait_carried(bob, alice, first)
 
     def begin(word: str) -> tuple[str, Path]:
-        """A turn that works until the test removes a file of the agent."""
+        """Start a turn that runs until the test deletes a marker file. Return the task's id and that file."""
         script = f"$ echo {word} >> notes; touch ~/busy; while [ -e ~/busy ]; do sleep 0.1; done"
         task = submit(bob, script, "--continue", turn["id"])["id"]
         alice.wait_until(lambda _: busy_files(), "the agent at work", TURN_S)

@@ -1,4 +1,4 @@
-"""A node listens in both families on one port, each with a socket of its own: so it names an address of each."""
+"""A node listens on one port with separate IPv4 and IPv6 sockets, and reports an address for each."""
 
 from __future__ import annotations
 

@@ -40,7 +40,7 @@ class Node:
 
 @asynccontextmanager
 async def node(host: FakeHost, seed: int, *addresses: str, passive: bool = False) -> AsyncIterator[Node]:
-    """A node on `host`; without `addresses` it listens on port 1 of the host's network address."""
+    """Run an mDNS service on `host`. It advertises `addresses`, or else port 1 of the host's own address."""
     peer = peer_id_of(PublicKey(bytes([seed]) * 32))
     shown = addresses or (f"/ip4/{host.links()[0].address}/tcp/1",)
     says: list[Advertisement | None] = [None if passive else Advertisement(peer=peer, addresses=shown)]
@@ -56,7 +56,7 @@ async def node(host: FakeHost, seed: int, *addresses: str, passive: bool = False
 
 
 def heard_by(stranger: FakeSocket) -> list[codec.Packet]:
-    """All that arrived at a stranger's socket so far, parsed."""
+    """Return the parsed packets that have arrived at a stranger's socket since the last call."""
     packets = []
     while True:
         try:
@@ -148,7 +148,7 @@ async def test_a_legacy_asker_is_answered_directly() -> None:
 
 
 async def test_a_host_that_asks_from_another_port_and_listens_to_the_group_hears_the_answer() -> None:
-    """rust-libp2p does this: it never reads from the port that it asks from."""
+    """Answers must be multicast, because rust-libp2p never reads from the port that it sends queries from."""
     lan = FakeLan()
     asker = lan.host("asker", "10.0.0.7")
     listening, asking = asker.stranger(), asker.stranger(40_000)

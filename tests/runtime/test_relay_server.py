@@ -52,7 +52,7 @@ def state_of(endpoint: Endpoint, relay: RelayAddress) -> RelayState:
 
 
 async def use(endpoint: Endpoint, *relays: RelayAddress) -> RelayState:
-    """Return the outcome of the attempt at the last address."""
+    """Make the endpoint use these relays. Return the state of the last one after its first attempt."""
     endpoint.network.relays.use(UseRelays(relays=relays))
     await until(lambda: state_of(endpoint, relays[-1]) != RelayState(relays[-1]))
     return state_of(endpoint, relays[-1])
@@ -102,7 +102,7 @@ async def test_a_false_relay_never_sees_the_token() -> None:
 
 
 def dials_of(nursery: trio.Nursery, error: Exception) -> tuple[RelayClient, list[float]]:
-    """A client whose dials all fail, and their times."""
+    """Return a relay client whose dials all raise `error`, and a list that records the time of each dial."""
     times: list[float] = []
 
     async def dial(*_: object) -> None:

@@ -1,4 +1,4 @@
-"""libp2p under stubs: in processes of their own, since an import cannot be undone."""
+"""libp2p works with its unused imports stubbed. Tests use subprocesses, since an import cannot be undone."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Gossip streams and the trust that they wait for."""
+"""A gossip stream is read only while its peer is trusted."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The node learns which peer answers at another peer's address, because it may be a missing member."""
+"""A dial reports when an unexpected peer answers, because that peer may be a missing member."""
 
 from __future__ import annotations
 

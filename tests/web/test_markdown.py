@@ -1,4 +1,4 @@
-"""The trees that the web server makes of Markdown."""
+"""The web server converts Markdown to trees for the page."""
 
 from __future__ import annotations
 

@@ -98,7 +98,7 @@ def shared(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterat
 
 @pytest.fixture
 def scene(shared: Scene) -> Iterator[Scene]:
-    """Each test also shows that no script failed, no policy was broken, and nothing was loaded from elsewhere."""
+    """Yield the shared scene. After the test, check for script errors, policy violations and foreign requests."""
     with faults_of(shared.page, shared.url) as faults:
         yield shared
     assert faults == []

@@ -27,7 +27,7 @@ FIX = "Mend it.\n$ sed -i s/max/sum/ cart.py"
 
 
 def in_asyncio(test):
-    """The library needs asyncio, and pytest would run a coroutine in trio."""
+    """Run an async test in asyncio, which the ACP library needs. pytest would run it in trio."""
 
     def run(**fixtures):
         asyncio.run(test(**fixtures))

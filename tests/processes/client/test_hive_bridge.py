@@ -20,11 +20,11 @@ pytestmark = pytest.mark.processes
 
 
 class Killed(BaseException):
-    """The bridge's process ends here."""
+    """Simulates a kill of the bridge's process."""
 
 
 class Attached:
-    """A hive at alpha."""
+    """A hive with its bridge to the node alpha."""
 
     def __init__(self, directory, node, journal):
         self.directory, self.node, self.journal, self.said = directory, node, journal, []
@@ -46,7 +46,7 @@ class Attached:
         return json.loads(self.read("federation:results", key))
 
     def kill_after(self, method, key, request):
-        """Return what the node answered. The bridge never learns it."""
+        """Kill and restart the bridge just after the node answers `method`. Return the answer that it missed."""
         real = getattr(self.node, method)
 
         def dying(*arguments, **fields):

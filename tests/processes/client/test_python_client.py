@@ -26,7 +26,7 @@ pytestmark = pytest.mark.processes
 
 
 def test_the_manual_runs_from_a_wheel_and_passes_mypy(alpha: Home, repo: Path, tmp_path: Path) -> None:
-    """The project has modules of its own that are named like the node's packages."""
+    """The manual's examples run in a project whose modules have the same names as zenmesh's packages."""
 
     def run(*command: object, cwd: Path = repo) -> str:
         environment = {**os.environ, "ZENMESH_HOME": str(alpha.directory), "PYTHONPATH": ""}

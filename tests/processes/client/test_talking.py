@@ -1,4 +1,4 @@
-"""Words, answers and choices from the command line, Python, MCP and a remote grant, with real nodes."""
+"""Users steer a running agent from the command line, Python, MCP and a remote grant, on real nodes."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ class Terminal:
         self.keyboard, self.screen = keyboard, ""
 
     def sees(self, text: str) -> None:
-        """Read until `text` comes, and drop all before it."""
+        """Read until `text` appears on the screen, and discard the output up to its end."""
         while text not in self.screen:
             assert select.select([self.keyboard], [], [], 60)[0], self.screen
             try:

@@ -86,7 +86,7 @@ async def test_topics_that_nobody_asked_for_do_not_arrive() -> None:
 async def heard_by(
     attacker: Attacker, subscription: ISubscriptionAPI, speaker: Endpoint, honest: Endpoint
 ) -> list[bytes]:
-    """Return what the attacker has read once an honest endpoint has received the same and more."""
+    """Publish a message, wait until `honest` has it, and return all gossip that the attacker has received."""
     await honest.converse(speaker.peer)
     speaker.network.publish(TOPIC, b"secret")
     await honest.until(GossipReceived, message=b"secret")

@@ -20,7 +20,7 @@ PATIENCE_S = 60
 
 
 async def join_topic(victim: Endpoint, attacker: Attacker) -> PeerId:
-    """Be in the victim's mesh, as a member is."""
+    """Make the attacker a trusted peer in the victim's gossip mesh. Return its peer id."""
     peer = PeerId(str(attacker.bare.peer))
     victim.network.set_trusted(peer, True)
     await attacker.bare.pubsub.subscribe(TOPIC)

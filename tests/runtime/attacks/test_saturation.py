@@ -34,7 +34,7 @@ async def talk(endpoint: Endpoint, peer: PeerId, lane: Channel) -> None:
 
 
 async def ping(endpoint: Endpoint, peer: PeerId, until: trio.Event) -> None:
-    """Ping repeatedly, because the reading task writes each pong. A write must not be cancelled."""
+    """Send Yamux pings until `until` is set, so that the peer's reader must write pongs. Never cancel a write."""
     [link] = endpoint.links(peer)
     while not until.is_set():
         await link.muxed_conn._write_frame(struct.pack(YAMUX_HEADER_FORMAT, 0, TYPE_PING, FLAG_SYN, 0, 7))

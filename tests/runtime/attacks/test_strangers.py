@@ -91,7 +91,7 @@ async def test_a_handshake_that_stalls_is_ended() -> None:
 
 
 async def test_connections_that_come_and_go_use_nothing_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Hundreds never start a handshake, and more complete one than the limit allows."""
+    """Hundreds of connections close before the handshake, and more than `max_links` close after it."""
     monkeypatch.setattr(tcp, "MAX_HANDSHAKES", 4)
     room = 4
     with within(PATIENCE_S):
@@ -107,7 +107,7 @@ async def test_connections_that_come_and_go_use_nothing_up(monkeypatch: pytest.M
 
 
 def is_closed(stream: trio.SocketStream) -> bool:
-    """Whether the other end has closed a connection on which it never says anything."""
+    """Return True if the other end has closed this connection. That end must never send data."""
     with socket.socket(fileno=os.dup(stream.socket.fileno())) as same:
         try:
             return same.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT) == b""
