@@ -1,1 +1,1 @@
-"""Running workers: processes under supervision, checkpoint and restore."""
+"""Runs agents as supervised processes, and checkpoints and restores their work."""

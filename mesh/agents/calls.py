@@ -49,7 +49,7 @@ class TaskSocket:
         self._listener = trio.SocketListener(trio.socket.from_stdlib_socket(self._server.listen(self._path)))
 
     async def serve(self) -> None:
-        """Answer until cancelled. No connection outlives that, so none reaches the next borrower."""
+        """Serve calls until cancelled. All connections close then, so none reaches the next borrower."""
         assert self._listener is not None, "it is open"
         await self._server.serve(self._listener, self._call)
 

@@ -2,8 +2,8 @@
 
 agents/NAME/                   the agent's directories (`workspace.py`)
 agents/NAME.log
-agents/.private/agents/NAME/   the side of its workspace
-agents/.private/pools/         copies for `knows`, kept trees, the sides of standbys; each start empties it
+agents/.private/agents/NAME/   the node's private files for the agent's workspace
+agents/.private/pools/         copies for `knows`, kept trees, private files of standbys; emptied at each start
 agents/.private/interrupted/   what tasks saved for their next attempt
 agents/.private/workspaces/    what stays between the turns of conversations, and the results of set-ups
 agents/.private/trash/
@@ -128,7 +128,7 @@ class PoolContext:
         self._copying = trio.Lock()
 
     def prepare(self) -> None:
-        """Make what the sandbox mounts for the whole pool. Raises OSError."""
+        """Create the files and directories that the sandbox mounts for the whole pool. Raises OSError."""
         self.host.private.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_shared_files(self.host.private)
         if self.setup.pool.knows:
@@ -147,14 +147,14 @@ class PoolContext:
             raise ZenmeshError("the lender's project cannot be copied: the lender's log says why") from error
 
     async def pack_knows(self) -> bytes:
-        """Update the copy, and return its root, for an agent on another machine. Raises ZenmeshError."""
+        """Update the copy of the lender's project and pack it for a remote agent. Raises ZenmeshError."""
         await self.update_knows()
         async with self._copying:
             return await in_thread(files.snapshot, self.setup.knows, self.host.chunks, LOGGER.debug)
 
 
 class AgentContext:
-    """The directories, log and pool of one agent. Making one raises OSError."""
+    """The directories, log and pool of one agent. The constructor may raise OSError."""
 
     def __init__(self, name: str, shared: PoolContext, workspace: Workspace | None = None) -> None:
         shared.prepare()
@@ -182,7 +182,7 @@ class AgentContext:
         return await self.host.launcher.start(program)
 
     async def log_errors(self, process: Process, show: Callable[[str, bytes], None] | None = None) -> None:
-        """Take what a process writes beside its answers, until it ends. `show` gets it as live output."""
+        """Copy a process's standard error to the log until it ends, and pass it to `show` as live output."""
         async for part in process.errors:
             self.log.write(part)
             if show is not None:

@@ -105,7 +105,7 @@ def _parse_line(line: bytes) -> tuple[bytes, _Line | None]:
 
 
 def _broken_answer(line: bytes) -> str:
-    """Return "result" or "error" if a line that is no message was meant as one, or as a line of an indented one."""
+    """Return "result" or "error" if an invalid line looks like such a message, or like part of an indented one."""
     found = _ANSWER.search(line)
     if found is None:
         return ""
@@ -173,7 +173,7 @@ class Dialogue:
         run.notes, run.feedback = [], ""
 
     async def _forward(self, run: Run, members: object) -> None:
-        """Pass on the borrower's news, until the agent has answered or the task is given anew."""
+        """Forward the borrower's messages until the agent has answered or the task is handed over again."""
 
         def is_over() -> object:
             return self._run is not run or self.leaving or run.talk.members is not members
@@ -203,11 +203,11 @@ class Dialogue:
         self._context.changes.notify()
 
     def hold_effects(self) -> None:
-        """Ask the borrower for no more effects."""
+        """Queue the agent's new requests for effects instead of sending them to the borrower."""
         self._held = []
 
     def release_effects(self) -> None:
-        """Ask for the effects that were held: the agent stays after all."""
+        """Send the queued requests for effects to the borrower, because the agent does not move after all."""
         held, self._held = self._held or [], None
         for key in held:
             self._ask(key)

@@ -30,7 +30,7 @@ ONE_COMMIT = (
 
 
 class GitSteps:
-    """The steps of one run. `note` tells the borrower."""
+    """The git steps of one run. `note` sends warnings to the borrower."""
 
     def __init__(self, context: AgentContext, note: Callable[[list[str]], None]) -> None:
         self._context, self._note = context, note
@@ -54,7 +54,7 @@ class GitSteps:
         return history and not why
 
     def take_over(self, last: GitSteps) -> None:
-        """Go on in the repository of the turn before, as it is."""
+        """Continue in the previous turn's repository without restoring it."""
         self._collected = last._collected
 
     async def collect(self) -> None:

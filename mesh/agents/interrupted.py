@@ -2,7 +2,7 @@
 
     AGENT.ATTEMPT/state/  AGENT.ATTEMPT/out/
 
-Each agent leaves at most one, for an hour. `out` stays with `state`, which may say that a file is written already.
+Each agent keeps at most one attempt, for an hour. `out` is kept too, since `state` may say that a file is written.
 """
 
 from __future__ import annotations
@@ -24,20 +24,20 @@ KEPT_S = 3600
 
 
 def attempt_name(order: RunTask, type_: str, version: str) -> str:
-    """A name that only attempts at the same work of the same borrower share."""
+    """Return a name that is equal only for attempts at the same work of the same borrower."""
     work = order.key, order.input, order.raw, order.input_files, order.files, order.state
     return sha256(msgspec.msgpack.encode((order.borrower, type_, version, work))).hexdigest()[:32]
 
 
 class Interrupted:
-    """A directory that no agent sees. Any thread may call the methods, which raise OSError."""
+    """Stores the state of interrupted attempts, hidden from agents. Methods are thread-safe and raise OSError."""
 
     def __init__(self, directory: Path, trash: Trash) -> None:
         self._directory = directory
         self._trash = trash
 
     def keep(self, agent: str, attempt: str, directories: Iterable[Path]) -> None:
-        """Take the contents of an agent's directories. `find` returns all of them or nothing."""
+        """Move the contents of an agent's directories into the store. `find` later returns all of them or nothing."""
         for path in self._all():
             if path.stem == agent or path.suffix == f".{attempt}":
                 self._trash.take(path)
@@ -52,7 +52,7 @@ class Interrupted:
         return next((path for path in self._all() if path.suffix == f".{attempt}"), None)
 
     def expire(self, *, everything: bool = False) -> None:
-        """Drop what is old."""
+        """Remove the attempts that are older than `KEPT_S`, or all of them with `everything`."""
         for path in self._all():
             if everything or path.stat().st_mtime < time.time() - KEPT_S:
                 self._trash.take(path)

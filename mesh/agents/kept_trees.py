@@ -1,4 +1,4 @@
-"""The repositories of a pool's ended tasks. The same borrower's next task takes the unchanged files from there.
+"""Caches the repositories of a pool's ended tasks. The same borrower's next task reuses the unchanged files.
 
     NAME/tree/       the task's directory
     NAME/unchecked   its inventory from before the task
@@ -49,7 +49,7 @@ class _Tree:
 
 
 class KeptTrees:
-    """A directory that no agent sees. It is only a cache, so errors of the disk are not passed on."""
+    """A cache of task directories, hidden from agents. It ignores disk errors."""
 
     def __init__(self, directory: Path, trash: Trash, pool: Pool) -> None:
         self._directory = directory
@@ -59,7 +59,7 @@ class KeptTrees:
         self._added = trio.Event()
 
     async def keep(self, space: Workspace, key: Key, size: int) -> None:
-        """Take away the directory of a task. All processes that could reach it must have ended."""
+        """Move a task's directory into the cache. All processes that could reach it must have ended."""
         path = self._directory / os.urandom(8).hex()
         if not await in_thread(self._move_in, space, size, path):
             await self._discard(path)
@@ -70,7 +70,7 @@ class KeptTrees:
 
     @asynccontextmanager
     async def take(self, key: Key) -> AsyncIterator[Path | None]:
-        """Hand out the latest tree of `key`, if there is one. Afterwards the rest of it is removed."""
+        """Yield the latest tree of `key`, or None. Remove what is left of the tree after the block."""
         tree = next((tree for tree in reversed(self._trees) if tree.key == key), None)
         if tree is None:
             yield None

@@ -61,7 +61,7 @@ class Key(NamedTuple):
 class EntryInfo(msgspec.Struct):
     """The metadata of an entry, for the next task."""
 
-    setup: str = ""  # names the set-up that has run here
+    setup: str = ""  # identifies the set-up that has run in this workspace
     made: list[bytes] = []  # the paths that it created, and that git does not ignore
     pages: list[bytes] = []  # of the manifest of the last turn's files
     newest_ns: int = 0  # the latest modification time of any of them, by the borrower's clock
@@ -77,7 +77,7 @@ class _Entry:
 
 
 class KeptWorkspaces:
-    """A directory that no agent sees. Errors of the disk are not passed on."""
+    """A cache of workspaces, hidden from agents. It ignores disk errors."""
 
     def __init__(self, directory: Path, trash: Trash) -> None:
         self._directory = directory
@@ -95,12 +95,12 @@ class KeptWorkspaces:
                 self._entries[Key(path.parent.name, path.name)] = _Entry(path.stat().st_mtime)
 
     def configure(self, pools: Iterable[Pool]) -> None:
-        """Take the quotas. The entries of a pool that is gone are removed."""
+        """Set the quotas from `pools`. The entries of a pool that is gone are removed."""
         self._quotas = {pool.type: (pool.keep_mib - pool.keep_mib // HISTORY_SHARE) << 20 for pool in pools}
         self._changed.set()
 
     def keep(self, key: Key, directory: Path, about: EntryInfo, size: int | None = None) -> None:
-        """Take away a directory with `task` and `home`. This is quick."""
+        """Move a directory with `task` and `home` into the cache. This is quick."""
         with suppress(OSError, ZenmeshError):
             (directory / "about").write_bytes(msgspec.msgpack.encode(about))
             self._put(key, directory, size)
@@ -114,7 +114,7 @@ class KeptWorkspaces:
         return None
 
     async def keep_copy(self, key: Key, directory: Path, about: EntryInfo) -> bool:
-        """As `keep`, for a directory that its task still needs. No process may work on it. Return True if it fits."""
+        """Copy a directory into the cache, and return True if it fits. No process may change it meanwhile."""
         size = await in_thread(_size_of, directory)
         if (copy := await self._copy(directory, size, self._quota(key))) is not None:
             self.keep(key, copy, about, size)
@@ -122,7 +122,7 @@ class KeptWorkspaces:
         return copy is not None
 
     async def take_copy(self, key: Key, target: Path) -> EntryInfo | None:
-        """As `take`, but the entry stays for the next task."""
+        """Put a copy of an entry at `target`, and keep the entry for the next task. Return None if there is none."""
         if key not in self._entries:
             return None
         await self._make_spare(key)
@@ -136,7 +136,7 @@ class KeptWorkspaces:
         return about
 
     def clear(self) -> None:
-        """Drop everything: the disk is nearly full."""
+        """Remove all entries. This is called when the disk is nearly full."""
         for key in list(self._entries):
             self._drop(key)
 
@@ -201,7 +201,7 @@ class KeptWorkspaces:
         self._changed.set()
 
     def _evict(self) -> None:
-        """Keep the newest entries that fit. Together they take no more than the disk has left. Spares come last."""
+        """Remove expired entries and those that do not fit, spares first. The cache never exceeds the free space."""
         taken = sum(entry.size or 0 for entry in self._entries.values())
         room = (taken + self._free()) // 2
         kept: dict[str, list[int]] = {}
@@ -233,7 +233,7 @@ class KeptWorkspaces:
 
 
 def _size_of(path: Path) -> int:
-    """An entry that cannot be measured counts as too large. If a turn took it meanwhile, that does not matter."""
+    """Return an entry's size, or a huge number if it cannot be measured. That is harmless if a turn just took it."""
     try:
         return files.disk_usage(path)
     except (OSError, ZenmeshError):

@@ -20,7 +20,7 @@ _UPDATING = threading.Lock()  # the agents of a pool share its copy
 
 
 def known_files(source: Path, hidden: Iterable[Path] = ()) -> dict[str, os.stat_result]:
-    """The files and links of `source` that borrowers can read, by relative path. None is in or below `hidden`."""
+    """Return the files and links of `source` that borrowers may read, by relative path, except those in `hidden`."""
     top = os.path.realpath(source)
     secrets = tuple(os.path.realpath(path) + "/" for path in hidden)
     is_real = cache(lambda directory: os.path.realpath(directory) == directory)

@@ -60,13 +60,13 @@ def launch_of(pool: Pool) -> Launch:
 
 
 def is_bridged(loopback: str) -> bool:
-    """Return True if the sandbox can have this port of the lender's loopback on its own."""
+    """Return True if the bridge can listen on this port of the lender's loopback inside the sandbox."""
     port = urlsplit(f"//{loopback}").port or 0
     return port >= FIRST_FREE_PORT and port != GATEWAY_PORT
 
 
 def proxy_options(pool: Pool, environment: Mapping[str, str]) -> dict[str, str]:
-    """Maven and Gradle ignore the proxy variables. Add the proxy to their options in `environment`."""
+    """Return Maven's and Gradle's options from `environment` with the proxy added. They ignore proxy variables."""
     if not uses_gateway(pool):
         return {}
     options = [f"-D{scheme}.proxyHost=127.0.0.1 -D{scheme}.proxyPort={GATEWAY_PORT}" for scheme in ("http", "https")]

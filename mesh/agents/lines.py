@@ -1,6 +1,6 @@
 """Agents that stay loaded and take one task after another. `dialogue.py` has their messages.
 
-An agent alternates between two phases. While a process lives, `_serve` gives it runs. When none lives, `_settle` does
+An agent alternates between two phases. While its process runs, `_serve` gives it runs. In between, `_settle` does
 the work that needs unchanging files: it restores an arriving run, copies a frozen one, or reports the end of a run
 that used up its process. A run that outlives this phase is resumed by the next process.
 
@@ -48,7 +48,7 @@ class Move(Enum):
 
 
 class LinesAgent:
-    """One such agent. Its process is restarted when it ends."""
+    """An agent that speaks the `lines` contract. Its process is restarted when it ends."""
 
     def __init__(self, place: AgentContext, standbys: Standbys | None, nursery: trio.Nursery) -> None:
         self.context = place
@@ -71,7 +71,7 @@ class LinesAgent:
         self._set_move(Move.NONE)
 
     def copy(self) -> None:
-        """Copy all that the run has, while the agent works."""
+        """Start copying the run's files for a move, while the agent keeps working."""
         assert self.run is not None, "it has a run"
         self._nursery.start_soon(self._copy_early, self.run)
 
@@ -218,7 +218,7 @@ class LinesAgent:
             await self._drain(dialogue)
 
     async def _settle_paused(self, run: Run, dialogue: Dialogue) -> None:
-        """End the run and keep its process, unless a failed check goes back to that."""
+        """End the run but keep its paused process. If a failed check sends the task back, the run stays open."""
         dialogue.take_back()
         await run.close()
         await run.check()
@@ -250,7 +250,7 @@ class LinesAgent:
             run.time_out()
 
     async def _next_run(self, dialogue: Dialogue) -> Run | None:
-        """Say that the agent is free, and wait for a run. None: this process gets no more."""
+        """Report the agent as free, and wait for a run. Return None if this process gets no more runs."""
 
         def is_over() -> object:
             return self.run or dialogue.ended or self.context.retired or (self._last and not self._last.is_warm)
@@ -339,7 +339,7 @@ class LinesAgent:
         dialogue.process.kill()
         await self._until(lambda: dialogue.ended)
 
-    # while none lives
+    # while no process runs
 
     async def _settle(self, run: Run, failure: str) -> None:
         """End the run, hand it to another node, or leave it for the next process."""

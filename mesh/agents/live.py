@@ -29,7 +29,7 @@ BATCH_CHARS = 256 * 1024
 
 
 class LiveOutput:
-    """Takes what an agent writes, in pieces of any size. What passes the bounds is left out, and counted."""
+    """Batches an agent's output and events for the node. Lines beyond the limits are dropped and counted."""
 
     def __init__(self, run: str, report: Callable[[RunOutput], None]) -> None:
         self._run = run
@@ -41,7 +41,7 @@ class LiveOutput:
         self._batching = False  # `send` runs
 
     def emit(self, event: Event) -> None:
-        """Take a typed event. Those of the dialogue have room of their own: the agent may wait for an answer."""
+        """Queue a typed event. Dialogue events have a higher limit, since the agent may wait for an answer."""
         if self._is_full(2 if isinstance(event, Talk) else 1):
             self._left_out += 1
         else:
@@ -86,7 +86,7 @@ class LiveOutput:
             self._batching = False
 
     def flush(self) -> None:
-        """Report all that is left, with lines that have no end."""
+        """Report all buffered output, including unfinished lines."""
         for kind in list(self._begun):
             self.write(kind, b"\n")
         self._send()

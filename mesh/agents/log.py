@@ -30,7 +30,7 @@ def _seen(line: bytes) -> str:
 
 
 class AgentLog:
-    """Takes what an agent writes, in pieces of any size."""
+    """Writes an agent's output, which arrives in pieces of any size, to its log file."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -55,7 +55,7 @@ class AgentLog:
         self._keep(f"[zenmesh] {escaped(line)}\n")
 
     def flush(self) -> None:
-        """End the current line as it is."""
+        """Write the unfinished line to the log, if there is one."""
         if self._begun:
             self.write(b"\n")
 

@@ -1,4 +1,4 @@
-"""Checkpoints while a coding agent works, for the case that its machine never comes back."""
+"""Saves checkpoints while a coding agent works, in case its machine never comes back."""
 
 from __future__ import annotations
 

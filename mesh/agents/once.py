@@ -25,7 +25,7 @@ _READY = re.compile(rb'\{"op":\s*"ready"')
 
 
 class OnceAgent:
-    """One such agent. It runs one task at a time."""
+    """An agent that starts its program anew for each task, one task at a time."""
 
     def __init__(self, place: AgentContext) -> None:
         self.context = place
@@ -113,7 +113,7 @@ class OnceAgent:
                 run.live.write("stdout", part)
 
     async def _conclude(self, run: Run, ended: Ended, output: IO[bytes]) -> None:
-        """Set the outcome. The exact output goes along, unless the value gives it."""
+        """Set the run's outcome. Attach the exact output unless the borrower can derive it from the value."""
         output.seek(0)
         head = output.read(MAX_VALUE + 1)
         outcome = self._judge(run, ended, head)
@@ -159,7 +159,7 @@ class OnceAgent:
 
 
 def as_json(output: bytes) -> bytes:
-    """A program's output as JSON text: as it is where it is JSON, else as a string without its last line's end."""
+    """Return a program's output as JSON: unchanged if it is valid JSON, else as a string without final newlines."""
     if is_json(output):
         return output.strip()
     return msgspec.json.encode(output.decode(errors="replace").rstrip("\r\n"))

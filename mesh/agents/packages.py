@@ -79,7 +79,7 @@ def install_variables(home: Path) -> dict[str, str]:
 
 
 def installed_programs(home: Path) -> list[str]:
-    """The directories into which they put programs, for the PATH."""
+    """Return the directories into which package managers install programs, for the PATH."""
     return [_below(home, path) for path in _PROGRAMS]
 
 

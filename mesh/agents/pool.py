@@ -141,7 +141,7 @@ class Agents:
         }
 
     async def run(self) -> None:
-        """Keep the agents until cancelled; then none of their processes is left."""
+        """Run the agents until cancelled. None of their processes is left afterwards."""
         try:
             if self._host.private.exists():
                 coding = [name for pool in self.pools if pool.coding_agent for name in pool.agents()]
@@ -189,7 +189,7 @@ class Agents:
     # pools
 
     def _apply(self) -> None:
-        """Start what is missing, and retire what is outdated."""
+        """Start the agents that the pools lack, and retire those with outdated settings."""
         if self._nursery is None:
             return
         self._covered = self._hidden_inodes()
@@ -224,7 +224,7 @@ class Agents:
         return generation
 
     async def _serve(self, type_: str, generation: _Generation) -> None:
-        """Keep the standbys while the generation is current, and gateway and bridge until its last run has ended."""
+        """Run a generation's helpers: standbys while it is current, the others until its last run has ended."""
         async with trio.open_nursery() as helpers:
             if generation.shared.gateway is not None:
                 helpers.start_soon(generation.shared.gateway.serve)
@@ -313,7 +313,7 @@ class Agents:
         return inodes
 
     def _watch_disk(self) -> None:
-        """Stop agents before the disk is full, since a node that cannot write stops. Take no tasks until then."""
+        """Abort runs and refuse tasks while the disk is nearly full, since a node that cannot write stops."""
         directory = self._host.directory
         free = _free_disk(directory) if directory.exists() else SPARE_DISK
         if free < SPARE_DISK:
@@ -414,7 +414,7 @@ class Agents:
 
 
 def _free_disk(directory: Path) -> int:
-    """The free bytes, or less if inodes run out first. Some file systems have no limit on those."""
+    """Return the free bytes, or less if inodes run out first. Some file systems have no inode limit."""
     free, disk = shutil.disk_usage(directory).free, os.statvfs(directory)
     return min(free, disk.f_favail * INODE_BYTES) if disk.f_files else free
 

@@ -31,7 +31,7 @@ class Preset:
     choose: Callable[[Pool], Environment] = lambda pool: {}  # tells it the pool's model and context window
     takes_window: bool = True
     aliases: Collection[str] = ()  # its short names for models, which the vendor's server does not know
-    calls_home: Collection[str] = ()  # hosts that it asks by itself, and does not need
+    calls_home: Collection[str] = ()  # hosts that it contacts by itself, but does not need
     settings: Mapping[str, str] = field(default_factory=dict)  # files by path; their directories are read-only
 
     def variables(self, pool: Pool) -> Environment:
@@ -39,7 +39,7 @@ class Preset:
 
 
 def _answer_limit(pool: Pool) -> int:
-    """Servers refuse a request whose prompt and longest answer together exceed the window."""
+    """Return the longest answer in tokens. Servers refuse a request if prompt and answer may exceed the window."""
     return min(LONGEST_ANSWER, pool.context_window // 4)
 
 

@@ -80,7 +80,7 @@ def script_of(command: Sequence[str]) -> int | None:
 
 
 def obstacle(program: str, *arguments: str) -> str:
-    """Say why `program` cannot be started; empty if no obstacle is known."""
+    """Return why `program` cannot be started, or "" if no obstacle is known."""
     found = shutil.which(program)
     if found is None and os.path.isfile(program):
         return f"{program!r} is not executable for the user of this node: run `chmod +x` on it"
@@ -121,7 +121,7 @@ class Process:
         self._closing = False
         self._told = bytearray()
         self.is_paused = False
-        self._stands = trio.Event()  # it is paused, or has ended
+        self._stands = trio.Event()  # set when the process is paused or has ended
         os.set_blocking(self._input, False)
 
     def write(self, data: bytes) -> None:
@@ -210,7 +210,7 @@ class Process:
             self._control.socket.shutdown(socket.SHUT_WR)
 
     async def wait(self) -> Ended:
-        """Return how it ended, once all its descendants have exited."""
+        """Wait until the process and all its descendants have exited, and return how it ended."""
         with suppress(trio.BrokenResourceError):
             async for part in self._control:
                 self._told += part

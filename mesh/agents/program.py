@@ -67,7 +67,7 @@ def keeps_process(pool: Pool) -> bool:
 
 
 def write_shared_files(shared: Path) -> None:
-    """Write what sandboxes show: a hosts file, the settings of presets, and the package `zenmesh` alone."""
+    """Write the files that sandboxes mount: a hosts file, the settings of presets, and a link to `zenmesh`."""
     (shared / "python").mkdir(mode=0o700, parents=True, exist_ok=True)
     texts = {shared / "hosts": f"127.0.0.1 localhost {socket.gethostname()}\n::1 localhost ip6-localhost\n"}
     for name, preset in PRESETS.items():
@@ -113,7 +113,7 @@ class Setup:
         return bool(self.pool.coding_agent and self.pool.warm_s) and self._closed
 
     def obstacle(self) -> str:
-        """Say why no process can start now; empty if one can, as far as we see."""
+        """Return why no process can start now, or "" if no obstacle is known."""
         if self.pool.closed and self.sandbox.problem:
             return f"it needs the closed sandbox, and {self.sandbox.problem}: {self.sandbox.remedy}"
         return obstacle(*self.pool.command)
@@ -129,7 +129,7 @@ class Setup:
         return View(*(top / directory.name for directory in (space.work, space.task, space.out, space.state)))
 
     def program(self, space: Workspace, variables: Mapping[str, str], command: tuple[str, ...] = ()) -> Program:
-        """The pool's command, or another, in its sandbox on `space`, with more `variables`."""
+        """Return the program that runs `command`, or the pool's, in the sandbox on `space` with extra `variables`."""
         pool, view, launch = self.pool, self.view(space), launch_of(self.pool)
         real, seen = (space.task, view.task) if pool.mode is Mode.ONCE else (space.work, view.work)
         around = self.sandbox.around(pool, [*read_only(self._readable), *self._mounts(space, view)], seen)
@@ -164,13 +164,13 @@ class Setup:
 
     @property
     def _search_path(self) -> list[str]:
-        """The lender's tools come first, then the Node.js of a coding agent, then the node's own PATH."""
+        """The directories of the PATH: the lender's tools, then a coding agent's Node.js, then the node's own."""
         beside = os.path.dirname(self.pool.command[0]) if self.pool.mode is Mode.ACP else ""
         return [*self._tools.path, *filter(None, [beside]), *os.get_exec_path()]
 
     @cached_property
     def _readable(self) -> list[str]:
-        """The paths to show beside the system's. One that lies in another is shown with that."""
+        """The paths to mount read-only beside the system's, without those that lie inside another one."""
         pool = self.pool
         python = PYTHON if pool.closed or pool.command[0] == sys.executable else ()
         paths = list(dict.fromkeys((*python, *pool.readable, *self._tools.readable, *launch_of(pool).readable)))

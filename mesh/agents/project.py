@@ -1,7 +1,7 @@
 """A project's set-up before its agent, and its check afterwards. Both are the borrower's commands, in the sandbox.
 
-The result of a set-up is every file that it creates, in the repository and in the home. It is saved before any agent
-has been there, and the same borrower's later tasks from the same directory get a copy. None of it is a change.
+The result of a set-up is every file that it creates, in the repository and in the home. It is saved before an agent
+starts. The same borrower's later tasks from the same directory get a copy. These files never count as changes.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ Step = Callable[[tuple[str, ...], Show], Awaitable[Ended]]  # runs a command wit
 
 
 class ProjectSteps:
-    """The commands of one run."""
+    """Runs the project's set-up and check for one run."""
 
     def __init__(self, order: RunTask, context: AgentContext, files: RunFiles, live: LiveOutput, step: Step) -> None:
         self.commands = order.project or Project()
@@ -40,7 +40,7 @@ class ProjectSteps:
         self._order, self._context, self._files, self._live, self._step = order, context, files, live, step
 
     async def set_up(self) -> Check | None:
-        """Bring the set-up up to date. Return what it printed if it failed. Raises OSError and ZenmeshError."""
+        """Run the set-up unless it is cached. Return its outcome if it fails. Raises OSError and ZenmeshError."""
         files, kept, space = self._files, self._context.host.workspaces, self._context.workspace
         name = await self.name_of_setup()
         if name in ("", files.about.setup):
@@ -67,7 +67,7 @@ class ProjectSteps:
         return None
 
     async def check(self) -> Check:
-        """Run the check, and remove the new files that would count as changes. No agent lives. Raises OSError."""
+        """Run the check and remove the unignored files that it created. No agent may be running. Raises OSError."""
         before = await in_thread(self._paths)
         outcome = await self._run("check", self.commands.check)
         if before is not None:
@@ -88,7 +88,7 @@ class ProjectSteps:
         return bool(read_root(self._context.host.chunks.get(self._order.files or b"")).local.entries)
 
     async def _save(self, key: Key, ignored: list[bytes]) -> str:
-        """Keep the result for later tasks. Return why not, if that cannot be."""
+        """Cache the set-up's result for later tasks. Return "" on success, or else the reason for the failure."""
         files, space = self._files, self._context.workspace
         edited = await in_thread(files.edited)
         if needed := sorted(set(edited).difference(setup_files.chosen(Project(), edited))):  # lock files aside
@@ -122,7 +122,7 @@ class ProjectSteps:
             return None  # packing the changes reports that
 
     def _remove_new_files(self, before: set[bytes]) -> None:
-        """Remove what the check has built. If a path is gone, the check may have renamed it, and all stays."""
+        """Remove the files that the check created. If a path is gone, the check may have renamed it: keep all."""
         space, found = self._context.workspace, self._paths() or {}
         for path, has_files in _made(found, before).items() if before <= found.keys() else ():
             if has_files:
@@ -145,7 +145,7 @@ class ProjectSteps:
 
 
 def failure(what: str, command: str, outcome: Check) -> str:
-    """Tell a coding agent that a command has failed. Its output is the project's, and is marked as data."""
+    """Return the text that tells a coding agent about a failed command. The command's output is marked as data."""
     fence = "`" * (3 + max((len(line) - len(line.lstrip("`")) for line in outcome.output.split()), default=0))
     return (
         f"The project's {what} `{command}` failed with exit status {outcome.exit_status}. This is the end of its "

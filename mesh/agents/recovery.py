@@ -47,7 +47,7 @@ _NOTES = {  # the file of each note, then the files that it replaces
 
 
 def note(side: Path, fact: Running | RunEnded | KeptPaths) -> None:
-    """Replace what is noted. If that fails, the borrower goes on from its last checkpoint. This blocks."""
+    """Write a note that replaces earlier ones. If that fails, the borrower uses its last checkpoint. This blocks."""
     name, *others = _NOTES[type(fact)]
     with suppress(OSError, UnicodeError):
         (side / "note").write_bytes(msgspec.msgpack.encode(fact))
@@ -72,7 +72,7 @@ def was_planning(side: Path) -> bool:
 
 
 def take_left(side: Path) -> KeptPaths | None:
-    """Return the noted workspace, once: a part of it must never pass for the whole. This blocks."""
+    """Return the noted workspace and delete the note, so a half-moved workspace is never reused. This blocks."""
     with suppress(OSError, msgspec.DecodeError):
         text = (side / LEFT).read_bytes()
         (side / LEFT).unlink()
@@ -81,7 +81,7 @@ def take_left(side: Path) -> KeptPaths | None:
 
 
 def noted(side: Path) -> Running | RunEnded | None:
-    """Return what this agent noted before the restart. This blocks."""
+    """Return the note about the run that this agent had before the restart, if any. This blocks."""
     with suppress(OSError, msgspec.DecodeError):
         return msgspec.msgpack.decode((side / RUNNING).read_bytes(), type=Running)
     with suppress(OSError, msgspec.DecodeError):

@@ -71,7 +71,7 @@ class Run:
         self._files = RunFiles(order, place)
         self._project = ProjectSteps(order, place, self._files, self.live, self._step)
         self._is_complete = False  # an order for the lender's project has got its files and commands
-        self._has_begun = True  # with the files that it has, if it has any
+        self._has_begun = True  # False while it has files from the previous turn that no process of this run has used
         self._rounds = 0  # how often a failed check went back to the agent
         self._upstream_error: UpstreamError | None = None
         self._unanswered = ""  # why the model has not finished the turn, whatever the agent says
@@ -189,7 +189,7 @@ class Run:
         await self._files.put_away()
 
     def release(self) -> None:
-        """Release the workspace, so that nothing waits for it."""
+        """Release the run's hold on its workspace, so that no other agent waits for it."""
         self._files.release()
 
     async def open(self) -> bool:
@@ -378,8 +378,8 @@ class Run:
     # the project's commands
 
     async def _set_up(self) -> None:
-        """Run the set-up. A failure ends a new task, but not a later turn: the agent may have broken it, and can fix
-        it.
+        """Run the set-up. A failure ends a new task, but not a later turn:
+        there the agent may have broken the set-up, and can fix it.
         """
         commands, was_warm = self._project.commands, self._files.is_warm
         if self.order.repo and (news := self._files.news):
@@ -399,7 +399,7 @@ class Run:
             self.tell_agent(f"After your answer, the project's check runs, and must pass: `{commands.check}`.")
 
     async def check(self) -> None:
-        """Run the project's check on an answer. If it fails and goes back to the agent, the outcome is cleared."""
+        """Run the project's check on an answer. If the agent must fix a failed check, clear the outcome."""
         commands, ended = self._project.commands, self.outcome
         if not commands.check or ended is None or ended.value is None or self.talk.planning or self.talk.rejected:
             return
@@ -506,5 +506,5 @@ class Run:
 
 
 def _last(outcome: Check) -> str:
-    """The last line that a command printed, for the end of a sentence."""
+    """Return ": " and the last line of a command's output, or "" if there is no output."""
     return "".join(f": {line.strip()[:300]}" for line in outcome.output.strip().splitlines()[-1:])

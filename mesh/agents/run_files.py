@@ -52,8 +52,8 @@ class RunFiles:
     def __init__(self, order: RunTask, context: AgentContext) -> None:
         self.about = EntryInfo()
         self.is_warm = False  # it has the workspace of an earlier turn or attempt
-        self.hold: Hold | None = None  # the run has ended, and its files are still in place
-        self._ended: RunEnded | None = None  # with these changes and this history
+        self.hold: Hold | None = None  # set if the run has ended, and its files are still in place
+        self._ended: RunEnded | None = None  # the report of its end, with the roots of its changes and history
         self._left: recovery.KeptPaths | None = None
         self._order, self._context, self._space = order, context, context.workspace
         self._store = context.host.chunks
@@ -77,7 +77,7 @@ class RunFiles:
 
     @property
     def news(self) -> str:
-        """Describe how the workspace differs from how the agent left it. Empty if it does not."""
+        """A note that tells the agent how the workspace differs from how it left it; empty if it does not."""
         if not self.is_warm:
             return NEW_WORKSPACE if self.goes_on else ""
         return "" if self.about.state in (None, self._order.state) else OTHER_WORKSPACE
@@ -98,7 +98,7 @@ class RunFiles:
             raise files.DirectoryError(f"the disk of its machine has no room for {size >> 20} MiB")
 
     async def receive(self) -> None:
-        """Fill the directories."""
+        """Fill the directories with the borrower's files, the earlier changes and the cached workspace."""
         order, space = self._order, self._space
         await self._context.host.warm.recall(self._workspace)
         if order.files is not None or self.goes_on:
@@ -116,7 +116,7 @@ class RunFiles:
             await in_thread(self.add_kept)
 
     async def take_over(self, last: RunFiles) -> bool:
-        """Bring the files that `last` holds up to date, if this run continues exactly its checkpoint."""
+        """Reuse and update the files of `last`. Return False unless this run continues exactly its checkpoint."""
         order, ended, hold = self._order, last._ended, last.hold
         if ended is None or ended.files is None or hold is None or hold.is_recalled:
             return False
@@ -159,13 +159,13 @@ class RunFiles:
                     self._context.host.trash.take(self._space.state / os.fsdecode(found.path))
 
     def add_result(self, about: EntryInfo) -> None:
-        """Take the saved result of a set-up from `kept`. This blocks."""
+        """Move a set-up's cached result from `kept` into place. This blocks."""
         self.about = about
         self._space.touch(self._edited_since())
         self.add_kept()
 
     def add_kept(self) -> None:
-        """Move the contents of `kept` to their places. What the borrower sent comes first. This blocks."""
+        """Move the contents of `kept` into place, without overwriting what the borrower sent. This blocks."""
         space = self._space
         for name, directory in (("task", space.task), ("home", space.state)):
             if (space.kept / name).exists():
@@ -174,9 +174,9 @@ class RunFiles:
         self._context.host.trash.take(space.kept)
 
     def _edited_since(self) -> list[bytes]:
-        """The files that the borrower has edited since the last turn was sent.
+        """Return the files that the borrower has edited since the last turn was sent, and update `about`.
 
-        They get the present time. Their own may be older than the output that the last turn built from them.
+        The caller touches them, since their own times may be older than the build output of the last turn.
         """
         if self._order.files is None:
             return []
@@ -187,7 +187,7 @@ class RunFiles:
         about.pages, about.newest_ns = pages, max(filter(None, edited.values()), default=about.newest_ns)
         return list(edited)
 
-    # during and after it
+    # during and after the agent's work
 
     def pack_changes(self, tell: Tell) -> bytes:
         """Return the root of the changes in `task`. This blocks."""
@@ -231,9 +231,9 @@ class RunFiles:
         return None if only_installed else root
 
     async def keep(self, ended: RunEnded, *, workspace: bool, in_place: bool = False) -> None:
-        """Keep the workspace for the next turn, and the unchanged files for any next task. All was packed.
+        """Cache the workspace for the next turn, and the unchanged files for any task. Call this after packing.
 
-        With `in_place` the process lives, and all stays where it is until `take_over` or `put_away`.
+        With `in_place` the process still runs, and the files stay in place until `take_over` or `put_away`.
         """
         if (
             workspace
@@ -272,7 +272,7 @@ class RunFiles:
             self.hold = None
 
     def _note_sources(self, changes: bytes | None) -> None:
-        """Note what the ignored files may be built from. The next turn may leave these changes out."""
+        """Record the changed files, which ignored files may be built from. The next turn may lack these changes."""
         entries = () if changes is None else files.entries_of(changes, self._store)
         self.describe().changed = [entry.path for entry in entries if entry.kind in FILES]
 

@@ -162,7 +162,7 @@ def _gpus() -> list[str]:
 
 
 def find_sandbox(*hidden: Path) -> Sandbox:
-    """The sandbox of this machine, tried out. It will hide `hidden`."""
+    """Find and test this machine's bubblewrap. Return a sandbox that hides the paths in `hidden`."""
     program = shutil.which("bwrap")
     if program is None:
         return Sandbox(hidden=hidden, problem="bubblewrap is not installed")

@@ -1,8 +1,8 @@
-"""The system calls that a closed agent does not get, as a filter for bubblewrap's --seccomp.
+"""The system calls that are blocked in a closed sandbox, as a filter for bubblewrap's --seccomp.
 
 - Keyrings: no namespace hides the keys of the lender's session, such as Kerberos tickets.
 - Preallocation: one call could fill the node's disk between two measurements. The C library then writes instead.
-- io_uring: it can preallocate, and passes no filter.
+- io_uring: it can preallocate, and its operations bypass this filter.
 
 The errors are those of a system without these features. On other processors nothing is filtered.
 """

@@ -53,11 +53,11 @@ def digests(directory: Path, paths: Iterable[bytes]) -> list[tuple[bytes, bytes]
 
 
 def _compiled(patterns: Iterable[str]) -> re.Pattern[str]:
-    """A pattern matches at any depth, and a directory stands for all files in it. Paths begin with a slash."""
+    """Compile glob patterns for paths that begin with a slash. Each matches at any depth, and all below it."""
     plain = (one.removeprefix("./").strip("/").replace("**/", "*") for one in patterns)
     return re.compile("|".join(translate(f"*/{one}{below}") for one in plain for below in ("", "/*")) or "(?!)")
 
 
 def _longest_word(pattern: str) -> str:
-    """Return a text that each matching path has."""
+    """Return the pattern's longest literal part, which every matching path contains."""
     return max(re.split(r"[*?/]", pattern.removeprefix("./").partition("[")[0]), key=len)

@@ -3,7 +3,7 @@
 A process says that it is ready once it has loaded and before it touches anything, so it can still become any agent of
 its type. It waits in directories of its own. The agent's files move into those, and then it hears "start".
 
-A pool of coding agents has one from the time that an agent stays warm until that one gives way.
+A pool of coding agents keeps a standby from the time that an agent stays warm until that agent's process ends.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class Standby:
         self.heard = b""
         self.watched = trio.CancelScope()
         self.released = trio.Event()  # nobody else reads from it any more
-        self.moved_out = trio.Event()  # its directories are an agent's: the next one gets new ones
+        self.moved_out = trio.Event()  # an agent has taken its directories, so the next standby can get new ones
 
 
 class Standbys:
@@ -39,7 +39,7 @@ class Standbys:
         self._shared = shared
         self._name = f"{shared.setup.pool.type}-standby"
         self._waiting: list[Standby] = []
-        self._is_asked = False  # for one, although the pool has none by its settings
+        self._is_asked = False  # one standby is wanted, although the pool's settings ask for none
         self._changes = Notifier()
 
     def ask(self) -> None:
@@ -69,7 +69,7 @@ class Standbys:
         return standby
 
     async def _await_start(self, standby: Standby) -> None:
-        """Wait for its first output or its exit. Until then it may lack its mounts, so its directories must stay."""
+        """Wait for the standby's first output or exit. Until then it may lack its mounts, so nothing may move."""
         if not standby.heard:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(standby.context.log_errors, standby.process)

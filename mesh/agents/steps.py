@@ -27,7 +27,7 @@ async def run_step(context: AgentContext, command: Sequence[str], show: Show, **
 
 @asynccontextmanager
 async def started(context: AgentContext, command: Sequence[str], **variables: str) -> AsyncIterator[Process]:
-    """Start a command without input. Nothing of it outlives the block. Raises OSError."""
+    """Start a command without input. All its processes end with the block. Raises OSError."""
     in_task = ("sh", "-c", 'cd "$0" && exec "$@" 2>&1', str(context.view.task), *command)
     bridged = launch_of(replace(context.pool, mode=Mode.ONCE, command=in_task)).command
     process = await context.host.launcher.start(context.setup.program(context.workspace, variables, bridged))

@@ -90,7 +90,7 @@ def main() -> None:
 
 
 def _receive(node: socket.socket) -> list[int]:
-    """The descriptors of the next agent; none when the node has gone."""
+    """Receive the file descriptors for the next agent. Return [] when the node has gone."""
     size = array.array("i").itemsize
     with contextlib.suppress(ConnectionError):
         word, attached, _, _ = node.recvmsg(1, socket.CMSG_SPACE(DESCRIPTORS * size))
@@ -216,7 +216,7 @@ def _word(control: socket.socket) -> bytes:
 
 
 def _pause(control: socket.socket, wake: int) -> str:
-    """Keep the agent stopped until the node says RESUME. Return why it must end instead."""
+    """Keep the agent stopped until the node sends RESUME. Return "" then, or else why the agent must end."""
     deadline, before = time.monotonic() + _PAUSE_S, None
     while (still := _stand_still()) is None or still != before:  # one scan may miss a process that is being forked
         if time.monotonic() > deadline:
@@ -249,7 +249,7 @@ def _stand_still() -> dict[int, list[bytes]] | None:
 
 
 def _stat(directory: str) -> list[bytes]:
-    """The fields of proc_pid_stat(5) from the state on; none if it has ended."""
+    """Return a process's fields of proc_pid_stat(5) from the state on, or [] if the process has ended."""
     with contextlib.suppress(OSError), open(f"{directory}/stat", "rb") as file:
         return file.read().rpartition(b")")[2].split()
     return []
@@ -301,7 +301,7 @@ def _kill(processes: list[int], number: int = signal.SIGKILL) -> None:
 
 
 def _reap() -> tuple[dict[int, int], bool]:
-    """The children that have ended since, with their exit status, and whether there are others."""
+    """Reap the children that have ended. Return their exit statuses, and whether any child still runs."""
     ended: dict[int, int] = {}
     while True:
         try:
@@ -368,7 +368,7 @@ def _excess(memory: int, processes: int, disk: int) -> str:
 
 
 def _living_thread(process: int) -> int:
-    """Once the first thread of a process has ended, /proc shows its memory and files only under the others."""
+    """Return a live thread's id. After the main thread ends, /proc shows memory and files only under the others."""
     if os.path.exists(f"/proc/{process}/root"):
         return process
     return next((int(thread) for thread in _listed(f"/proc/{process}/task") if int(thread) != process), process)
@@ -429,7 +429,7 @@ def _drain(wake: int) -> None:
 
 
 def _wait(handles: list[int], timeout_s: float | None = None) -> list[int]:
-    """Return the readable ones of `handles`; none after the timeout."""
+    """Wait until some of `handles` are readable, and return them. Return [] after the timeout."""
     waiting = select.poll()
     for handle in handles:
         waiting.register(handle, select.POLLIN)

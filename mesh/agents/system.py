@@ -40,7 +40,7 @@ _KEYS = ("/etc/ssl/private", "/etc/pki/tls/private")
 
 
 def shown_and_hidden() -> tuple[tuple[str, ...], tuple[Path, ...]]:
-    """The `settings` of this machine and the `secrets` among all that is shown."""
+    """Return the system settings that a closed sandbox shows, and the secrets among them that it must hide."""
     return _look(int(time.monotonic() // FRESH_S))
 
 
@@ -51,7 +51,7 @@ def _look(period: int) -> tuple[tuple[str, ...], tuple[Path, ...]]:
 
 
 def settings(root: str = "") -> list[str]:
-    """The settings that this machine has beyond `SYSTEM`."""
+    """Return the paths of this machine's settings that a closed sandbox shows in addition to `SYSTEM`."""
     patterns = [f"/etc/{pattern}" for patterns in _SETTINGS.values() for pattern in patterns.split()]
     patterns += [f"/var/lib/{name}" for name in _DATA]
     return [path for pattern in patterns for path in sorted(glob.glob(root + pattern))]

@@ -1,6 +1,6 @@
-"""The borrower's input to the coding agent of one run: choices, words, replies and attached files.
+"""The borrower's input to the coding agent of one run: settings, messages, replies and attached files.
 
-A run may use several processes. Each gets all words again, and the adapter skips those that its history has.
+A run may use several processes. Each gets all messages again, and the adapter skips those that its history has.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Talk:
         self.heard: list[str] = []  # the ids of words and replies that the agent has got
         self.planning = order.plan  # the turn began in plan mode, and no plan is approved
         self.rejected = False  # the last plan was rejected; an agent may also plan unasked
-        self.members: dict[str, object] = {}  # of the line that gives the task to the adapter
+        self.members: dict[str, object] = {}  # the extra fields of the `task` line for the adapter
         self._order, self._context = order, context
         self._attended = order.attended
         self._words = {words.id: words for words in order.words}
@@ -38,7 +38,7 @@ class Talk:
 
     @property
     def refusal(self) -> str:
-        """Name what the order asks for and this pool cannot do. Empty if there is nothing."""
+        """Why this pool cannot do what the order asks for; empty if it can."""
         order, pool = self._order, self._context.pool
         asked = {Ability.PLAN: order.plan, Ability.MODEL: order.model, Ability.EFFORT: order.effort}
         for ability, given in asked.items():
@@ -65,7 +65,7 @@ class Talk:
         self._context.changes.notify()
 
     def hear(self, id_: str) -> None:
-        """Note that the agent has got these words, or this reply."""
+        """Record that the agent has received the message or reply with this id."""
         if (id_ in self._words or id_ in self._replied) and id_ not in self.heard:
             self.heard.append(id_)
 
@@ -83,7 +83,7 @@ class Talk:
         }
 
     async def forward(self, say: Callable[..., None], is_over: Callable[[], object]) -> None:
-        """Pass on what has come since `prepare`, in order. Raises OSError and ZenmeshError."""
+        """Forward the borrower's updates since `prepare` in order, until `is_over`. Raises OSError, ZenmeshError."""
         while True:
             await self._context.changes.until(lambda: self._due or is_over())
             if is_over():
@@ -100,7 +100,7 @@ class Talk:
         return msgspec.structs.asdict(words) | {"attachments": await self._unpacked(words.attachments)}
 
     async def _unpacked(self, roots: Iterable[bytes]) -> list[str]:
-        """Return the directories of these attachments, relative to that of the sockets."""
+        """Unpack these attachments, and return their directories relative to the directory of the sockets."""
         names = {root: f"{_DIRECTORY}/{root.hex()[:32]}" for root in roots}
         for root, name in names.items():
             await in_thread(self._unpack, root, self._context.workspace.sockets / name)

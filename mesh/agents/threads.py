@@ -12,6 +12,6 @@ Result = TypeVar("Result")
 
 
 async def in_thread(work: Callable[..., Result], *arguments: object) -> Result:
-    """Work with files, which may take long; a node that ends does not wait for it."""
+    """Run slow file operations in a thread. On cancellation, as when the node exits, the thread is abandoned."""
     call = partial(work, *arguments)
     return await trio.to_thread.run_sync(call, abandon_on_cancel=True)  # type: ignore[call-arg]  # mypy loses it

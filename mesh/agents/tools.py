@@ -50,7 +50,7 @@ class ToolMounts:
 
 
 def needs_of(tools: Iterable[str], readable: Iterable[str] = ()) -> ToolMounts:
-    """Look at the files of these programs. Of two that bring a program of one name, the first wins."""
+    """Return what the sandbox needs to run `tools`. If two provide a program of the same name, the first wins."""
     needs = ToolMounts()
     seen: set[Path] = set()
     for tool in map(Path, tools):

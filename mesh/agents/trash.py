@@ -1,4 +1,4 @@
-"""Files that nobody needs any more. They are renamed at once and removed later, so cleaning up holds no agent."""
+"""Files that are no longer needed. They are renamed at once and removed later, so no agent waits for cleanup."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Trash:
         self.filled = True  # a node that was killed may have left something
 
     def take(self, path: Path) -> None:
-        """Take away whatever is at `path`. A link is taken, not followed."""
+        """Move whatever is at `path` into the trash. A link is moved, not followed."""
         if os.path.lexists(path):
             try:
                 os.rename(path, self._free_name())
@@ -42,7 +42,7 @@ class Trash:
         files.empty(directory)  # what could not be renamed
 
     def empty(self) -> None:
-        """Remove all that was taken."""
+        """Delete everything in the trash."""
         self.filled = False
         with suppress(OSError):
             for path in self._directory.iterdir():

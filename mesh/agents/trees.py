@@ -28,9 +28,9 @@ _ITEM_BYTES = 180  # in an inventory's file, about
 def write(
     root: bytes, store: ChunkStore, directory: Path, kept: Path | None = None, inventory: Path | None = None
 ) -> tuple[Baseline, int | None]:
-    """Fill `directory`, with what fits from a `kept` tree. Raises OSError and ZenmeshError.
+    """Write a repository to `directory`, reusing files of a `kept` tree. Raises OSError and ZenmeshError.
 
-    The number is the size of the new tree if that can be kept. Then `inventory` was written.
+    Return its baseline and its size. The size is None unless `inventory` was written and the tree can be kept.
     """
     with explained(directory):
         entries = sum(listing.entries for listing in read_root(store.get(root)).listings)

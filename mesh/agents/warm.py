@@ -28,7 +28,7 @@ class Hold:
 
 
 class WarmWorkspaces:
-    """The holds of all agents of a node."""
+    """Tracks which workspaces are held by the warm agents of a node."""
 
     def __init__(self) -> None:
         self.allowed = True
@@ -45,7 +45,7 @@ class WarmWorkspaces:
         hold.released.set()
 
     async def recall(self, key: Key) -> None:
-        """Wait until no agent holds this workspace: its next turn has come to another agent."""
+        """Make any agent that holds this workspace release it, and wait. Another agent has got its next turn."""
         for hold in [hold for hold in self._holds if hold.key == key]:
             _recall(hold)
             await hold.released.wait()

@@ -30,7 +30,7 @@ REVIEWED = (
 
 
 class OwnProject:
-    """The repository of one pool. No file in or below `hidden` reaches an agent."""
+    """The lender's repository that one pool works on. No file in or below `hidden` reaches an agent."""
 
     def __init__(self, pool: Pool, store: ChunkStore, hidden: tuple[Path, ...]) -> None:
         self.problem = ""  # of the last attempt, for the owner

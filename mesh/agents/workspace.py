@@ -50,7 +50,7 @@ class Retention(Enum):
 
 
 class Workspace:
-    """The directories below `top` and `side`; what travels is in `store`."""
+    """An agent's directories below `top`, and the node's private files for it below `side`."""
 
     def __init__(self, top: Path, side: Path, store: ChunkStore, trash: Trash, keeps: Retention) -> None:
         self.top, self.side = top, side
@@ -79,7 +79,7 @@ class Workspace:
         self._scratch = scratch
         self.tmp, self.shm, self.sockets = (scratch / name for name in ("tmp", "shm", "sockets"))
 
-    # while no process lives
+    # while no process runs
 
     def reset(self) -> None:
         """Clean the directories for the next task, whatever an agent or a killed node left."""
@@ -98,7 +98,7 @@ class Workspace:
         self.mend()
 
     def mend(self) -> None:
-        """Give the next process real directories, and empty temporary ones."""
+        """Recreate missing or replaced directories, and make new temporary ones for the next process."""
         self._trash.take(self._scratch)
         self._use(self.side / f"scratch-{os.urandom(4).hex()}")  # a new name: a standby keeps its own
         for directory in (self.top, self.work, *self._of_task, self._scratch, self.tmp, self.shm, self.sockets):
@@ -150,7 +150,7 @@ class Workspace:
         move_out(self.state, installed, self.kept / "home")
 
     def save_baseline(self) -> None:
-        """Write down which files are still as the borrower sent them, for the process that resumes."""
+        """Record which files are still as the borrower sent them, for the process that resumes the run."""
         if not self._baseline_file.exists():  # else no process has had them since
             self._baseline_file.write_bytes(self.baseline.dump(self.task))
 
@@ -163,7 +163,7 @@ class Workspace:
             self._baseline_file.unlink()
 
     def begin_attempt(self, attempt: str) -> None:
-        """Note whose files these are, so that they can be kept even if the node is killed. This is quick."""
+        """Record which attempt owns the files, so that they are kept even if the node is killed. This is quick."""
         with suppress(FileExistsError):  # its move failed
             os.symlink(attempt, self._attempt)
 
@@ -188,7 +188,7 @@ class Workspace:
             move_contents(self._arriving / directory.name, directory)
 
     def keep_guest(self) -> None:
-        """Let the `work` that moved here stay, if this agent had no files of its own."""
+        """Keep the `work` directory that came with a moved run, if this agent's own `work` was empty."""
         with suppress(OSError):
             self._host.rmdir()
             self.has_guest = False
@@ -204,7 +204,7 @@ class Workspace:
         return not _is_untouched(self.state) and _is(stat.S_ISDIR, self.state)
 
     def clear(self) -> None:
-        """Remove what is left of a task under a process that stays. If it is not clean then, it needs `reset`."""
+        """Empty the task's directories while the process keeps running. Call `reset` unless `is_clean` afterwards."""
         self.baseline = files.Baseline()
         with suppress(OSError, files.DirectoryError):
             for directory in self._of_task:
@@ -228,7 +228,7 @@ class Workspace:
         return size
 
     def touch(self, paths: Iterable[bytes]) -> None:
-        """Give those files that are still as they were sent the present time, without making them changes."""
+        """Set the modification time of unchanged files in `paths` to now. They still count as unchanged."""
         stamps = self.baseline.stamps
         for path in paths:
             file = self.task / os.fsdecode(path)
@@ -237,7 +237,7 @@ class Workspace:
                 stamps[path] = stamp(file.lstat())
 
     def apply(self, changes: bytes) -> None:
-        """Make the changes of an earlier attempt in `task`. They count as changes of this one too."""
+        """Apply the changes of an earlier attempt to `task`. They count as changes of this attempt too."""
         self._trash.take(self._arriving)
         files.restore(changes, self._store, self._arriving)
         for path in files.deleted(changes, self._store):
@@ -273,7 +273,7 @@ class Workspace:
         return sum(files.disk_usage(directory) for directory in (self.top, self.tmp, self.shm))
 
     def without_paths(self, text: str) -> str:
-        """Return `text` for the borrower, who need not know where this node keeps its files."""
+        """Remove this node's local paths from `text`, since the borrower need not know them."""
         for path, name in ((f"{self.task}/", ""), (self.task, "its directory"), (f"{self.top}/", "")):
             text = text.replace(str(path), name)
         return text.replace(f"{self.side}/", "").replace(f"{self.top.parent.parent}/", "")
@@ -295,7 +295,7 @@ def _is_untouched(directory: Path) -> bool:
 
 
 def _make(directory: Path) -> None:
-    """Have a usable directory at this path, in place of a link or a file."""
+    """Make sure that a usable directory is at this path, replacing any link or file."""
     if _is(stat.S_ISDIR, directory):
         directory.chmod(_PRIVATE)
     else:
@@ -304,7 +304,7 @@ def _make(directory: Path) -> None:
 
 
 def _move(path: Path, target: Path) -> None:
-    """Rename, also a read-only directory: the system must write its `..`."""
+    """Rename `path`. A read-only directory is made writable meanwhile, since the system must update its `..`."""
     mode = path.lstat().st_mode
     if locked := stat.S_ISDIR(mode) and not mode & stat.S_IWUSR:
         path.chmod(_PRIVATE)

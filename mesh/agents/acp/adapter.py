@@ -85,7 +85,7 @@ def _say_planning(task: str, planning: bool) -> None:
 
 
 async def _interrupt(turn: asyncio.Task[None] | None) -> bool:
-    """End a turn, with its history saved. Return True if it had not answered."""
+    """Cancel a turn and wait until its history is saved. Return True if the turn had not answered yet."""
     if turn is None or not turn.cancel():
         return False
     await asyncio.wait([turn])

@@ -34,12 +34,11 @@ Block = schema.TextContentBlock | schema.ImageContentBlock | schema.EmbeddedReso
 
 
 def text_block(text: str) -> Block:
-    """Words as a part of a prompt."""
     return schema.TextContentBlock(type="text", text=text)
 
 
 def blocks_of(directories: Iterable[str], home: str, accepts: schema.PromptCapabilities, preset: str) -> list[Block]:
-    """The parts of a prompt for the files in `directories`, which are beside the sockets. Raises TurnFailed."""
+    """Return prompt blocks for the files in `directories`, which are beside the sockets. Raises TurnFailed."""
     beside = Path(os.environ.get("ZENMESH_SOCKET", "")).parent
     blocks: list[Block] = []
     for file in (file for name in directories for file in sorted((beside / name).iterdir()) if file.is_file()):

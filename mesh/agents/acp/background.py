@@ -1,7 +1,7 @@
-"""The commands that an agent still has running when it ends its turn.
+"""Finds and kills the commands that an agent still has running when it ends its turn.
 
-No agent waits for one then. Claude Code would wait for a notice that its background command has ended, so its preset
-makes it run each command in the foreground. Codex and Gemini CLI get no such notice: they ask until the command is
+No agent waits for such a command. Claude Code would wait for a notice that the command has ended, so its preset
+makes it run each command in the foreground. Codex and Gemini CLI get no such notice: they poll until the command is
 done. opencode has no background. What is left, such as a server, ends with the turn, and the borrower is told.
 """
 
@@ -52,7 +52,7 @@ def _processes() -> Iterator[tuple[int, int, str]]:
 
 
 def _is_in_sandbox() -> bool:
-    """Without a sandbox, /proc shows the processes of others. An orphan has the parent 1 there too."""
+    """Return True inside bubblewrap. Outside, /proc shows foreign processes, and an orphan has the parent 1 too."""
     with suppress(OSError):
         return os.getppid() == 1 and Path("/proc/1/comm").read_text() == "bwrap\n"
     return False

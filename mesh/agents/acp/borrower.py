@@ -1,4 +1,4 @@
-"""The adapter's state of the borrower during one task: choices, waiting words and replies."""
+"""The adapter's view of the borrower during one task: settings, queued messages and replies."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from mesh.protocol.agent_io import Reply
 
 
 class Message(msgspec.Struct, frozen=True):
-    """Words for the agent. Those of the adapter itself have no id."""
+    """A message for the agent. Messages from the adapter itself have an empty id."""
 
     id: str
     text: str
@@ -30,8 +30,8 @@ class Borrower:
         self.attachments: list[str] = order.get("attachments", [])
         self.attended: bool = order.get("attended", False)
         self.on_planning = on_planning
-        self.waiting: list[Message] = []  # words that the agent has not got
-        self.approval = ""  # the id of the borrower's last reply, if that approves a plan and came as words
+        self.waiting: list[Message] = []  # messages that the agent has not received yet
+        self.approval = ""  # the id of the borrower's last reply, if it approves a plan and came as a message
         self._seen: set[str] = set()
         self._replies: dict[str, Reply | None] = {}  # by the id of an open question
         self._changed = asyncio.Event()
@@ -55,7 +55,7 @@ class Borrower:
         self.notify()
 
     async def reply_to(self, id_: str) -> Reply | None:
-        """Wait for the reply to a question or a plan. None: nobody is attached."""
+        """Wait for the reply to a question or a plan. Return None if no borrower is attached."""
         self._replies[id_] = None
         try:
             await self.until(lambda: self._replies[id_] or not self.attended)

@@ -20,7 +20,7 @@ Option = schema.SessionConfigOptionSelect
 
 
 class Options:
-    """The settings as the agent last told them. `usual_mode` is for turns that do not plan, if the default is not."""
+    """The settings that the agent last reported. `usual_mode`, if set, replaces its default outside plan mode."""
 
     def __init__(self, connection: ClientSideConnection, session: str, opened: Opened, usual_mode: str) -> None:
         self._connection, self._session, self._usual_mode = connection, session, usual_mode
@@ -30,7 +30,7 @@ class Options:
         self._take_all(opened.config_options)
 
     def take(self, update: object) -> None:
-        """Follow a change that the agent made."""
+        """Apply a change of settings that the agent reports."""
         match update:
             case schema.ConfigOptionUpdate(config_options=options):
                 self._take_all(options)

@@ -14,7 +14,7 @@ _CHANGING = ("edit", "delete", "move", "execute")
 
 
 def proposed_plan(call: schema.ToolCallUpdate) -> str | None:
-    """The plan that this call puts up for approval. It is empty if the agent has written none."""
+    """Return the plan that this call proposes: "" if the agent wrote none, None for any other kind of call."""
     if call.kind == "switch_mode":
         plan = call.raw_input.get("plan") if isinstance(call.raw_input, dict) else None
         return plan.strip()[:MAX_PLAN] if isinstance(plan, str) else ""

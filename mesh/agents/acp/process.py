@@ -35,15 +35,15 @@ class Agent:
     mode: str = ""
     knows: str = ""
     preset: str = ""
-    model_variables: Mapping[str, str] = field(default_factory=dict)  # they name its model, as $model
+    model_variables: Mapping[str, str] = field(default_factory=dict)  # templates with $model that select the model
 
     @property
     def rewinds(self) -> bool:
-        """Whether `session/cancel` drops the whole turn from its history. Then it is killed instead."""
+        """Whether `session/cancel` drops the whole turn from the agent's history. Such an agent is killed instead."""
         return self.preset == "gemini"
 
     def variables(self, model: str) -> dict[str, str]:
-        """The variables that make it start with `model`. Without one, it starts with the lender's default."""
+        """Return the environment variables that select `model`. Without a model, the lender's default applies."""
         templates = self.model_variables if model else {}
         return {name: Template(text).safe_substitute(model=model) for name, text in templates.items()}
 
@@ -52,7 +52,7 @@ class Agent:
 async def started(
     agent: Agent, transcript: object, work: str, home: str, model: str = ""
 ) -> AsyncIterator[ClientSideConnection]:
-    """Run the agent's process. `transcript` gets its calls. Raises TurnFailed for all that goes wrong with it."""
+    """Run the agent's process, with `transcript` as its ACP client. Raises TurnFailed if the agent fails."""
     environment = {**os.environ, **agent.variables(model), "HOME": home, "PWD": work}
     with tempfile.TemporaryFile() as log:  # agents print much that matters only when they fail
         try:

@@ -17,7 +17,7 @@ _CODEX_OTHER = "None of the above"
 
 
 class Form:
-    """A JSON schema of an object with flat fields. Agents add a field for free text; any answer may be that here."""
+    """An agent's form: a flat JSON schema. Its free-text field is dropped, since any answer may be free text."""
 
     def __init__(self, message: str, form: Json) -> None:
         self._message = message
@@ -44,18 +44,18 @@ class Form:
         return Question(id=id_, text=fields[0].text if is_of_codex else self._message, fields=fields)
 
     def values(self, reply: Reply) -> Json:
-        """The content of the answer to the agent."""
+        """Return the form's values for the agent, taken from `reply`."""
         return {self._fields[name][0]: _value(self._fields[name][1], texts) for name, texts in self._given(reply)}
 
     def summary(self, reply: Reply) -> str:
-        """The reply in words. With several fields, each line has a question and its answer."""
+        """Return the reply as text. With several fields, each line has a question and its answer."""
         given = [(self._text(self._fields[name][1]), ", ".join(texts)) for name, texts in self._given(reply)]
         if len(self._fields) == 1 and given:
             return given[0][1]
         return "\n".join(f"{question} {answer}" for question, answer in given) or reply.text
 
     def _given(self, reply: Reply) -> list[tuple[str, tuple[str, ...]]]:
-        """The reply's text answers the fields that have no answer. If all have one, it is added to the last."""
+        """Return each field's answers. The reply's free text fills unanswered fields, or else joins the last."""
         answers, text = dict(reply.answers), (reply.text,) if reply.text else ()
         given = [(name, answers.get(name) or text) for name in self._fields]
         if given and all(answers.get(name) for name in self._fields):
@@ -63,7 +63,7 @@ class Form:
         return [(name, texts) for name, texts in given if texts]
 
     def _text(self, field: Json) -> str:
-        """Codex has the question in the title. Claude Code has it in the description, or in the message."""
+        """Return a field's question: the title for Codex, the description or the message for Claude Code."""
         title = field.get("title", "")
         if "codex" in field.get("_meta", {}):
             return str(title)

@@ -15,15 +15,15 @@ class Record(msgspec.Struct):
     """The state of a conversation between turns. Older adapters know the first four fields, and drop the others."""
 
     session: str = ""
-    turns: int = 0  # that have ended
+    turns: int = 0  # the number of turns that have ended
     unfinished: str = ""  # the task of a turn that has not ended
-    last: str = ""  # the task of the last turn: an agent may end a turn that its node takes for lost
-    model: str = ""  # that the borrower chose. Agents forget this and the effort when they load a session
+    last: str = ""  # the task of the last turn: an agent may finish a turn that its node considers lost
+    model: str = ""  # the borrower's choice. Agents forget the model and the effort when they load a session
     effort: str = ""
     planning: bool = False  # the task `last` is in plan mode
-    owes_plan: bool = False  # the repository wants a plan. Once there is one, the borrower's node holds the mode
-    notes: list[str] = []  # for the next prompt: the last one was a command that takes none
-    heard: dict[str, str] = {}  # by id: the first characters of the words that the agent got in the task `last`
+    owes_plan: bool = False  # the repository requires a plan. Once one exists, the borrower's node keeps plan mode
+    notes: list[str] = []  # for the next prompt, because the last prompt was a slash command that takes no notes
+    heard: dict[str, str] = {}  # by id: the start of each message that the agent received in the task `last`
 
     @classmethod
     def load(cls, home: str) -> Record:

@@ -1,4 +1,4 @@
-"""The vendor's agent with one open session. It stays for the next turn if that goes on where the last one ended."""
+"""The vendor's agent with one open session. The process is reused if the next turn continues the last one."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class Listener(Protocol):
 
 
 class Session:
-    """Starts the agent when a turn needs it. This is the client that the agent calls."""
+    """The ACP client that the agent calls. It starts the agent when a turn needs it."""
 
     connection: ClientSideConnection  # these three are set while it is open
     options: Options
@@ -67,7 +67,7 @@ class Session:
 
     @asynccontextmanager
     async def turn(self, record: Record, work: str, home: str, model: str) -> AsyncIterator[None]:
-        """Have the session of `record` open in this block. An error ends the process, and becomes a TurnFailed."""
+        """Keep the session of `record` open in this block. An error ends the process, and becomes a TurnFailed."""
         variables = self.agent.variables(model)
         if self._inputs != (msgspec.json.encode(record), work, home, variables) or not await self._responds():
             await self.close()
@@ -132,7 +132,7 @@ class Session:
         return await self.listener.permit(tool_call, options)
 
     async def create_elicitation(self, message: str, mode: object, **meta: Any) -> dict[str, Any]:
-        """Ask the borrower. Codex has questions that it does not wait for."""
+        """Pass the agent's form to the borrower. Codex also asks questions without waiting for the answer."""
         form = getattr(mode, "requested_schema", None)
         if self.listener is None or form is None:
             return {"action": "decline"}
@@ -140,7 +140,7 @@ class Session:
         content = await self.listener.ask(message, form.model_dump(by_alias=True, exclude_none=True), waits=waits)
         return {"action": "accept", "content": content}
 
-    # opening it
+    # opening the session
 
     @property
     def _can(self) -> schema.SessionCapabilities:
@@ -151,7 +151,7 @@ class Session:
         return (self._hello.field_meta or {}).get(name)
 
     async def _responds(self) -> bool:
-        """Any answer counts, even that there is no such method."""
+        """Ping the agent, and return True if it answers. The error "no such method" counts as an answer."""
         try:
             await asyncio.wait_for(self.connection.ext_method("zenmesh/ping", {}), EXIT_S)
         except acp.RequestError:
@@ -172,7 +172,7 @@ class Session:
         self.id, self.options = record.session, Options(self.connection, record.session, opened, self.agent.mode)
 
     async def _load(self, record: Record, work: str) -> Opened | None:
-        """An agent that was interrupted may have taken words and not saved them. Its replay tells which."""
+        """Load the session, or return None. Drop from `record.heard` the messages that its history lacks."""
         can, self._replayed = self._hello.agent_capabilities, []
         doubts = bool(record.unfinished and record.heard and can and can.load_session)
         load = self.connection.load_session if doubts or self._can.resume is None else self.connection.resume_session

@@ -31,7 +31,7 @@ _ERROR_TAG = re.compile(r"</?tool_use_error>")
 
 
 class ToolCall:
-    """One call. It emits `ToolStart` once and first, and `ToolEnd` once and last."""
+    """One tool call. It emits `ToolStart` once as its first event, and `ToolEnd` once as its last."""
 
     def __init__(self, name: str, work: str, emit: Callable[[Event], None]) -> None:
         self._name, self._work, self._emit = name, work, emit
@@ -64,7 +64,7 @@ class ToolCall:
             self._report()
 
     def refuse(self, why: str) -> None:
-        """End a call that does not run as a tool. With a reason it is shown, and has failed."""
+        """End a call that does not run as a tool. If `why` is given, show the call as failed for that reason."""
         if self._ended:
             return
         if why and self._start is None:

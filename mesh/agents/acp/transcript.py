@@ -47,7 +47,7 @@ class Transcript:
         return bounded(self._answer.strip())
 
     def begin(self) -> None:
-        """Follow the agent from now on, until its answer to one more prompt."""
+        """Start recording the agent's updates for a new prompt, and forget the previous answer."""
         self.live, self._answer, self._calls = True, "", {}
 
     def warn(self, sentence: str) -> None:
@@ -56,7 +56,7 @@ class Transcript:
             self.warning = "; ".join(filter(None, (self.warning, sentence)))
 
     def emit(self, event: Event) -> None:
-        """Show an event of the dialogue. A plan that is too long for one is shown as lines first."""
+        """Show an event of the dialogue. A plan that is too long for one event is first shown as text lines."""
         if isinstance(event, Question | Plan):
             self._end_line()
             self._new_message = True
@@ -65,7 +65,7 @@ class Transcript:
         self._emit(event)
 
     def skip(self, call: str, why: str = "") -> None:
-        """End a call that does not run as a tool. With a reason, it has failed."""
+        """End a call that does not run as a tool. If `why` is given, show the call as failed for that reason."""
         self._call(call).refuse(why)
 
     async def session_update(self, update: object, **_: Any) -> None:
@@ -100,7 +100,7 @@ class Transcript:
             call.close()
 
     def _on_words(self, text: str, message: str | None) -> None:
-        """An agent that is steered may send two messages without a tool call between them."""
+        """Add text to the answer. A steered agent may send two messages without a tool call between them."""
         if self._new_message and text.strip():
             self._answer, self._new_message = "", False
         elif message != self._message and self._answer.strip():
@@ -173,12 +173,12 @@ class Transcript:
 
 
 def bounded(answer: str) -> str:
-    """An answer that fits into a result."""
+    """Truncate an answer so that it fits into a result."""
     return answer if len(answer) <= MAX_ANSWER else answer[:MAX_ANSWER] + "\n[zenmesh: the rest of the answer is cut]"
 
 
 def choice(options: Sequence[schema.PermissionOption], *kinds: str) -> schema.RequestPermissionResponse:
-    """Choose the first option of the first of these kinds that is on offer, or else none."""
+    """Select the first option of the earliest of `kinds` that is offered. If none is offered, deny the request."""
     chosen = next((option.option_id for kind in kinds for option in options if option.kind == kind), None)
     if chosen is None:
         return schema.RequestPermissionResponse(outcome=schema.DeniedOutcome(outcome="cancelled"))

@@ -1,7 +1,7 @@
 """One turn of a conversation: prompt the vendor's agent, and carry the dialogue between it and the borrower.
 
-A turn is one task. It takes several prompts if words come that the agent cannot take while it works, or a plan is
-rejected. It ends when the agent has answered, no words wait, and no question is open.
+A turn is one task. It needs several prompts if the agent cannot take a new message while it works, or if a plan is
+rejected. It ends when the agent has answered, no message is queued, and no question is open.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ from mesh.protocol.agent_io import Reply
 from mesh.protocol.task_events import Answered, Plan, Question, Said
 
 CANCEL_S = 2.5  # for the agent to end a turn
-REPLY_S = 0.2  # for the agent to read a reply. Claude Code keeps words that come before it until its turn ends
-BEGINNING = 200  # characters by which the record recognises words
+REPLY_S = 0.2  # for the agent to read a reply. Claude Code delays earlier messages until its turn ends
+BEGINNING = 200  # characters by which the record recognises a message
 
 UNKNOWN_OUTCOME = (
     "Your last turn was interrupted, and all processes that it had started have ended. If a tool call was under way, "
@@ -120,7 +120,7 @@ class _Turn:
         self._open = 0  # questions and plans
         self._blocking = 0  # those that the agent waits for
         self._declined: str | None = None  # a plan that was not approved during the present prompt
-        self._may_steer = True  # the agent has refused no words since the last question or prompt
+        self._may_steer = True  # the agent has refused no message since the last question or prompt
 
     @property
     def answer(self) -> str:
@@ -141,7 +141,7 @@ class _Turn:
         record.unfinished = record.last = task
 
     async def _choose(self, name: str, wanted: str, earlier: str) -> str:
-        """Return the choice that holds. Another lender or another model may lack that of an earlier turn."""
+        """Set the model or effort, and return it. If an earlier turn's choice is unavailable here, only warn."""
         session, value = self._session, wanted or earlier
         by_variables = name == "model" and session.agent.model_variables and not session.options.value(name)
         try:
@@ -187,20 +187,20 @@ class _Turn:
             self._transcript.warn(NOT_APPROVED)
         return reason
 
-    # words
+    # the borrower's messages
 
     def _due(self) -> list[Message]:
-        """The words that wait. Those that an earlier attempt gave to the agent are only reported again."""
+        """Return the queued messages. Those that an earlier attempt delivered are reported again and dropped."""
         for words in [words for words in self._borrower.waiting if words.id in self._record.heard]:
             self._report(words)
         return list(self._borrower.waiting)
 
     def _approves(self, all_words: Sequence[Message]) -> bool:
-        """Return True if the words approve a plan that no longer waits, as after a move. That ends plan mode."""
+        """Return True if a message approves a plan that is no longer open, as after a move. That ends plan mode."""
         return self._record.planning and any(words.id and words.id == self._borrower.approval for words in all_words)
 
     def _note(self, all_words: Sequence[Message]) -> None:
-        """Record words before the agent gets them, so that no checkpoint has them only in the history."""
+        """Record messages before sending them, so that no checkpoint has them only in the agent's history."""
         self._record.heard |= {words.id: words.text.strip()[:BEGINNING] for words in all_words if words.id}
         self._record.save(self._home)
 
@@ -222,7 +222,7 @@ class _Turn:
         return blocks_of(directories, self._home, self._session.accepts, self._session.agent.preset)
 
     async def _prompt(self, blocks: list[Block], all_words: Sequence[Message]) -> str:
-        """Send one prompt, and steer the agent until it stops. Return why it did."""
+        """Send one prompt, and pass on new messages until the agent stops. Return the stop reason."""
         session, transcript = self._session, self._transcript
         blocks = [*blocks, *(block for words in all_words for block in self._blocks(words))]
         if self._approves(all_words):
@@ -255,7 +255,7 @@ class _Turn:
         return "end_turn" if reason == "cancelled" and self._declined is not None else reason  # so Claude Code stops
 
     async def _steer(self, answer: asyncio.Future[Any]) -> None:
-        """Pass on words until the prompt has its answer. Those that the agent does not take stay for the next."""
+        """Pass on messages until the prompt is answered. Refused messages stay queued for the next prompt."""
 
         def can_steer() -> object:
             due = self._may_steer and not self._blocking and self._declined is None and self._due()
@@ -277,7 +277,7 @@ class _Turn:
     # requests from the agent
 
     async def update(self, update: object) -> None:
-        """Take an update of the session. An agent that works again may take the words that it has refused."""
+        """Handle a session update. When the agent starts a tool call, retry the messages that it refused."""
         await self._transcript.session_update(update)
         if isinstance(update, schema.ToolCallStart) and self._session.steers and not self._may_steer:
             self._may_steer = True
@@ -286,7 +286,7 @@ class _Turn:
     async def permit(
         self, call: schema.ToolCallUpdate, options: list[schema.PermissionOption]
     ) -> schema.RequestPermissionResponse:
-        """Have the borrower judge a plan, and refuse changes before that. All else may run."""
+        """Ask the borrower to review a plan, and deny changes until one is approved. Allow all other calls."""
         plan = plans.proposed_plan(call)
         if plan is None and not (self._record.planning and plans.may_change(call, self._home)):
             return await self._transcript.request_permission(call, options)
@@ -296,7 +296,7 @@ class _Turn:
         return choice(options, "reject_once")
 
     async def ask(self, message: str, form: dict[str, Any], *, waits: bool) -> dict[str, Any]:
-        """Have the borrower answer. An agent that does not wait gets the answer as words."""
+        """Ask the borrower to fill in a form. An agent that does not wait gets the answer as a message."""
         fields = Form(message, form)
         question = fields.question(secrets.token_hex(8))
         reply = await self._reply_to(question, blocks=waits)
@@ -309,9 +309,9 @@ class _Turn:
         return {}
 
     async def _review(self, plan: str, *, goes_on: bool = True) -> bool:
-        """Return whether the borrower approves. Unless the agent `goes_on` by itself, it is told so.
+        """Return whether the borrower approves the plan. Unless the agent `goes_on` by itself, tell it to start.
 
-        An agent that plans unasked decides alone if nobody is attached, as it does with a question.
+        If no borrower is attached, a plan that nobody asked for counts as approved.
         """
         event = Plan(id=secrets.token_hex(8), text=plan)
         reply = await self._reply_to(event, blocks=True)
@@ -348,7 +348,7 @@ class _Turn:
         self._borrower.notify()
 
     def _add_reply(self, reply: Reply | None, text: str) -> None:
-        """Queue the words that a reply needs. Without any, the agent has the reply now."""
+        """Queue `text` as the message for a reply. If `text` is empty, mark the reply as delivered at once."""
         words = Message(reply.id if reply else "", text, is_reply=True)
         self._borrower.waiting.insert(0, words)
         if not text:

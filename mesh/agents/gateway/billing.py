@@ -1,4 +1,4 @@
-"""Work out what a request can cost, and what it did cost.
+"""Computes the most that a request can cost, and what it did cost.
 
 A server reports the tokens of a complete answer. For an interrupted answer they are estimated from its text, the
 cached share of the run's last prompt, and this server's earlier output rate.
@@ -57,7 +57,7 @@ class Billing:
 
 
 def _possible(usage: Usage) -> Usage:
-    """Clamp the cached tokens. The price table refuses more of them than input, and a server's numbers may be off."""
+    """Limit the cached tokens to the input tokens. A server may report more, which the price table refuses."""
     from_cache = min(usage.cache_read_tokens, usage.input_tokens)
     to_cache = min(usage.cache_write_tokens, usage.input_tokens - from_cache)
     return replace(usage, cache_read_tokens=from_cache, cache_write_tokens=to_cache)

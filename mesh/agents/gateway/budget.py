@@ -1,4 +1,4 @@
-"""Hold the limits of a task and of its borrower's day: reserve before a request, settle after it.
+"""Enforces the limits of a task and its borrower's daily quota: reserve before a request, settle after it.
 
 Nobody knows the cost of a request before its answer. So each request reserves the most that it can cost, and starts
 only while the spent and the reserved amounts are below the limits. Otherwise it waits for the requests under way.
@@ -17,7 +17,7 @@ from mesh.protocol.spending import NO_USAGE, Limits, Quota, Usage
 
 
 class Account:
-    """The day of one borrower, which all its runs at this gateway share."""
+    """One borrower's spending on one day. All of the borrower's runs at this gateway share it."""
 
     def __init__(self) -> None:
         self.limits = Limits()
@@ -27,7 +27,7 @@ class Account:
         self._changed = trio.Event()
 
     def update(self, quota: Quota) -> None:
-        """Take the node's count. It may lack the last reports, so within a day it can only raise this one."""
+        """Apply the node's quota. The node may lack the last reports, so within a day `spent` only grows."""
         self.spent = self.spent + (quota.spent - self.spent) if quota.day == self._day else quota.spent
         self.limits, self._day = quota.limits, quota.day
         self.notify()
@@ -50,7 +50,7 @@ class Account:
 
 
 class Budget:
-    """The spending of one run. `on_spent` gets its sum when that grows."""
+    """The spending of one run. `on_spent` is called with the total whenever the total grows."""
 
     def __init__(
         self, limit: Limits, spent: Usage, on_spent: Callable[[Usage], None], account: Account | None = None

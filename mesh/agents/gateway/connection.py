@@ -25,7 +25,7 @@ class Refused(Exception):
 
 
 class Connection:
-    """Reading raises `Refused`. Writing never fails: an answer that has begun is counted to its end."""
+    """One HTTP exchange. Reading may raise `Refused`. Writing never fails, so a started answer is metered fully."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self.stream = stream

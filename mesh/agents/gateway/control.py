@@ -50,7 +50,7 @@ def uses_gateway(pool: Pool) -> bool:
 
 
 def key_problem(pool: Pool) -> str:
-    """Tell the lender why the key of `pool` cannot be read. Empty if it can, or if the pool needs none."""
+    """Return why the key of `pool` cannot be read, for the lender. Return "" if it can, or if none is needed."""
     try:
         read_key(pool)
     except ValueError as error:
@@ -162,7 +162,7 @@ class Gateway:
             self._orders.send_nowait(Limit(run=run, max_tokens=max_tokens, quota=quota))
 
     async def close(self, run: str) -> UpstreamError | None:
-        """Cut the requests of `run` and report their usage. Return the reason why the run must not count as done."""
+        """Abort the requests of `run` and report their usage. Return the error that fails the run, if any."""
         if (state := self._runs.get(run)) is None:
             return None
         self._orders.send_nowait(Close(run=run))

@@ -33,7 +33,7 @@ _BROKEN = {
 
 
 class Ending:
-    """The end of one answer, in any of the APIs. It reads the whole answer, or one event after another."""
+    """Detects how one answer ends, in any of the APIs. It reads the whole answer, or one event after another."""
 
     def __init__(self) -> None:
         self.reason = ""  # as the server spells it; empty while the answer has not ended
@@ -57,7 +57,7 @@ class Ending:
 
     @property
     def flaw(self) -> str:
-        """Say why an agent cannot end its turn with this answer. Empty if it can."""
+        """Why an agent cannot end its turn with this answer; empty if it can."""
         reason = self.reason.lower()
         if reason in _CUT:
             return "the model's answer reached its length limit"

@@ -76,7 +76,7 @@ _TOO_LONG = re.compile(r"too (long|large)|context.(size|length|window)|maximum n
 
 
 def error_in(body: bytes) -> dict[str, Any]:
-    """The error object in the body of a failed request. Servers that have none get their text as its message."""
+    """Return the error object in a failed response. If there is none, make one with the text as its message."""
     try:
         value = msgspec.json.decode(body)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
@@ -137,14 +137,14 @@ def failure_of(status: int, error: Mapping[str, Any], headers: Mapping[str, str]
 
 
 def words_of(message: object, key: str) -> str:
-    """One short line without the key. Servers also quote the start or the end of a key."""
+    """Return `message` as one short line with the key masked, also where only its start or end is quoted."""
     marks = (key[:8], key[-4:]) if len(key) > 12 else (key,) if key else ()
     words = str(message)[: 8 * MAX_WORDS].split()
     return clean(" ".join("***" if any(mark in word for mark in marks) else word for word in words)[:MAX_WORDS])
 
 
 def _seconds(*texts: object) -> int:
-    """The first pause that can be read: "20", "1.5s" or a date."""
+    """Return the first valid delay in seconds, or 0. A delay looks like "20", "1.5s" or a date."""
     for text in map(str, texts):
         with suppress(ValueError, OverflowError):
             dated = ":" in text

@@ -40,7 +40,7 @@ class NotAllowed(Refused):
 
 
 class Proxy:
-    """The proxy of one run. `on_refused` hears once of each host that is not allowed, if it has a plain name."""
+    """The proxy of one run. `on_refused` is called once for each refused host that has a well-formed name."""
 
     def __init__(
         self,
@@ -81,9 +81,9 @@ async def _resolve(host: str) -> list[str]:
 
 
 async def allowed_addresses(host: str, port: int, allowed: Iterable[str], resolve: Resolver = _resolve) -> list[str]:
-    """The addresses at which `host` may be reached. Raises Refused.
+    """Return the addresses at which the agent may reach `host`. Raises Refused.
 
-    Other names are not even resolved, because a DNS query can carry data out.
+    Names that are not allowed are not even resolved, because a DNS query can carry data out.
     """
     entries = [urlsplit(f"//{entry}") for entry in allowed]
     names = {entry.hostname for entry in entries if port in ((entry.port,) if entry.port else WEB_PORTS)}

@@ -49,7 +49,7 @@ _Note = Callable[[UpstreamError | Ending], None]
 
 
 class Inference:
-    """The model of one run. `on_failed` is called once, when the run cannot go on."""
+    """Serves the model requests of one run. `on_failed` is called once, when the run cannot go on."""
 
     def __init__(
         self,
@@ -94,7 +94,7 @@ class Inference:
                 await self._forward(upstream, most, connection)
 
     def _refusal(self, upstream: Upstream, failure: UpstreamError) -> Refused:
-        """Handle an error that no retry can fix. It ends the run, unless the request was only a helper."""
+        """Record an error that no retry can fix. It ends the run, except for a helper request (`progress.py`)."""
         asked = self.progress.begin(offers_tools=upstream.offers_tools, model=upstream.model)
         self.progress.failed(asked, failure)
         if asked.is_work:
@@ -196,7 +196,7 @@ class Inference:
         await connection.write(self._without_key(body))
 
     async def _refuses_everything(self, refused: Upstream) -> bool:
-        """Return True if the lender's settings, and not the task, caused the refusal of the first work request."""
+        """Return True if the server refuses even a minimal request: then the lender is at fault, not the task."""
         is_work = self._access.takes_turns and refused.offers_tools and refused.most_tokens > 0
         return is_work and not self.progress.accepted and await self._server.refuses_smallest(refused)
 

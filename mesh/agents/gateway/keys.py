@@ -1,4 +1,4 @@
-"""Find the API key in a file as people save it, or say what is wrong with the file. No error quotes the file."""
+"""Extracts the API key from a file in any common format, or says what is wrong. No error quotes the file."""
 
 from __future__ import annotations
 

@@ -12,13 +12,13 @@ SOCKET = "socket"  # its name in the directory of a run
 
 
 class UpstreamError(msgspec.Struct, frozen=True, kw_only=True):
-    """A run could not use its model. The borrower reads `reason`; only the lender reads `words` and `remedy`."""
+    """Why a run could not use its model. The borrower reads `reason`; only the lender reads `words` and `remedy`."""
 
     reason: str
     limit: bool = False  # a limit of its spending ends the run; otherwise the lender's key or server is at fault
     retry_after_s: int = 0
     of_task: bool = False  # the lender is not at fault: the model refused or spoiled the turn, and the task fails
-    words: str = ""  # of the model server; they may name the lender's account
+    words: str = ""  # the model server's own message; it may name the lender's account
     remedy: str = ""
     rate_limit: bool = False
 
@@ -45,7 +45,7 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
     hosts: tuple[str, ...] = ()
     headers: tuple[str, ...] = ()  # "name: value"
     takes_turns: bool = False  # a coding agent: its turn is done only after a whole answer of the model
-    preset: bool = False  # a known one: it works with tools, and chooses some models by itself
+    preset: bool = False  # the agent is a preset: it works with tools, and chooses some models by itself
     prices: tuple[str, ...] = ()  # that the lender names
     premium_tiers: bool = False
 
@@ -77,7 +77,7 @@ class Close(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Opened(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The socket listens, unless there is an `error`."""
+    """The answer to `Open`: the socket is listening, unless `error` is set."""
 
     run: str
     error: str = ""
@@ -95,7 +95,7 @@ class Waiting(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Failed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The gateway refuses all further requests of the run."""
+    """Reports that the run cannot go on. The gateway refuses all its further requests."""
 
     run: str
     trouble: UpstreamError

@@ -75,7 +75,7 @@ class Meter:
         return bytes(passed)
 
     def finish(self) -> bytes:
-        """The answer has ended. Return what the agent still gets."""
+        """Process the rest of an answer that has ended. Return the bytes that the agent has not received yet."""
         rest, self._unread = bytes(self._unread), bytearray()
         if self.streamed:
             return self._read_event(rest)
@@ -93,7 +93,7 @@ class Meter:
         return self._counts.get("ephemeral_1h_input_tokens", 0)
 
     def usage(self, least_output: int = 0) -> Usage:
-        """The tokens of the request. An error that came before any count or text is a refusal, and has none."""
+        """Return the request's usage. An error before any count or text is a refusal, and uses no tokens."""
         if self.error and not (self.has_counts or self._text_bytes):
             return NO_USAGE
         read, written = self._sum(_INPUT) or _estimate(self._prompt_bytes), self._sum(_OUTPUT)

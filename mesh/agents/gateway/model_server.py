@@ -60,7 +60,7 @@ class ModelServer:
 
 
 def _hash_of(item: object) -> int:
-    """Identifies an item of encrypted reasoning. 0 for all other items."""
+    """Return the hash of an item of encrypted reasoning, or 0 for any other item."""
     fields = as_object(item)
     content = fields.get("encrypted_content")
     return hash(content) if fields.get("type") == "reasoning" and isinstance(content, str) else 0

@@ -31,7 +31,7 @@ Price = table.ModelPrice
 
 
 class Prices:
-    """The prices at one model server. `named` has the lender's, as `named_price` reads them."""
+    """The prices at one model server. `named` has the lender's own prices, in the form that `named_price` parses."""
 
     def __init__(self, url: str, named: Iterable[str] = ()) -> None:
         self._seller = next((one.id for one in get_snapshot().providers if re.match(one.api_pattern, url)), "")
@@ -57,7 +57,7 @@ class Prices:
 def priced(
     usage: Usage, price: Price | None, cached_for_an_hour: int = 0, media: Mapping[str, int] | None = None
 ) -> Usage:
-    """Add the cost to the usage of a single request: a long prompt has its own rates, and so have `media`."""
+    """Return the usage of one request with its cost. Long prompts and `media` have their own rates."""
     if price is None:
         return usage
     images = min((media or {}).get("image", 0), usage.output_tokens)

@@ -37,7 +37,7 @@ class Progress:
         self.final: UpstreamError | None = None  # why the run cannot go on
         self.accepted = False  # the server has answered a request
         self._takes_turns = access.takes_turns
-        self._uses_tools = access.preset  # the work of a program without tools is all that it asks
+        self._uses_tools = access.preset  # if a program has no tools, all its requests are work
         self._on_failed = on_failed
         self._answered = False  # the last request of the work got an answer that can end a turn
         self._of_work: UpstreamError | None = NOT_ASKED if access.takes_turns else None
@@ -59,7 +59,7 @@ class Progress:
         return PendingRequest(offers_tools or not self._uses_tools, model, self._failures)
 
     def answered(self, asked: PendingRequest, ending: Ending) -> None:
-        """The server has answered a request without an error."""
+        """Record that the server has answered a request without an error."""
         self.accepted = True
         if self._takes_turns and asked.is_work and (ending.flaw or not ending.reason):
             self.failed(asked, UpstreamError(reason=ending.flaw, of_task=True) if ending.reason else CUT)
@@ -72,7 +72,7 @@ class Progress:
                 self._of_work = None
 
     def failed(self, asked: PendingRequest, failure: UpstreamError) -> None:
-        """A request has no answer that the agent can use."""
+        """Record that a request got no usable answer. Give up after too many failures."""
         if failure.of_task and not self._takes_turns:  # other programs answer for their own requests
             return
         if not asked.is_work:

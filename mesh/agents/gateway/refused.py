@@ -14,14 +14,14 @@ LOGGER = logging.getLogger("zenmesh.agents")
 
 
 class RefusedHosts:
-    """The newest refused hosts of a pool, until the pool changes."""
+    """The hosts most recently refused to a pool's tasks. The list is reset when the pool changes."""
 
     def __init__(self, pool: Pool) -> None:
         self.hosts: list[str] = []
         self._pool = pool
 
     def add(self, host: str) -> bool:
-        """Tell the lender. Return False if nobody needs to know."""
+        """Record a refused host and warn the lender. Return False for a host that the preset does not need."""
         pool = self._pool
         if pool.preset and host in PRESETS[pool.preset].calls_home:
             return False

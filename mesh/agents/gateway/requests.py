@@ -114,7 +114,7 @@ def check_request(request: h11.Request, content: bytes, access: Access) -> Upstr
 
 
 def _with_model(model: str, route: re.Match[str], body: Json) -> str:
-    """Have `model` answer a request, and return its path.
+    """Redirect a request to `model`, and return the request's new path.
 
     Agents choose models for sub-agents and summaries by themselves, and replace names by those of newer versions.
     None of their settings covers all these cases.
@@ -182,7 +182,7 @@ def _plain(name: str) -> str:
 
 
 def _fields(value: object) -> Json:
-    """The fields of an object by their plain names."""
+    """Return an object's fields by their names in lower case without underscores. Raises Refused for duplicates."""
     if not isinstance(value, dict):
         return {}
     fields = {_plain(name): inner for name, inner in value.items()}
@@ -205,7 +205,7 @@ def _check_options(body: Json, access: Access) -> Json:
 
 
 def _check_content(body: Json, access: Access) -> None:
-    """Refuse what makes the server fetch something, and remove its tools."""
+    """Refuse a request that makes the server fetch something, and remove tools that would run at the vendor."""
     for fields in _objects(body):
         if _names_stored(fields):
             raise Refused("files and items that the lender's account stores are not lent")

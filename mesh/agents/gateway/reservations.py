@@ -1,4 +1,4 @@
-"""Tell from a request how many tokens it can cost.
+"""Estimates the most tokens that a request can cost.
 
 Text and the answer have true upper bounds. The bytes of an image say nothing about its tokens, so it gets more than
 the vendors charge for the largest one. Documents and the results of a vendor's tools have no useful bound: a whole
@@ -50,9 +50,9 @@ def size_of(objects: Iterable[Mapping[str, Any]], length: int, answer: int, *, v
 
 
 def longest_answer(path: str, body: Mapping[str, Any], options: Mapping[str, Any]) -> int:
-    """The most tokens of the answer. `options` has the fields of `body` and Gemini's options, by their plain names.
+    """Return the answer's token limit. `options` has the fields of `body` and Gemini's options, by plain name.
 
-    A server may ignore a limit in another place or spelling than that of its API, so such a one can only raise it.
+    A server may ignore a limit whose place or spelling differs from its API, so such a limit only raises the result.
     """
     if path.endswith("Content"):
         heeded = config.get("maxOutputTokens") if isinstance(config := body.get("generationConfig"), dict) else None

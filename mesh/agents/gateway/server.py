@@ -94,7 +94,7 @@ async def serve() -> None:
 
 @cache
 def _client(remote: bool) -> httpx.AsyncClient:
-    """Only HTTPS goes through the proxy that the environment names: over HTTP the proxy would see the key."""
+    """Return the shared HTTP client. Only HTTPS uses the environment's proxy, which would see the key over HTTP."""
     return httpx.AsyncClient(
         trust_env=remote,
         timeout=httpx.Timeout(SILENCE_S, connect=CONNECT_S),

@@ -22,7 +22,7 @@ def remove_dearer_tiers(body: dict[str, Any]) -> None:
 
 
 def dearer_tier_in(body: Mapping[str, Any]) -> dict[str, str]:
-    """The tier that a request may be billed at. A server may ignore a cheaper one, so only its answer grants that."""
+    """Return the premium tiers that a request asks for. A cheaper tier counts only if the answer confirms it."""
     return {choice: value for choice, value in tier_in(body).items() if value not in _NOT_DEARER}
 
 

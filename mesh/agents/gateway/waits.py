@@ -35,7 +35,7 @@ class Waits:
             self._set(Wait(what="model", text=failure.reason))
 
     def close(self) -> None:
-        """The run asks no more."""
+        """End the current wait, because the run makes no more requests."""
         self._set(None)
 
     def _set(self, wait: Wait | None) -> None:

@@ -1,6 +1,6 @@
 """The Ray actor of one agent: it holds the agent's CPUs and GPUs, starts the worker process, and passes bytes.
 
-Ray sends this module by value, and it imports nothing of zenmesh. So it can report a machine that lacks it.
+Ray sends this module by value, and it imports nothing of zenmesh. So it can report a machine without zenmesh.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _WORKER = '"$0" -P -m mesh.agents.ray.worker 3<&1 >&2 &'
 
 
 class ZenmeshAgent:
-    """Ray's dashboard shows this name. `read` and `write` run in two threads."""
+    """The actor. Ray's dashboard shows the name of this class. `read` and `write` run in two threads."""
 
     def __init__(self) -> None:
         self._socket, other = socket.socketpair()

@@ -1,4 +1,4 @@
-"""An agent on a Ray cluster, as the node holds it: it passes orders on, and reports once their files are here.
+"""The node's side of an agent on a Ray cluster. It forwards orders, and forwards reports after fetching files.
 
 When the worker is lost, its run ends as lost, so the borrower tries again, and Ray places a new actor.
 """
@@ -63,7 +63,7 @@ NOT_COPIED = "its files cannot be copied from the Ray worker"
 
 
 class RayAgent:
-    """One agent, on one actor after another."""
+    """One agent on a Ray cluster. It gets a new actor whenever its actor ends."""
 
     _channel: Channel  # these three belong to the present actor
     _nursery: trio.Nursery
@@ -105,12 +105,12 @@ class RayAgent:
         self.context.changes.notify()
 
     def check(self, order: CheckDependencies) -> None:
-        """Ask the worker what it lacks; it has started."""
+        """Ask the worker which dependencies it lacks. The worker must have started."""
         self._checks[order.check] = order
         self._channel.send(order)
 
     async def retire_if_outdated(self) -> None:
-        """Start again after the present run, if its program has changed, or if it lacks a worker or a sandbox."""
+        """Restart the agent after its current run if its programs changed, or if it lacks a worker or a sandbox."""
         with suppress(OSError, ZenmeshError):
             fit = self.started and not self.sandbox_problem
             if fit and await in_thread(pack_programs, self.context) == self._programs:
@@ -147,7 +147,7 @@ class RayAgent:
             self._nursery.start_soon(self._pass_reports, reports)
             self._nursery.start_soon(self._end_when_retired)
             self._nursery.start_soon(self._end_when_stuck)
-            if avoided:  # if no other has room, those get another try
+            if avoided:  # if no other Ray node has room, the avoided ones get another try
                 self._nursery.cancel_scope.deadline = trio.current_time() + AVOID_S
             await self._channel.run(self._take, self._serve)
             if not self._failure:  # the bridge has ended, which is no fault of the worker
@@ -159,7 +159,7 @@ class RayAgent:
         self._nursery.cancel_scope.cancel()
 
     async def _end_when_stuck(self) -> None:
-        """Ray watches the actor, but not the worker process behind it."""
+        """End the actor if a stopped run hangs. Ray watches only the actor, not the worker process behind it."""
         changes = self.context.changes
         while True:
             await changes.until(lambda: self.run and self.run.reason)
@@ -241,7 +241,7 @@ class RayAgent:
                 self._reports.send_nowait(message)
 
     def _is_its_own(self, report: msgspec.Struct) -> bool:
-        """A worker reports on its agent and its run only. Tokens and calls never come from it."""
+        """Return True if the worker may send this report: it is about its own agent or run, and no usage or call."""
         match report:
             case AgentReady() | AgentGone():
                 return report.agent == self.context.name

@@ -28,7 +28,7 @@ WATCH_S = 5.0  # between two questions to the head
 
 
 def main(address: str) -> None:
-    """Connect in the main thread, as Ray wants. Another thread listens to the node."""
+    """Connect to Ray in the main thread, as Ray requires, and watch the cluster. Another thread serves the node."""
     actors: Future[Any] = Future()
     control = socket.socket(fileno=0)
     _start(_listen, control, actors)
@@ -120,7 +120,7 @@ def _options(order: StartActor) -> dict[str, object]:
 
 
 def _copy_to_node(handle: Any, node: socket.socket) -> None:
-    """Send whole frames only, so that `Lost` can follow wherever the worker breaks off."""
+    """Copy the worker's output to the node in whole frames, so that `Lost` can follow at any time."""
     received = bytearray()
     with node, suppress(OSError):
         try:

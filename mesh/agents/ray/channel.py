@@ -1,7 +1,7 @@
 """Messages, requests and chunks over one stream, the same on the node and on the worker.
 
 Messages arrive in order. Each request is served by a task of its own. All that is large travels in a request or an
-answer, so a sender waits for its receiver. Live output and the log cannot wait: their sender looks at `congested`.
+answer, so a sender waits for its receiver. Live output and the log cannot wait: their sender checks `congested`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ Serve = Callable[[msgspec.Struct], Awaitable[object]]
 
 
 class Channel:
-    """One end. `run` must run while the other methods are used; their callers are cancelled when it returns."""
+    """One end of a channel. The other methods need `run` to be running; their callers are cancelled when it ends."""
 
     def __init__(self, stream: trio.abc.Stream, chunks: ChunkStore) -> None:
         self._stream = stream

@@ -29,12 +29,12 @@ _SETTINGS = {
 
 
 def ray_problem() -> str:
-    """Say why this machine cannot use Ray; empty if it can."""
+    """Return why this machine cannot use Ray, or "" if it can."""
     return "" if importlib.util.find_spec("ray") else "Ray is not installed: install zenmesh with the extra `ray`"
 
 
 def ray_secrets() -> list[Path]:
-    """The files of this machine that open the cluster. No agent may see them."""
+    """Return the paths of this machine's credentials for the cluster. No agent may see them."""
     named = map(os.environ.get, ("RAY_AUTH_TOKEN_PATH", "RAY_TLS_SERVER_KEY"))
     return [Path(os.path.abspath(os.path.expanduser(path))) for path in ("~/.ray", *named) if path]
 
@@ -58,7 +58,7 @@ class Cluster:
             await self._end_bridge()
 
     async def connect(self) -> trio.SocketStream:
-        """Return a stream for one actor, which ends with it. Raises OSError and RemoteError."""
+        """Return a stream to a new actor. Closing the stream ends the actor. Raises OSError and RemoteError."""
         if problem := ray_problem():
             raise RemoteError(problem)
         async with self._lock:

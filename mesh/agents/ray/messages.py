@@ -32,7 +32,7 @@ class Message(msgspec.Struct, frozen=True):
 
 
 class StartActor(Message, frozen=True):
-    """The node's first message. The next one follows `Hello`."""
+    """The node's first message: it asks the bridge for an actor. The node then waits for `Hello`."""
 
     cpus: float
     gpus: float
@@ -40,7 +40,7 @@ class StartActor(Message, frozen=True):
 
 
 class Queued(Message, frozen=True):
-    """The cluster has the request for an actor."""
+    """Reports that the bridge has asked the cluster for an actor."""
 
 
 class Placed(Message, frozen=True):
@@ -51,7 +51,7 @@ class Placed(Message, frozen=True):
 
 
 class Lost(Message, frozen=True):
-    """The bridge's last message."""
+    """The bridge's last message: the actor or its worker has ended."""
 
     reason: str
 
@@ -77,7 +77,7 @@ class StartAgent(Message, frozen=True):
 
 
 class Logged(Message, frozen=True):
-    """More of the agent's log."""
+    """The next part of the agent's log."""
 
     text: bytes
 
@@ -119,7 +119,7 @@ class Read(Message, frozen=True):
 
 
 class Disconnect(Message, frozen=True):
-    """The connection is over."""
+    """Tells the node that the agent's connection has ended."""
 
     connection: int
 

@@ -16,7 +16,7 @@ from mesh.protocol.agent_io import RunTask, StopRun, TellRun
 
 
 class RemoteRun(Run):
-    """The worker has a `Run` of its own for the files, the process and the limits."""
+    """The node's side of a run on Ray. The worker has its own `Run` for the files, the process and the limits."""
 
     def __init__(self, order: RunTask, place: AgentContext, channel: Channel, nursery: trio.Nursery) -> None:
         super().__init__(order, place)
@@ -27,12 +27,12 @@ class RemoteRun(Run):
         self._serving = trio.Lock()
 
     def stop(self, reason: str = "it was stopped") -> None:
-        """Have the worker end it."""
+        """Tell the worker to stop the run."""
         super().stop(reason)
         self._channel.send(StopRun(run=self.order.run))
 
     def tell(self, order: TellRun) -> None:
-        """Pass on news of the borrower."""
+        """Forward an update from the borrower to the worker."""
         self._channel.send(order)
 
     async def serve(self, request: msgspec.Struct) -> object:

@@ -1,4 +1,4 @@
-"""The directory of one worker process. Its owner holds a lock on it, so others can remove it after a power cut."""
+"""The scratch directory of a worker process. The worker locks it, so unlocked leftovers can be removed safely."""
 
 from __future__ import annotations
 

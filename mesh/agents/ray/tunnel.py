@@ -35,7 +35,7 @@ class Forwarder:
         self._numbers = itertools.count(1)
 
     async def serve(self, listener: trio.SocketListener, service: Service) -> None:
-        """Forward connections until cancelled. None outlives that."""
+        """Forward connections until cancelled. All of them close then."""
         free = trio.Semaphore(MAX_CONNECTIONS)
         async with trio.open_nursery() as nursery:
             while True:
@@ -65,7 +65,7 @@ class Forwarder:
 
 
 class Connections:
-    """The node's end: it holds a connection to the real socket for each of them."""
+    """The node's end of the tunnel: it holds one connection to the real socket for each of the agent's."""
 
     def __init__(self) -> None:
         self._streams: dict[int, trio.SocketStream] = {}

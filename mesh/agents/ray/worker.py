@@ -65,11 +65,11 @@ class Worker:
         self._gateway: GatewayProxy | None = None
         self._orders, self._due = trio.open_memory_channel[msgspec.Struct](math.inf)
         self._fetching: dict[str, trio.CancelScope] = {}  # by run
-        self._left_out = False  # the last live output
+        self._left_out = False  # the last live output was dropped
         self._roots: list[bytes] = []  # of the last run, which may need them for longer than CACHE_S
 
     async def run(self) -> None:
-        """Return when the node has gone."""
+        """Serve the node until its channel closes."""
         self._channel.send(Hello(SCHEMA))
         await self._channel.run(self._take, self._start)
 
@@ -97,7 +97,7 @@ class Worker:
         return sandbox.problem
 
     def _report(self, report: msgspec.Struct) -> None:
-        """Leave out live output that the link cannot carry: the result would wait behind it."""
+        """Send a report to the node. Drop live output if the link is congested, or it would delay the result."""
         if isinstance(report, RunOutput):
             told, self._left_out = self._left_out, self._channel.congested
             if self._left_out and told:
@@ -174,7 +174,7 @@ def _pool_here(order: StartAgent, directory: Path) -> Pool:
     pool = replace(
         pool,
         engine=Engine.LOCAL,
-        warm_s=0,  # its node could not recall it
+        warm_s=0,  # the node could not end a warm process on a worker
         command=tuple(map(moved, pool.command)),
         readable=tuple(map(moved, (*pool.readable, *shown))),
         environment=(*pool.environment, "OMP_NUM_THREADS", *_DEVICES, *(_DRIVERS if pool.gpus else ())),
@@ -190,7 +190,7 @@ async def serve(stream: trio.abc.Stream, directory: Path) -> None:
 
 
 def main() -> None:
-    """Descriptor 3 stays open until the exit: the actor reads the last error after that."""
+    """Run the worker on descriptor 3. It stays open until the exit, since the actor then reads the last error."""
     LOGGER.setLevel(logging.ERROR)  # the rest is in the reports
     with scratch_directory() as directory:
         trio.run(serve, trio.SocketStream(trio.socket.from_stdlib_socket(socket.socket(fileno=os.dup(3)))), directory)
