@@ -77,7 +77,7 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Free the connections. Tasks and leases go on."""
+        """Close the connections. Tasks and leases go on."""
         self._session.transport.close()
 
     def call(self, operation: str, fields: Mapping[str, object] | None = None) -> dict[str, Any]:
@@ -85,7 +85,7 @@ class Client:
         return self._session.call(operation, fields)
 
     def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
-        """Pass one HTTP request on, and return the status and the body of its answer."""
+        """Forward one HTTP request to the node, and return the status and the body of its answer."""
         return self._session.transport.request(method, target, body)
 
     # tasks
@@ -107,7 +107,7 @@ class Client:
         unless that failed. `continues` is a conversation's id, its last turn's id, or "last" for the last
         conversation of `repo` or of the current directory. `type` is optional then.
 
-        With `best_of`, so many agents try, of one type or of a list of them. The task ends with the smallest change
+        With `best_of`, that many agents try, of one type or of several. The task ends with the smallest change
         that passes `check` in your own sandbox, and `info["comparison"]` has all attempts.
         """
         if len(given(input=input, text=text, data=data)) > 1:

@@ -46,7 +46,7 @@ class Conversation:
         return f"<Conversation {(self.id or 'new')[:8]} {self.type}>"
 
     def info(self) -> ConversationTurns:
-        """Ask the node for its title, lender and cost. This leaves out the turns."""
+        """Fetch the conversation's title, lender and cost from the node, without its turns."""
         if self.id is None or self.task is None:
             raise UsageError("the conversation has no turn yet")
         found = self._client.conversation(self.id, after=self.task.id)
@@ -62,7 +62,7 @@ class Conversation:
     def send(self, text: str, *, attach: Sequence[StrPath] = (), plan: bool = False) -> Task:
         """Begin the next turn with the directory as it is now, or steer the turn that runs.
 
-        Returns the task in which the agent gets the words. With `plan`, it changes nothing until you approve.
+        Returns the task in which the agent gets the message. With `plan`, it changes nothing until you approve.
         """
         if self.task is not None and (last := self.info()["last_turn"])["state"] not in ENDED:
             if plan and not last.get("plan"):
@@ -96,7 +96,7 @@ class Conversation:
         return [] if work is None else work.changes(self._directory, include=include)
 
     def diff(self, *, limit: int | None = None, include: Patterns = ()) -> bytes:
-        """Return the same as a patch, or only its first `limit` bytes."""
+        """Return the changes that `apply` would make as a patch, or only the first `limit` bytes of that patch."""
         if self.task is not None and self.task.refresh().get("works_on"):
             asked = [turn["id"] for turn in self.turns() if turn.get("review")]
             return self._client.task(asked[-1]).diff(limit=limit) if asked else b""

@@ -1,6 +1,6 @@
 """Finds conversations, and adds what only this user's notes know: the directory, and whether the work is applied.
 
-The node gets a hash and the last name of a directory, and never its path.
+The node gets only a hash and the base name of a directory, never its path.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ Info = TypeVar("Info", bound="ConversationInfo")
 def submit(session: Session, fields: dict[str, object]) -> dict[str, Any]:
     """Send `task/submit`, with the directory by which the conversation is found later."""
     if (root := fields.get("files")) and (directory := _directory_of(str(root))):
-        with suppress(UsageError):  # an older node does not know the fields; any other cause comes again
+        with suppress(UsageError):  # an older node does not know the fields; any other error recurs below
             return session.retry("task/submit", fields | place_fields(directory))
     return session.retry("task/submit", fields)
 
@@ -62,7 +62,7 @@ def last_in(session: Session, directory: StrPath | None) -> ConversationInfo:
 
 
 def turn_to_continue(session: Session, name: str, directory: StrPath | None, key: str | None = None) -> str:
-    """Return the id of the turn that `continues` means. A `key` that is repeated means the same turn again.
+    """Return the id of the turn that `continues=name` refers to. A repeated `key` gives the same turn again.
 
     A conversation has the id of its first turn. The id means that turn as long as only failed turns follow it.
     """
@@ -78,7 +78,7 @@ def turn_to_continue(session: Session, name: str, directory: StrPath | None, key
 
 
 def with_notes(session: Session, row: Info) -> Info:
-    """Add `directory` and `applied`."""
+    """Add `directory` and `applied` to a conversation's row, from this user's local notes."""
     sent = row["last_turn"].get("sent_files")
     row["directory"] = directory = _directory_of(sent) if sent else None
     row["repository"] = row["repository"] or (directory and Path(directory).name)
@@ -87,7 +87,7 @@ def with_notes(session: Session, row: Info) -> Info:
 
 
 def is_noted_as_applied(turn: TaskInfo) -> bool:
-    """Return True if zenmesh has applied the turn where it came from."""
+    """Return True if the local notes say that the turn was applied to the directory that it was sent from."""
     from zenmesh.files import origins
 
     origin = origins.recall(bytes.fromhex(sent)) if (sent := turn.get("sent_files")) else None

@@ -24,7 +24,7 @@ def exposed(place: Path, known: set[bytes]) -> list[bytes]:
 
 
 def exposed_by(patch: Patch, place: Path) -> list[bytes]:
-    """Return those that git shows in `place`, and the rules of the patch's conversation refuse."""
+    """Return the paths that git shows in `place` but the rules of the patch's conversation refuse."""
     paths = set() if patch.conversation.sent.checkout is None else set(git.repository_paths(place, lambda _: None))
     refused = patch.conversation.rules.refused(paths)
     return outermost(refused, paths - refused.keys())

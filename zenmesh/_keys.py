@@ -1,6 +1,6 @@
-"""The key of a task whose user gave none. Such a task has its id as its key.
+"""The default key of a task whose user gave none. Such a task has its id as its key.
 
-The client draws that key, so that it can repeat a submission whose answer was lost. The last digits are a checksum,
+The client makes that key, so that it can repeat a submission whose answer was lost. The last digits are a checksum,
 by which the node tells it from a user's key and makes it the id. An older node takes it as any other key.
 """
 

@@ -93,7 +93,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Page(msgspec.Struct, frozen=True, array_like=True):
-    """A part of the entries."""
+    """One chunk of a manifest's entries."""
 
     entries: tuple[Entry, ...]
 

@@ -82,7 +82,7 @@ class Plan:
 
 
 def branch_owner(plan: str) -> str:
-    """Return what marks a branch as a plan's own, so that a later run may replace it."""
+    """Return the owner label of a plan's branches. A later run of the plan may replace a branch that has it."""
     return f"of the plan {plan}"
 
 
@@ -111,7 +111,7 @@ def run(session: Session, file: PlanFile, agents: Agents, *, dry_run: bool = Fal
 
 
 def _check_branches(file: PlanFile, steps: list[Step]) -> None:
-    """Refuse before the work what `branches` would refuse after it."""
+    """Check before the plan runs that `branches` can make its branches afterwards. Raises UsageError."""
     from zenmesh import files
 
     first: dict[Path, Step] = {}

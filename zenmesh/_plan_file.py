@@ -1,4 +1,4 @@
-"""Reads a plan: a TOML file of steps that need each other. All faults are told at once, with their lines."""
+"""Reads a plan: a TOML file of steps that need each other. All errors are reported at once, with their lines."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from zenmesh._task import printable
 from zenmesh.errors import UsageError
 
 MAX_BYTES = 900 * 1024  # the steps travel in one request
-MAX_FAULTS = 20  # that are told
+MAX_FAULTS = 20  # the most errors that are reported
 
 _NAME = re.compile(r"\w[\w.-]{0,47}")
 _NAME_RULE = "up to 48 letters, digits, dots, dashes and underscores"
@@ -121,7 +121,7 @@ class PlanFile:
         self._faults.append((line, f"step {place[1]}: {message}" if len(place) > 1 else message))
 
     def raise_faults(self) -> None:
-        """Raise UsageError if any were noted."""
+        """Raise UsageError with all errors that `fault` has recorded, if there are any."""
         faults, self._faults = sorted(self._faults), []
         if faults:
             told = (why if self._lines is None else f"{self.path}:{line}: {why}" for line, why in faults[:MAX_FAULTS])
@@ -216,7 +216,7 @@ def _lines_of(text: str) -> dict[tuple[str, ...], int]:
     """Return the line of each table and key. `tomllib` does not tell them."""
     lines: dict[tuple[str, ...], int] = {}
     table: tuple[str, ...] = ()
-    quotes = ""  # that end the long text that is open
+    quotes = ""  # the quotes that close the open multi-line string
     for number, line in enumerate(text.split("\n"), 1):
         if not quotes and (found := _LINE.match(line)):
             keys = tuple(key.strip("\"'") for key in re.findall(_KEY, found["table"] or found["key"]))

@@ -37,7 +37,7 @@ class Merge(Step):
 
 
 def with_merges(steps: Sequence[Step]) -> list[Step]:
-    """Let the steps of each repository build on each other, and end in one step.
+    """Add merge steps, so that each repository's steps build on each other and end in one step.
 
     A step needs the nearest earlier steps of its repository, also if steps of other repositories lie between. Where
     there are several, a merge comes first. The merge has the agent of the step that it is for.
@@ -75,7 +75,7 @@ def with_merges(steps: Sequence[Step]) -> list[Step]:
 
 
 def _merge_fields(like: Step, merged: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-    """A merge must pass the checks of the steps that it joins. That of the next step may need its work first."""
+    """Return the fields of a merge step. It uses the checks of the merged steps: the next step's may not pass yet."""
     fields = {key: value for key, value in like.fields.items() if key not in ("setup", "check", "best_of")}
     for key in ("setup", "check"):
         if named := dict.fromkeys(one[key] for one in merged if key in one):

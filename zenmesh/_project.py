@@ -33,7 +33,7 @@ def project_fields(directory: Path, warn: Callable[[str], None]) -> dict[str, ob
 
 
 def settings_in(data: bytes, path: Path | str, warn: Callable[[str], None]) -> dict[str, object]:
-    """Return the settings in the contents of such a file. Raises UsageError."""
+    """Parse and validate the contents of a `.zenmesh.toml`. Raises UsageError."""
     text = _text_of(data, path, MAX_BYTES)
     try:
         settings = tomllib.loads(text)
@@ -51,7 +51,7 @@ def settings_in(data: bytes, path: Path | str, warn: Callable[[str], None]) -> d
 
 
 def read_toml_text(path: Path, max_bytes: int) -> str:
-    """Return the text of a file, as any editor may have saved it. Raises UsageError."""
+    """Read a text file in UTF-8, or in UTF-16 with a byte order mark. Raises UsageError."""
     return _text_of(_start_of(path, max_bytes), path, max_bytes)
 
 

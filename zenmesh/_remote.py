@@ -20,7 +20,7 @@ class RemoteTransport:
     """Sends requests to `url` with the file that `zenmesh access grant` wrote. Threads may share one."""
 
     def __init__(self, url: str, credentials: Path) -> None:
-        """Raises UsageError if the URL or the file is wrong. Nothing is sent yet."""
+        """Load the credentials, but send nothing yet. Raises UsageError if the URL or the file is wrong."""
         self._url = _checked(url)
         self._credentials = credentials.expanduser()
         self._http = httpx.Client(

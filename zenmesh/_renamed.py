@@ -188,7 +188,7 @@ MODULES = {
     "zenmesh.files.exposure": "zenmesh._exposure",
 }
 
-# By present module: an old name in it, and the new one, with its module if that is another.
+# By current module: each old name and its new name, qualified if it moved to another module.
 NAMES = {
     "bootstrap.cli.node.nodes": {"without_vote_text": "bootstrap.cli.node.status_text.without_vote_text"},
     "bootstrap.cli.work.tasks": {
@@ -444,7 +444,7 @@ def _load(name: str, module: str = "") -> Any:
 
 
 def _service(kind: str, attribute: str = "") -> Callable[[Any], object]:
-    """Read a service of a node, or an attribute of that service."""
+    """Return a function that reads a node's service, or an attribute of that service."""
 
     def read(node: Any) -> object:
         service = node.services.find(_load(f"mesh.protocol.{kind}"))
@@ -569,7 +569,7 @@ class _Renaming(SourceFileLoader):
 
 
 class _Finder:
-    """Answers for the modules in the tables, and for no others."""
+    """An import finder for the modules in the tables above. It ignores all others."""
 
     @staticmethod
     def find_spec(name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:

@@ -48,7 +48,7 @@ class Session:
         return result_of(*self._post(operation, encode(fields or {})))
 
     def retry(self, operation: str, fields: Fields | None = None, deadline: Deadline | None = None) -> dict[str, Any]:
-        """As `call`, for an operation that is safe to repeat: it waits for a node that restarts."""
+        """Send an operation that is safe to repeat, and return its result. Retry while the node restarts."""
         return self._reconnecting(lambda: self.call(operation, fields), deadline or Deadline())
 
     def poll(
@@ -84,7 +84,7 @@ class Session:
         return answer
 
     def _reconnecting(self, attempt: Callable[[], T], deadline: Deadline) -> T:
-        """A node that has never answered this client is reported at once: probably nobody started it."""
+        """Retry `attempt` while the node is down or busy. Fail at once if it never answered: it may not run."""
         outage: Deadline | None = None
         while True:
             try:
@@ -139,7 +139,7 @@ def bytes_of(status: int, body: bytes) -> bytes:
 
 
 def _loads(body: bytes) -> Any:
-    """An earlier node stored any number that a lender gave. One that is too long for Python stays text."""
+    """Parse JSON, keeping integers that are too long for Python as text. Older nodes stored any lender's number."""
     try:
         return json.loads(body)
     except ValueError:

@@ -140,7 +140,7 @@ def _attachment(path: Path) -> bytes:
 
 
 def can_steer(session: Session) -> bool:
-    """Return False for an older node, and for the socket of a task."""
+    """Return True if the node supports steering. An older node and the socket of a task do not."""
     with suppress(Rejected):
         return "steering" in session.retry("status").get("features", ())
     return False
@@ -188,7 +188,7 @@ def text_bytes(text: str) -> bytes:
 
 
 def _project_fields(session: Session, repo: StrPath | None) -> dict[str, object]:
-    """A later turn that names no repository keeps the commands that it had, whatever an agent made of the file."""
+    """Read the set-up and check from `repo`. Without `repo`, a turn keeps its commands, even if the file changed."""
     if not repo:
         return {}
     from zenmesh._project import project_fields
@@ -260,7 +260,7 @@ def _repository_fields(
 
 
 def work_of(turn: TaskInfo) -> str:
-    """Name the work of a turn, for `apply`. Turns with the same files share it: each replaces the one before."""
+    """Return the id under which `apply` records a turn. Turns with the same files share it; the last one wins."""
     return turn.get("first_turn") or turn["id"]
 
 

@@ -95,10 +95,10 @@ class Task:
         on_change: Callable[[TaskInfo], None] | None = None,
         attached: bool = False,
     ) -> Generator[TaskEvent]:
-        """As `events`, with all kinds: tool calls, diffs, to-do lists, waits and the cost.
+        """Yield events of all kinds, until the task has ended: lines, tool calls, diffs, to-do lists, waits, cost.
 
         Without `follow`, yield only the events that have come so far. An older node has only lines.
-        With `attached`, the agent may ask, and waits for `answer`. That ends 30 s after you close the generator.
+        With `attached`, the agent may ask questions and waits for `answer`, until 30 s after you close the generator.
         """
         with self._attached() if attached and "question" in self.info else nullcontext():
             yield from self._typed_events(self._deadline(timeout), after, follow, on_change)
@@ -129,7 +129,7 @@ class Task:
         fields: dict[str, object] = {"typed": True}
         try:
             first = self._session.retry("task/events", {"task": self.id, "after": after, **fields})
-        except UsageError:  # an older node does not know the field; any other cause comes again
+        except UsageError:  # an older node does not know the field; any other error recurs below
             first, fields = self._session.retry("task/events", {"task": self.id, "after": after}), {}
         if first["task"]["state"] not in ENDED:
             self._update(first["task"])
@@ -155,10 +155,10 @@ class Task:
             cursor["after"] = page["next"]
 
     def say(self, text: str, attach: Paths = (), *, key: str | None = None) -> Task:
-        """Talk to the agent of this conversation. Returns once the words are on the node's disk.
+        """Send a message to the agent of this conversation. Returns once the message is on the node's disk.
 
-        Returns the turn that has them: the last one while it runs, else a new one that goes on with its files. If a
-        turn ends just before the words come, its `info["next_turn"]` names the turn that the node makes of them.
+        Returns the turn that gets it: the last one while it runs, else a new one that goes on with its files. If a
+        turn ends just before the message arrives, its `info["next_turn"]` names the new turn made for the message.
         """
         fields = given(text=text, attachments=attachments(self._session, attach), key=key or new_key())
         return self._steer("task/say", fields)
@@ -210,9 +210,9 @@ class Task:
         return value
 
     def review(self, timeout: float | None = None, *, follow: bool = True) -> Task:
-        """Wait until the owner has decided on this task's change to her project, through her send-backs.
+        """Wait until the project's owner has decided on this task's change, following any turns that she sends back.
 
-        Returns the turn that counts. Its `info["review"]` has the decision, or is None without a change.
+        Returns the decided turn. Its `info["review"]` has the decision, or is None if the turn changed nothing.
         Without `follow`, it waits only for the decision on this turn.
         """
         deadline = Deadline(timeout, f"the change of task {self.id[:8]} was not reviewed")
@@ -227,7 +227,7 @@ class Task:
         return b"".join(self.iter_output(timeout))
 
     def iter_output(self, timeout: float | None = None) -> Generator[bytes]:
-        """As `output`, in pieces: for output that does not fit in memory."""
+        """Wait, and yield the program's exact output in pieces. Use this if it does not fit in memory."""
         self.wait(timeout)
         found = self._session.retry("task/output", {"task": self.id})
         for warning in found["warnings"]:
@@ -240,7 +240,7 @@ class Task:
             yield base64.b64decode(found["output"] or "")
 
     def logs(self) -> str:
-        """Return the end of what the agent wrote beside its answer."""
+        """Return the end of the agent's log: what it wrote apart from its answer."""
         return str(self._session.retry("task/logs", {"task": self.id})["log"])
 
     def cancel(self) -> bool:
@@ -268,7 +268,7 @@ class Task:
         return changes(*self._roots(), self._session.chunks(), self._warn_once, _path(directory), several(include))
 
     def diff(self, directory: StrPath | None = None, *, limit: int | None = None, include: Patterns = ()) -> bytes:
-        """Return what `apply` takes as a patch for `git apply`, or only its first `limit` bytes."""
+        """Return the changes of `apply` as a patch for `git apply`, or only the patch's first `limit` bytes."""
         from zenmesh.files import diff
 
         if self.refresh().get("works_on") and self.info["state"] in ENDED:
@@ -296,7 +296,7 @@ class Task:
         return apply(*arguments, conflicts=conflicts, task=work_of(self.info))
 
     def undo(self, directory: StrPath | None = None, *, conflicts: bool = False) -> list[Change]:
-        """Take back `apply`, and keep the edits that you have made since. It raises as `apply` does."""
+        """Undo `apply`, and keep the edits that you have made since. Raises the same errors as `apply`."""
         from zenmesh.files import undo
 
         return undo(_path(directory), self._session.warn, conflicts=conflicts, task=work_of(self.info))
@@ -370,7 +370,7 @@ class Task:
     def _warn_of_later_work(self) -> None:
         """Warn if a later turn has other files.
 
-        `say` takes the id of any turn, so people keep using the first one.
+        People keep using the id of the first turn, because `say` takes the id of any turn.
         """
         if "first_turn" not in self.info or not self.info.get("conversation"):
             return

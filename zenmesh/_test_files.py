@@ -1,4 +1,4 @@
-"""Tells by a path whether a file is a test, or decides how tests run. It is pure: the node uses it too.
+"""Decides from a path whether a file is a test or a test setting. It is pure, so the node uses it too.
 
 A change of such a file can make a check pass without the work. Tests inside a source file, as in Rust, are not seen.
 """

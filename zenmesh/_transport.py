@@ -20,7 +20,7 @@ MAX_ANSWER = 256 * 1024 * 1024
 _MAX_HEAD = 64 * 1024
 _LOOK_S = 1.0  # of silence, before we check that the node is not suspended
 _FULL_PAUSE_S = 0.05
-_REUSE_S = 1.0  # far less than the node lets a connection be idle, so it never closes one under a request
+_REUSE_S = 1.0  # far below the node's idle timeout, so it never closes a connection during a request
 
 
 class Transport(Protocol):
@@ -56,7 +56,7 @@ class _Idle(NamedTuple):
 
 
 class SocketTransport:
-    """Speaks to the socket that `locate` names. It asks for each connection, because a restart may move the socket.
+    """HTTP to the Unix socket that `locate` returns. Each connection calls it, since a restart may move the socket.
 
     With `keep_alive`, one connection stays open for the next request.
     """

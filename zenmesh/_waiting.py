@@ -24,7 +24,7 @@ def pause(seconds: float = 0) -> None:
 
 
 class Deadline:
-    """The end of a caller's `timeout`. `what` completes the sentence "… within 5 s"."""
+    """The end of a caller's `timeout`. `what` begins the error message, which ends with "within 5 s"."""
 
     def __init__(self, timeout: float | None = None, what: str = "") -> None:
         self._timeout = math.inf if timeout is None else timeout

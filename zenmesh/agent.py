@@ -83,14 +83,14 @@ class Task:
             return None
 
     def save(self, value: object) -> None:
-        """Replace the saved value, atomically. It must be JSON. Then `check`."""
+        """Replace the saved value atomically, then call `check`. The value must be JSON."""
         partial = self.state / f"{_SAVED}.{threading.get_ident()}"
         partial.write_text(json.dumps(value))
         partial.replace(self.state / _SAVED)
         self.check()
 
     def progress(self, done: float, note: str = "") -> None:
-        """Report how much is done, from 0 to 1. Then `check`."""
+        """Report how much is done, from 0 to 1, then call `check`."""
         self._node.say("progress", task=self.id, value=done, note=note)
         self.check()
 

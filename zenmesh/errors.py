@@ -10,7 +10,7 @@ class ZenmeshError(Exception):
 
 
 class OperationFailed(ZenmeshError):
-    """The node tried, and it did not work."""
+    """The node attempted the operation, and it failed."""
 
 
 class UsageError(ZenmeshError):
@@ -22,11 +22,11 @@ class NotMember(UsageError):
 
 
 class Rejected(UsageError):
-    """The federation looked at the request and said no."""
+    """The federation refused the request."""
 
 
 class Unavailable(ZenmeshError):
-    """Not now: trying again after `retry_after_s` may work."""
+    """The operation is not possible now. Trying again after `retry_after_s` may work."""
 
     def __init__(self, message: str, retry_after_s: float = 1.0) -> None:
         super().__init__(message)

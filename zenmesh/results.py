@@ -147,7 +147,7 @@ class TaskEvent(TypedDict):
 
 
 class Words(TypedDict):
-    """Words that were said to a task while it waited or ran."""
+    """A message that was sent to a task while it waited or ran."""
 
     id: str
     text: str
@@ -232,7 +232,7 @@ class TaskReview(TypedDict):
 
 
 class ReviewRequest(TypedDict):
-    """Words to the agent that made a change."""
+    """A message to the agent that made a change."""
 
     by: Literal["borrower", "owner"]
     text: str
@@ -419,7 +419,7 @@ class PlanStepInfo(TypedDict):
 
 
 class PlanInfo(PlanSummary):
-    """A plan with its steps. Each stands after those that it needs."""
+    """A plan with its steps. Each step comes after the steps that it needs."""
 
     steps: list[PlanStepInfo]
     new: NotRequired[Annotated[list[str], _doc("of `plan/run`: the steps that get a new task")]]
@@ -503,7 +503,7 @@ class Leases(HeldLeases):
 
 
 class Move(_From):
-    """An agent that moves to another swarm, or did."""
+    """A move of an agent to another swarm, in progress or ended."""
 
     id: str
     agent: str
@@ -682,7 +682,7 @@ class Proposals(TypedDict):
 
 
 class Proposed(TypedDict):
-    """A proposal that the chain has taken."""
+    """A proposal that was recorded in the chain."""
 
     proposal: Id
     height: Annotated[int, _doc("of the block that opened it")]
@@ -875,7 +875,7 @@ class Admitted(TypedDict):
 
 
 class Left(Swarm):
-    """This swarm has left."""
+    """The confirmation that this swarm has left the federation."""
 
     state: Literal["LEFT"]
     height: int
@@ -916,7 +916,7 @@ class TakeoverDraft(TakeoverPlan):
 
 
 class TakenOver(TypedDict):
-    """The queens govern now."""
+    """The result of a completed takeover: the queens govern now."""
 
     height: int
     signed_by: list[str]
@@ -961,7 +961,7 @@ class Capabilities(TypedDict):
 
 
 class Announced(TypedDict):
-    """The node tells the members these capabilities."""
+    """The confirmation that the node announces the given capabilities to the members."""
 
     ends_ms: Annotated[int, _doc("it goes back to the configured ones then")]
 

@@ -1,4 +1,4 @@
-"""Rule 2: a result changes only files that were sent, and creates only paths that neither the disk nor git has.
+"""Enforces rule 2: a result changes only files that were sent, and creates only paths that disk and git lack.
 
 A diff, an apply and a branch all ask `Admission.refusals`, so they agree.
 """
@@ -37,7 +37,7 @@ class Admission:
         """Return the paths that must be left out, each with the rest of a sentence that says why.
 
         `changes` has the new version of each path below the sent directory, or None for a deletion. A file that the
-        user has made since the send at a path that is free to travel is no refusal: it is a conflict of the merge.
+        user has created since sending, at a path that may be sent, is not refused: the merge reports a conflict.
         """
         sent, survey = self._conversation.sent, self._conversation.survey
         refused = dict.fromkeys(under([STAGING.encode()], changes), "is a name that zenmesh needs")
@@ -86,7 +86,7 @@ class Admission:
 
 
 def unsafe(path: bytes, new: Blob | None) -> str:
-    """Return why no result may make this change in any repository, or an empty text. `path` starts at its top."""
+    """Return why this change is unsafe in any repository, or "". `path` is relative to the repository's top."""
     if in_git(path):
         return "belongs to a .git"
     name, is_link = file_name(path), new is not None and new.kind is Kind.LINK
@@ -103,6 +103,6 @@ def unsafe(path: bytes, new: Blob | None) -> str:
 
 
 def _in_git_directory(paths: list[bytes], place: Path) -> list[bytes]:
-    """`git init --separate-git-dir` may give it any name."""
+    """Return the paths inside git's own directory, which `git init --separate-git-dir` may give any name."""
     inside = os.fsencode(os.path.relpath(git.directory_of(place), place)).lower() + b"/"
     return [path for path in paths if path.lower().startswith(inside)]

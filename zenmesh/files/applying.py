@@ -110,7 +110,7 @@ def undo(directory: Path | None, tell: Tell, *, conflicts: bool = False, task: s
 
 
 def _note_rules(sent: bytes, place: Path) -> None:
-    """Keep today's rules in force. The user may have relied on an ignore rule that the undo takes back."""
+    """Add the current ignore rules to the conversation. The user may rely on a rule that the undo removes."""
     if _top_of(place) is not None:
         today, origin = Survey(place, repo=True).rules, origins.recall(sent)
         if origin is not None and origin.rules is not None and origin.rules.git:

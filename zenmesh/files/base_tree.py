@@ -1,4 +1,4 @@
-"""The base of a conversation: the borrower's files when it began, and her commits since."""
+"""The base of a conversation: the borrower's files when it began, plus the borrower's later commits."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from zenmesh.files.store import Chunks
 
 
 class BaseTree:
-    """The versions of the borrower's files that a sent root knows. Raises ManifestError."""
+    """Reads the versions of the borrower's files from a sent root: as sent, own and base. Raises ManifestError."""
 
     def __init__(self, root: bytes, store: Chunks) -> None:
         self.git = GitData(root, store)

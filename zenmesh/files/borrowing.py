@@ -50,7 +50,7 @@ def send_repository(
 
 
 def send(survey: Survey, rules: Rules, store: Chunks, tell: Tell) -> bytes:
-    """Store the files that `rules` let leave, and note the rules with the root. Raises DirectoryError."""
+    """Store the files that `rules` allow to be sent, and record the rules with the root. Raises DirectoryError."""
     place, checkout, staging = survey.place, survey.checkout, STAGING.encode()
     with Report(tell) as report, explained(place), opened(place) as top:
         choice = _WholeDirectory(survey, rules, report) if checkout is None else _Repository(survey, rules, report)
@@ -85,7 +85,7 @@ def note(root: bytes, survey: Survey, rules: Rules) -> None:
 
 
 def download(root: bytes, store: Chunks, directory: Path, tell: Tell) -> None:
-    """Write the files of a result to a new or empty directory, and tell its deletions. Raises DirectoryError."""
+    """Write the files of a result to a new or empty directory, and report its deletions. Raises DirectoryError."""
     check_out(directory)
     gone = deleted(root, store)
     if isinstance(store, NodeChunks):

@@ -127,7 +127,7 @@ class _Made:
 
 
 class _Builder:
-    """Builds the commits of a branch. It takes those that are the same from `old`, the branch's commit so far."""
+    """Builds the commits of a branch. It reuses identical commits from `old`, the branch's previous tip."""
 
     def __init__(
         self, conversation: Conversation, result: bytes, store: Chunks, writer: CommitWriter, report: Report, old: str

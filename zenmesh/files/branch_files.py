@@ -1,4 +1,4 @@
-"""Chooses the files of each commit on a branch: those that rule 2 admits, and that git can hold."""
+"""Chooses the files of each commit on a branch: those that `admission.py` allows, and that git can hold."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class BranchFiles:
             return digest_of(path) in tree.record.dirty if tree.record else path in tracked and bool(tree.base(path))
 
         new = [path for path in tree.base_paths() if path not in tracked and not self._in_submodule(path)]
-        # She has sent these with --include, and has not staged them.
+        # The user has sent these with --include, and has not staged them.
         self._private = {path for path in git.ignored_among(conversation.place, new) if not is_dirty(path)}
         for path in self._unstaged_secrets([path for path in new if path not in self._private]):
             self._private.add(path)
@@ -67,7 +67,7 @@ class BranchFiles:
     ) -> Changes:
         """Return the agent's working tree, at all paths where it may differ from its last commit.
 
-        Its commits have touched `committed`, and the last one differs from her commit at `differing`.
+        Its commits have touched `committed`, and the last one differs from the user's commit at `differing`.
         """
 
         def final(path: bytes) -> Blob | None:
@@ -87,7 +87,7 @@ class BranchFiles:
         return sorted(found.difference(staged))
 
     def _taken(self, changes: Changes, include: Sequence[str]) -> Changes:
-        """Return the changes that a commit may have, and name the others."""
+        """Return the changes that a commit may have, and report the others."""
         new = {path: blob for path, blob in changes.items() if not self._is_hers(path, blob)}
         refused = Admission(self._conversation, include).refusals(new)
         refused = dict.fromkeys(self._over_private_files(filter(new.get, new)), _IN_THE_WAY) | refused
@@ -111,7 +111,7 @@ class BranchFiles:
         return why_git_refuses(path, blob)
 
     def _over_private_files(self, paths: Iterable[bytes]) -> list[bytes]:
-        """Return the paths that need the place of an ignored file. A checkout or merge would delete it unasked."""
+        """Return the paths that would replace an ignored file. A checkout or merge would delete it without asking."""
         with working_tree(self._conversation.place) as disk:
             others = {path: [*filter(disk.get, parents(path)), *disk.below(path)] for path in paths}
         in_the_way = {other for found in others.values() for other in found}

@@ -7,8 +7,8 @@ What an agent left uncommitted becomes a commit. Commits are named by their cont
 the same earlier result share its commits, and the newest shared commit is the base of their merge.
 That also holds if the user has edited her files in between: each commit is replayed on them in the same way.
 
-Only the store is read, never the user's directory. The outcome is a result like any other: the two rules judge it
-when the user applies it.
+Only the store is read, never the user's directory. The outcome is a result like any other: `rules.py` and
+`admission.py` check it when the user applies it.
 """
 
 from __future__ import annotations
@@ -179,7 +179,7 @@ class _History:
         return merge.writes
 
     def _add_commits(self, earlier: BaseTree, result: bytes) -> str:
-        """Take an agent's commits. If they are damaged or do not start at the base, one commit has their changes."""
+        """Add an agent's commits and return the last, or BASE if they are damaged or do not start at the base."""
         names = {BASE: BASE}
         try:
             data = earlier.latest(result)
@@ -201,7 +201,7 @@ class _History:
         return names.get(last, BASE)
 
     def _replayed(self, changes: Writes, earlier: BaseTree, parent: str) -> Writes:
-        """Return a commit's changes with the user's edits since `earlier`. A file that is not sent has none."""
+        """Return a commit's changes, merged with the user's edits since `earlier`. Unsent files are left out."""
         replayed = dict(changes)
         for path, blob in changes.items():
             if (was := earlier.sent(path)) != (own := self._files.get(path)):

@@ -1,7 +1,7 @@
-"""Packs one commit of the lender's own project, as if she had sent it.
+"""Packs one commit of the lender's own project in the same form as a repository that a borrower sends.
 
-The files come from git's objects, so no filter runs, and nothing of her working tree, history or settings is in them.
-Sections that the last commit had too are not read again.
+The files come from git's objects, so no filter runs, and the lender's working tree, history and settings stay out.
+Sections that are unchanged since the last packed commit are not read again.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ class CommitPacker:
 
 
 def rows_of(repository: OwnRepository, commit: str, hidden: Iterable[Path] = ()) -> tuple[list[Row], list[bytes]]:
-    """Return what an agent gets of `commit`, in order; and the submodules and hidden files. Raises DirectoryError."""
+    """Return the sorted rows for an agent, and the withheld submodules and hidden files. Raises DirectoryError."""
     files, withheld = dict[bytes, Row](), list[bytes]()
     for line in git.names(repository.run("ls-tree", "-r", "-l", "-z", "--full-tree", commit)):
         about, _, path = line.partition(b"\t")
@@ -127,7 +127,7 @@ def rows_of(repository: OwnRepository, commit: str, hidden: Iterable[Path] = ())
 
 
 def file_of(repository: OwnRepository, commit: str, path: str) -> bytes:
-    """Return a file of `commit`, behind the links that stay in it. A missing one is empty. Raises DirectoryError."""
+    """Return a file of `commit`, following links inside the commit, or b"" if missing. Raises DirectoryError."""
     answer = repository.run("cat-file", "--batch", "--follow-symlinks", stdin=f"{commit}:{path}\n".encode())
     head, _, rest = answer.partition(b"\n")
     if head.split()[1:2] == [b"blob"]:
@@ -138,7 +138,7 @@ def file_of(repository: OwnRepository, commit: str, path: str) -> bytes:
 
 
 def packed_file(root: bytes, store: Chunks, name: str) -> bytes:
-    """As `file_of`, for a packed commit. Raises DirectoryError."""
+    """Return a file of a packed commit, following links, or b"" if it is missing. Raises DirectoryError."""
     with explained():
         blob = SentTree(root, store).followed(os.fsencode(name))
         return blob.read() if blob else b""

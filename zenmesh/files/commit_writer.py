@@ -65,7 +65,7 @@ class CommitWriter:
         return {path.removeprefix(self._prefix): mode for path, mode in paths if path.startswith(self._prefix)}
 
     def tree_of(self, commit: str) -> str:
-        """Return the tree of a commit. No commit has the empty one."""
+        """Return the tree of a commit. For "", return the empty tree."""
         if commit not in self._trees:
             self._trees[commit] = self.ask("rev-parse", f"{commit}^{{tree}}")
         return self._trees[commit]
@@ -120,7 +120,7 @@ class CommitWriter:
         return names | dict(zip(files, plain, strict=True))
 
     def _committed_with_returns(self, paths: Sequence[bytes]) -> set[bytes]:
-        """`git add` leaves the line endings of such files alone."""
+        """Return the paths that are committed with CRLF. `git add` leaves the line endings of such files alone."""
         found = set[bytes]()
         for at in range(0, len(paths), 100):
             names = [f":(literal){os.fsdecode(path)}" for path in paths[at : at + 100]]

@@ -1,6 +1,6 @@
 """The git data of a task, as it travels in `Root.git`: a flat directory beside the files.
 
-    sent.json     `Sent`: where the borrower's files stand in her repository. Only in a root that she sends
+    sent.json     `Sent`: how the sent files relate to the borrower's commit. Only in a root that the borrower sends
     work.json     `Work`: the agent's commits as messages with snapshots, and its branches, stashes and worktrees
     blob-…        the contents that `Work` names
     base-…        the contents that `Sent.base` names
@@ -61,7 +61,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
 
     name: Name
     mode: Mode = "000000"
-    file: str = ""  # that has the contents
+    file: str = ""  # the name of the file in the git data that has the contents
 
     @property
     def path(self) -> bytes:
@@ -98,7 +98,7 @@ class Work(msgspec.Struct, frozen=True):
     stashes: tuple[tuple[Id, Name], ...] = ()  # with their messages, the oldest first
     worktrees: tuple[Worktree, ...] = ()
     forced: tuple[Name, ...] = ()  # new files that it committed although a rule ignores them
-    problem: str = ""  # why its commits stay behind
+    problem: str = ""  # why its commits could not be collected
 
     def commit_of(self, head: str) -> str:
         """Return the id that a ref or an id stands for. A branch without a commit gives the base."""
@@ -122,14 +122,14 @@ class History(msgspec.Struct, frozen=True):
     default: str = ""  # the ref that origin/HEAD points to
     shallow: tuple[str, ...] = ()
     autocrlf: bool = False
-    added: tuple[str, ...] = ()  # new files that she has staged
+    added: tuple[str, ...] = ()  # new files that the borrower has staged
     hidden: tuple[str, ...] = ()  # files that would only seem changed: outside of a sparse checkout, or filtered
 
 
 class Sent(msgspec.Struct, frozen=True):
     """The position of the sent files in the borrower's repository."""
 
-    head: str = ""  # her commit; empty before the first
+    head: str = ""  # the borrower's commit; empty before the first
     branch: str = "refs/heads/main"  # that the agent starts on; empty for a detached HEAD
     dirty: frozenset[str] = frozenset()  # `digest_of` each tracked path where the base may differ from `head`
     base: tuple[Version, ...] = ()  # where the base differs from the files of this root
@@ -137,7 +137,7 @@ class Sent(msgspec.Struct, frozen=True):
 
 
 def digest_of(path: bytes) -> str:
-    """Return a name for `path` that does not tell it to a lender."""
+    """Return a hash that identifies `path` without revealing it to a lender."""
     return sha256(path).hexdigest()[:16]
 
 

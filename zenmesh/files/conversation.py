@@ -38,7 +38,7 @@ class SentTree:
         return list(filter(self.base, dict.fromkeys((*self.entries, *self.local))))
 
     def followed(self, path: bytes) -> Blob | None:
-        """As `base`, behind any links."""
+        """Return the file that the sender had at `path`, following any links."""
         for _ in range(MAX_LINKS):
             if (blob := self.base(path)) is None or blob.kind is not Kind.LINK:
                 return blob
@@ -46,7 +46,7 @@ class SentTree:
         return None
 
     def rules(self) -> Rules:
-        """Return the sender's rules as far as they travelled with her files."""
+        """Return the sender's rules, as far as they can be rebuilt from the files that were sent."""
         blob = self.followed(os.fsencode(IGNORE_FILE))
         rules = Rules(ignore_files=(decoded(blob.read()) if blob else "",))
         if self.checkout is None:

@@ -53,7 +53,7 @@ def opened(path: Path | bytes, parent: int | None = None, flags: int = DIRECTORY
 
 @contextmanager
 def parent_of(top: int, path: bytes, made: list[bytes] | None = None) -> Iterator[tuple[int, bytes]]:
-    """Hold the directory of `path`, with the last name. With `made`, missing directories are made and noted there."""
+    """Yield a descriptor of the parent of `path`, and its last name. With `made`, create and list missing parents."""
     *above, name = path.split(b"/")
     here = os.dup(top)
     try:
@@ -126,7 +126,7 @@ def stamp(status: os.stat_result) -> int:
 
 
 def kind_of_file(mode: int) -> Kind:
-    """Return whether a regular file with this mode is a program."""
+    """Return the kind of a regular file with this mode: PROGRAM if it is executable, else FILE."""
     return Kind.PROGRAM if mode & stat.S_IXUSR else Kind.FILE
 
 

@@ -51,7 +51,7 @@ def has_in_git(directory: Path, name: bytes) -> bool:
 
 
 def stamp_of_refs(directory: Path) -> int | None:
-    """Return a number that changes with every commit, branch and stash. None says that anything may have changed."""
+    """Return a number that changes with every commit, branch and stash, or None if changes cannot be detected."""
     stamps = []
     with suppress(OSError), opened(directory) as top, opened(b".git", top) as inner:
         for found in walk(inner):
@@ -67,7 +67,7 @@ def stamp_of_refs(directory: Path) -> int | None:
 def pack_work(top: int, store: Chunks, tell: Tell, caps: Caps) -> tuple[Listing, set[bytes]]:
     """Store the agent's commits. Also return the new files that it committed although a rule ignores them.
 
-    A failure is only told, since the changed files matter more.
+    A failure is reported but not raised, since the changed files matter more.
     """
     try:
         with parent_of(top, _DATA + WORK.encode()) as (parent, name):

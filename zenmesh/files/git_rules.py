@@ -1,4 +1,4 @@
-"""A copy of a repository's ignore rules. Git judges by it in a scratch directory, whatever became of the files."""
+"""A snapshot of a repository's ignore rules. Git evaluates it in a scratch directory, so later edits do not count."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Adds the git data to a repository that the borrower sends: her commit, its history, the agent's earlier work."""
+"""Adds git data to a repository that the borrower sends: its commit, its history and the agent's earlier work."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def add_git(
 
 
 def _check_rules(place: Path, head: str, rules: Rules, turn: _NextTurn | None) -> None:
-    """Raise DirectoryError if the history has a file that rule 1 does not let leave."""
+    """Raise DirectoryError if the history has a file that `rules` do not allow to be sent."""
     paths = paths_in_history(place, head) if rules.exclude or any(rules.ignore_files) else {}
     if named := [shown(path) for path in filter(rules.exclusion(), paths)]:
         advice = "start a conversation without --history, or without the exclusion"
@@ -101,7 +101,7 @@ def _check_rules(place: Path, head: str, rules: Rules, turn: _NextTurn | None) -
 
 
 class _NextTurn:
-    """Takes the base and the agent's commits from one turn to the next."""
+    """Carries the base and the agent's commits over from one turn to the next."""
 
     def __init__(
         self, root: bytes, sent: bytes, result: bytes | None, store: Chunks, place: Path, rules: Rules
@@ -109,11 +109,11 @@ class _NextTurn:
         self._result, self._place, self._rules = result, place, rules
         self._old, self._new = old, new = BaseTree(sent, store), BaseTree(root, store)
         self._paths = sorted({*_differing(sent, root, store), *old.older, *new.tree.local})
-        # These were sent before, and her rules have become stricter since.
+        # These were sent before, and the user's rules have become stricter since.
         self._private = rules.refused([path for path in self._paths if old.base(path) and not new.sent(path)])
 
     def private_in_history(self, head: str) -> list[bytes]:
-        """Return the files that the conversation must not send, of the commits that it has not sent yet."""
+        """Return the files in the unsent commits up to `head` that the conversation must not send."""
         before = self._old.record
         known = [before.head, *before.history.refs.values()] if before and before.history else []
         paths = paths_in_history(self._place, head, known)
@@ -153,7 +153,7 @@ class _NextTurn:
         if (work := data.work()) is None:
             return {}
         work = self._rebased(work, committed, moved=before.head != record.head)
-        if work.head == before.branch != record.branch:  # she is on another branch now, and the agent follows her
+        if work.head == before.branch != record.branch:  # the user changed branches, and the agent follows
             tip = work.commit_of(work.head)
             refs = {name: one for name, one in work.refs.items() if name != work.head}
             work = replace(
@@ -168,7 +168,7 @@ class _NextTurn:
         """Remove the files that the user has committed from the agent's current branch, and drop commits that get
         empty.
 
-        Nothing is lost: what she did not take of such a file is in the working tree.
+        Nothing is lost: the changes to such a file that the user did not commit are still in the working tree.
         """
         current = {commit.id for commit in work.leading_to(work.commit_of(work.head))}
         known, dropped, commits = {commit.id for commit in work.commits}, dict[str, str](), list[Commit]()

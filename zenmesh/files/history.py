@@ -112,7 +112,7 @@ def _refs(top: Path, *arguments: str) -> dict[str, str]:
 
 
 def _reusable(note: Path, top: Path, tips: list[str], shallow: tuple[str, ...], store: Chunks) -> list[_Layer]:
-    """Return the first layers of the last send, as long as the store has them and `tips` reach their commits."""
+    """Return the leading layers of the last send that the store still has, and whose commits `tips` still reach."""
     layers: list[_Layer] = []
     with suppress(OSError, msgspec.DecodeError, DirectoryError, ManifestError):
         old = msgspec.msgpack.decode(note.read_bytes(), type=list[_Layer])

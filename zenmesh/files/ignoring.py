@@ -61,7 +61,7 @@ class Ignores:
         self.submodules = dict(zip(checkout.submodules, checkout.submodule_ignores, strict=False))
 
     def enter(self, directory: bytes, text: bytes) -> None:
-        """Take the `.gitignore` of a directory. The top is b""."""
+        """Add the rules of a directory's `.gitignore`. The top directory is b""."""
         depth = directory.count(b"/") + bool(directory)
         del self._texts[self._outer + depth :], self._rules[self._outer + depth :]
         text = self.submodules.get(directory, b"") + text

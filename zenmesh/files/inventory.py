@@ -37,7 +37,7 @@ class Item(msgspec.Struct, array_like=True, gc=False):
     untouched: bool = False  # of a directory: also all that is below it
 
     def note(self, status: os.stat_result) -> None:
-        """Remember the status that it has now."""
+        """Record the current status of the item's file."""
         self.stamp, self.index_stamp = stamp(status), index_stamp(self.entry.kind, status)
 
 
@@ -53,7 +53,7 @@ class Inventory(msgspec.Struct):
         return sum(2 * item.entry.size + _BLOCK for items in self.pages.values() for item in items)
 
     def save(self, file: Path) -> None:
-        """Write it to a file. In memory it takes about 450 bytes for each item. Raises OSError."""
+        """Write the inventory to a file. In memory it takes about 450 bytes for each item. Raises OSError."""
         file.write_bytes(msgspec.msgpack.encode(self))
 
     @staticmethod

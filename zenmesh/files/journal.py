@@ -42,7 +42,7 @@ class _Index(msgspec.Struct, array_like=True):
 
 
 class Journal(Edits):
-    """The change that takes an apply back.
+    """The edits that undo an apply.
 
     The `base` of each edit is what the apply wrote, `sent` is what the disk had just before, and `result` is the
     user's file without any work of the task.

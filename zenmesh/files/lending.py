@@ -40,7 +40,7 @@ class Baseline(msgspec.Struct):
     made: set[bytes] = set()  # paths that count as ignored, whatever the rules say
 
     def dump(self, directory: Path) -> bytes:
-        """Return the baseline for a checkpoint. The agent must have stopped. Raises DirectoryError."""
+        """Serialize the baseline for a checkpoint. The agent must have stopped. Raises DirectoryError."""
         now = self._stamps_in(directory)
         stamps = {path: int(now.get(path) == old) for path, old in self.stamps.items()}
         return msgspec.msgpack.encode(Baseline(stamps, self.checkout, self.root, self.made))
@@ -88,7 +88,7 @@ def receive(root: bytes, store: Chunks, directory: Path, repo: bool = False, cap
 def receive_repository(
     root: bytes, store: Chunks, directory: Path, caps: Caps | None = None, used: UsedTree | None = None
 ) -> tuple[Baseline, Inventory]:
-    """Like `receive` with `repo`, but move files that `used` already has from there."""
+    """Write `root` as a new git repository, moving unchanged files from `used`. Return baseline and inventory."""
     try:
         with filling(directory) as top:
             checkout = read_root(store.get(root)).checkout or Checkout()
@@ -158,7 +158,7 @@ def paths_in(
 def _candidates(
     top: int, baseline: Baseline, forced: set[bytes], ignored: Callable[[bytes], object]
 ) -> Iterator[Found]:
-    """Walk what may come back. As in git, a file that was sent counts even if a rule ignores it."""
+    """Yield the paths that may be returned to the borrower. As in git, a sent file counts even if it is ignored."""
     if baseline.checkout is None:
         yield from walk(top)
         return

@@ -1,6 +1,6 @@
-"""Measures what a result changes, and makes the changes that its sender checks.
+"""Measures what a result changes, and builds the sets of changes on which the borrower runs its check.
 
-Those have neither the agent's commits, nor new files that git ignores: an apply would not take them either.
+These sets have neither the agent's commits nor new files that git ignores: an apply would not take them either.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from zenmesh.files.store import Chunks
 
 @dataclass(frozen=True, slots=True)
 class Measured:
-    """`changes` has the root of all changes, and, if tests were touched, the root of the changes without those."""
+    """The size of a result. `changes` has the root of all changes and, if tests changed, a root without the tests."""
 
     files: int
     added: int

@@ -1,4 +1,4 @@
-"""Lets the steps of one operation share what each would read anew: pages of manifests, and git's short answers."""
+"""Caches reads within one operation, so that its steps share pages of manifests and git's short answers."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _MEMO: ContextVar[dict[Hashable, Any] | None] = ContextVar("memo", default=None)
 
 @contextmanager
 def remembering() -> Iterator[None]:
-    """Remember values until the block ends. It must not change the repository that it asks about."""
+    """Cache values until the block ends. The block must not change the repository that it reads."""
     token = _MEMO.set({})
     try:
         yield

@@ -1,4 +1,4 @@
-"""Merges a patch with the edits that its sender has made meanwhile. It plans, and writes nothing."""
+"""Plans the merge of a patch with the edits that the user has made meanwhile. It writes nothing."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Overlay:
 class Merge:
     """A merge of edits into `ours`. `writes` has the new files, where None deletes.
 
-    In `conflicts`, the user's version stays. With a `label` for the side of the edits, lines in conflict get git's
+    For paths in `conflicts`, the user's version stays. With a `label` for the edits, lines in conflict get git's
     markers instead.
     """
 
@@ -63,14 +63,14 @@ class Merge:
                 continue
             here, there = ours.get(old), ours.get(new)
             edit = Edit(edits[old].base, edits[new].sent, edits[new].result)
-            if here is not None and there is None:  # her edits follow the file
+            if here is not None and there is None:  # the user's edits follow the renamed file
                 self._plan(new, self._merged(old, edit, here), here)
                 self._plan(old, None, here)
                 del edits[old], edits[new]
             elif here is None and there is None:
                 self.conflicts[old] = "you deleted it, and the agent renamed it"
                 del edits[new]
-            elif here is None and Merge(Edits({new: edit}), ours).is_empty:  # they have followed it already
+            elif here is None and Merge(Edits({new: edit}), ours).is_empty:  # the user has this rename already
                 del edits[new]
         for path, edit in edits.items():
             self._plan(path, self._merged(path, edit, ours.get(path)), ours.get(path))
@@ -132,5 +132,5 @@ class Merge:
             if self.writes.get(other, self._ours.get(other)) is not None:
                 self.conflicts[path] = f"{shown(other)} is in the way"
                 del self.writes[path]
-                self.writes.pop(renames.get(path, path), None)  # the old file has the only copy of her edits
+                self.writes.pop(renames.get(path, path), None)  # the old file has the only copy of the user's edits
                 return

@@ -47,7 +47,7 @@ def move_into(source: Path, target: Path, *, replace: bool) -> None:
 
 
 def _is_directory(name: bytes, parent: int) -> bool | None:
-    """Return None if there is nothing of this name."""
+    """Return whether `name` is a directory, or None if it does not exist."""
     with suppress(FileNotFoundError):
         return stat.S_ISDIR(os.lstat(name, dir_fd=parent).st_mode)
     return None
@@ -62,7 +62,7 @@ def _unlocked(name: bytes, parent: int) -> AbstractContextManager[int]:
 
 
 def _rename(name: bytes, old: int, new: int) -> None:
-    """Rename, also a read-only directory, such as those of Go's modules: the system must write its `..`."""
+    """Move `name` from `old` to `new`. Unlock a read-only directory (as Go makes) meanwhile, to update its `..`."""
     mode = os.lstat(name, dir_fd=old).st_mode
     if locked := stat.S_ISDIR(mode) and not mode & stat.S_IWUSR:
         os.chmod(name, stat.S_IMODE(mode) | stat.S_IWUSR, dir_fd=old)

@@ -24,7 +24,7 @@ class NodeChunks:
         self._waiting: dict[bytes, bytes] = {}
 
     def expect(self, total: Callable[[], int]) -> None:
-        """Begin to report progress. `total` counts the bytes, and is called only if somebody watches."""
+        """Start reporting progress. `total` returns the number of bytes; it is called only if there is a callback."""
         if self._progress is not None:
             self._done, self._total = 0, total()
 
@@ -48,7 +48,7 @@ class NodeChunks:
         return chunk
 
     def missing(self, names: bytes) -> set[bytes]:
-        """Return which of these joined hashes the node lacks. It keeps the others as if they were put now."""
+        """Return those of the concatenated hashes that the node lacks. It keeps the others as if just stored."""
         questions = (names[at : at + _QUESTION] for at in range(0, len(names), _QUESTION))
         return {name for question in questions for name in hashes_of(self._call(MISSING, question))}
 

@@ -30,7 +30,7 @@ class Origin:
     exclude: list[str] = field(default_factory=list)
     applied: list[str] = field(default_factory=list)  # the roots of the results that were applied there
     rules: Rules | None = None  # earlier versions noted only `exclude`
-    branch: str | None = None  # that was checked out
+    branch: str | None = None  # the branch that was checked out
 
 
 def recall(root: bytes) -> Origin | None:
@@ -68,17 +68,17 @@ def left_out(top: Path) -> list[bytes]:
 
 
 def note_left_out(top: Path, paths: Iterable[bytes]) -> None:
-    """Replace what `left_out` returns."""
+    """Record the paths that the rules of a repository leave out, replacing the earlier list."""
     write_note(_left_out(top), b"\0".join(sorted(paths)))
 
 
 def digest_of(rules: Rules) -> bytes:
-    """Return `Root.rules`."""
+    """Return the hash of `rules`, as stored in `Root.rules`."""
     return sha256(json.dumps(asdict(rules)).encode()).digest()[:16]
 
 
 def name_of(directory: Path) -> bytes:
-    """Return `Root.origin` for a real path."""
+    """Return the hash of a directory's real path, as stored in `Root.origin`."""
     return sha256(os.fsencode(directory)).digest()[:16]
 
 

@@ -23,7 +23,7 @@ def other_work(work: Work) -> dict[str, str]:
 
 
 def tell_other_work(work: Work, others: dict[str, str], tell: Tell) -> None:
-    """Name `others`, the stashes, and commits that did not come back."""
+    """Tell the user about the branches in `others`, the stashes, and commits that did not come back."""
     if work.problem:
         tell(f"the agent's commits did not come back, only its files: {shown(work.problem.encode(errors='replace'))}")
     if others:
@@ -36,7 +36,7 @@ def tell_other_work(work: Work, others: dict[str, str], tell: Tell) -> None:
 
 
 def name_other_work(result: bytes, store: Chunks, tell: Tell) -> None:
-    """Name the work of a result that is not among its changed files."""
+    """Tell the user about the work of a result that is not among its changed files."""
     with suppress(ManifestError):  # `--branch` says what is wrong with it
         if (work := GitData(result, store).work()) is not None:
             tell_other_work(work, other_work(work), tell)

@@ -59,7 +59,7 @@ class ListingWriter:
             self._end_shared()
 
     def finish(self) -> Listing:
-        """Store what is pending."""
+        """Store the pending entries, and return the listing."""
         self._end_shared()
         self._end_page()
         return Listing(self.entries, self.size, b"".join(self._pages))
@@ -72,7 +72,7 @@ class ListingWriter:
         return Listing(self.entries - entries, self.size - size, b"".join(self._pages[pages:]))
 
     def add_section(self, section: Listing) -> None:
-        """Add what `end_section` once returned. The store holds its chunks."""
+        """Add a section that `end_section` returned earlier. The store must still hold its chunks."""
         self.end_section()
         self._pages.append(section.pages)
         self.entries += section.entries
@@ -121,16 +121,16 @@ class Packer:
         self._extra = ListingWriter(store)
 
     def add(self, entry: Entry, pieces: Iterable[bytes] | None = None) -> None:
-        """As `ListingWriter.add`. Raises ManifestError before it reads a file whose size passes the caps."""
+        """Add an entry with its contents. Raises ManifestError, before reading, if it would exceed the caps."""
         self._caps.check(self._common.entries + self._extra.entries + 1, self._common.size + entry.size)
         (self._extra if entry.is_extra else self._common).add(entry, pieces)
 
     def end_section(self) -> Listing:
-        """As `ListingWriter.end_section`. Deletions and links that lead out belong to no section."""
+        """End the current section, and return it. Deletions and links that lead out belong to no section."""
         return self._common.end_section()
 
     def add_section(self, section: Listing) -> None:
-        """As `ListingWriter.add_section`. Raises ManifestError if that passes the caps."""
+        """Add a section that `end_section` returned earlier. Raises ManifestError if it exceeds the caps."""
         self._common.add_section(section)
         self._caps.check(self._common.entries + self._extra.entries, self._common.size)
 

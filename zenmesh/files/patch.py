@@ -24,7 +24,7 @@ from zenmesh.files.store import Chunks, deleted, entries_of
 
 MAX_DIFF = 1 * GIB  # bytes of the old and new files that git compares
 INCLUDE_TAKES_IT = ". `--include PATTERN` takes it"
-_BATCH = 4 * MIB  # the same, when only the start of a diff is wanted
+_BATCH = 4 * MIB  # the same measure, for one batch when only the start of a diff is wanted
 _MAX_SHOWN = 64 * MIB  # the same, for a diff that the node makes
 
 
@@ -38,9 +38,9 @@ class Change:
 
 
 class Patch(Edits):
-    """The changes of a conversation that its sender did not have, as far as rule 2 admits them.
+    """The changes of a conversation that the user does not have yet, as far as `admission.py` allows them.
 
-    `left_out` has the other edits, and `report` hears of them.
+    `left_out` has the other edits, and each is passed to `report`.
     """
 
     def __init__(
@@ -61,7 +61,7 @@ class Patch(Edits):
         self._tell_left_out(refusals, report)
 
     def _tell_left_out(self, refusals: Mapping[bytes, str], report: Report) -> None:
-        """Name what is left out, and each deletion that is one half of a rename."""
+        """Report each edit that is left out, and each deletion whose renamed file is left out."""
         for path in self.left_out:
             why = refusals[path]
             option = why in TAKEN_BY_INCLUDE and self.left_out[path].base is None
@@ -73,7 +73,7 @@ class Patch(Edits):
     def diff(self, limit: int | None = None) -> bytes:
         """Return the patch as `git apply` takes it, with paths from the top of the repository.
 
-        With `limit`, return only so many bytes. Git makes no diff of the files far behind them.
+        With `limit`, return only that many bytes. Files far beyond the limit are not compared.
         """
         if _size(self.edits) > MAX_DIFF:
             raise DirectoryError(f"the changed files have over {MAX_DIFF // GIB} GiB, too much for a diff: use --out")
@@ -151,7 +151,7 @@ def changes(
 
 
 def diff_of(edits: dict[bytes, Edit], prefix: bytes, limit: int) -> bytes:
-    """Return the first `limit` bytes of a diff to read. Binary files are only named."""
+    """Return the first `limit` bytes of a diff for display. Binary files are only named."""
     shown_edits, size = {}, 0
     for path, edit in edits.items():
         if (size := size + _size({path: edit})) <= _MAX_SHOWN:
@@ -189,7 +189,7 @@ def describe(
 
 
 def edits_of(sent: SentTree, result: bytes | None, store: Chunks) -> dict[bytes, Edit]:
-    """Return all edits of a conversation up to `result`. Nobody has judged them. Raises ManifestError."""
+    """Return all edits of a conversation up to `result`, not yet checked by `Admission`. Raises ManifestError."""
     after = {} if result is None else _changed(sent.entries, result, store)
     edits = {}
     for path in sorted(after.keys() | sent.local.keys()):

@@ -1,4 +1,4 @@
-"""A send that stays on this machine: it shows what a real one would take."""
+"""Previews a send: lists the files that it would upload, without uploading them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A change that an agent proposes for the lender's own project: what she reviews, and the branch that she accepts.
+"""A change that an agent proposes for the lender's own project: the diff to review, and the branch if accepted.
 
 The branch has one commit with exactly the diff. The agent's own commits could hold what no diff shows.
 """
@@ -23,7 +23,7 @@ from zenmesh.files.store import Chunks
 
 
 class Proposal:
-    """The changes `result` of the packed commit `base`. `tell` hears what is left out. Raises DirectoryError."""
+    """The changes `result` to the packed commit `base`. `tell` gets the paths left out. Raises DirectoryError."""
 
     def __init__(self, base: bytes, result: bytes, store: Chunks, tell: Tell) -> None:
         with Report(lambda text: tell(text.removesuffix(INCLUDE_TAKES_IT))) as report, explained():

@@ -1,7 +1,7 @@
 """Writes a task's files as a new git repository, and takes what it can from the tree of an earlier task.
 
 No tree is repaired in place. The new one starts empty. A file or a whole directory moves into it only if it is
-untouched (`inventory.py`) and the new manifest has the very same. All else is written from the chunk store.
+untouched (`inventory.py`) and the new manifest has an identical entry. All else is written from the chunk store.
 Each page of the manifest has a git pack of its own, so `.git` never holds an object of an earlier task.
 """
 
@@ -113,7 +113,7 @@ class RepositoryWriter:
         return [Item(Entry(path, Kind.FILE), digest) for path, digest in pack.files.items()]
 
     def _compare(self) -> None:
-        """Leave `untouched` set on just those items that the used tree has as they must be."""
+        """Keep `untouched` set only on items that the used tree has exactly as the new manifest lists them."""
         before, changed = _only_in(self._old, self._new), []
         for path, item in _only_in(self._new, self._old).items():
             old = before.pop(path, None)

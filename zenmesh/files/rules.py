@@ -1,4 +1,4 @@
-"""Rule 1: a file leaves only if the user's rules allowed it at the first turn, and at every scan since.
+"""Enforces rule 1: a file is sent only if the user's rules allowed it at the first turn, and at every scan since.
 
 A conversation keeps the contents of each set of rules that it has seen, and only ever adds to them. So it does not
 matter what an agent does to an ignore file, or how its change was applied.
@@ -34,10 +34,10 @@ class Rules:
     include: tuple[str, ...] = ()  # overrides `git` and `held`, and never an exclude
     ignore_files: tuple[str, ...] = ()  # each version of `.zenmeshignore`
     git: tuple[GitRules, ...] = ()  # each version of git's rules
-    held: tuple[str, ...] = ()  # files and directories that stay although no rule matches them now
+    held: tuple[str, ...] = ()  # files and directories that are not sent, although no rule matches them now
 
     def joined(self, other: Rules) -> Rules:
-        """Return the rules under which a file must pass both."""
+        """Return the combined rules: a file must pass both these and `other`."""
         return Rules(
             (*(old for old in self.exclude if old not in other.exclude), *other.exclude),  # the last match decides
             _union(self.include, other.include),
@@ -47,7 +47,7 @@ class Rules:
         )
 
     def refused(self, paths: Collection[bytes], passed: GitRules | None = None) -> dict[bytes, str]:
-        """Return the files that must not leave, each with the reason. Git has judged them by `passed` already."""
+        """Return the files that must not be sent, each with the reason. `passed` are git rules checked already."""
         found = dict.fromkeys(under(map(os.fsencode, self.held), paths), HELD)
         for rules in self.git:
             if rules != passed:
@@ -59,13 +59,13 @@ class Rules:
         return found
 
     def exclusion(self) -> Callable[[bytes], bool]:
-        """Return the test for an excluded path. A directory has a final slash."""
+        """Return a function that says whether a path is excluded. A directory must have a final slash."""
         tests = [matcher([*text.splitlines(), *self.exclude]) for text in self.ignore_files or [""]]
         return lambda path: any(test(path) for test in tests)
 
 
 def matcher(patterns: Sequence[str]) -> Callable[[bytes], bool]:
-    """Return the test whether patterns of the user match a path, or a directory above it. Raises DirectoryError."""
+    """Return a function that says whether `patterns` match a path or one of its parents. Raises DirectoryError."""
     if not patterns:
         return lambda path: False
     from pathspec import GitIgnoreSpec  # slow to import, and the node never needs it
@@ -87,7 +87,7 @@ def under(places: Iterable[bytes], paths: Iterable[bytes]) -> list[bytes]:
 
 
 def outermost(paths: Collection[bytes], others: Iterable[bytes]) -> list[bytes]:
-    """Return `paths`, with one directory in the place of its files if none of `others` lies in it."""
+    """Return `paths`, replacing files by their outermost directory that holds none of `others`."""
     used = {parent for path in others for parent in parents(path)} if paths else set()
     return sorted({min((one for one in parents(path) if one not in used), default=path) for path in paths})
 

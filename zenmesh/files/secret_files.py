@@ -13,5 +13,5 @@ _KEY_SIZES = range(64, 16 * KIB)
 
 
 def looks_secret(path: bytes, size: int, read: Callable[[], bytes]) -> bool:
-    """Judge a file by its name and its contents. `read` is called only if it has the size of a key."""
+    """Return True if a file looks like an `.env` file or a private key. `read` is called only for a key's size."""
     return bool(_ENV.fullmatch(path.rpartition(b"/")[2]) or (size in _KEY_SIZES and _KEY.search(read())))

@@ -35,7 +35,7 @@ class _Section(msgspec.Struct, array_like=True):
 
 
 def ends_section(path: bytes, size: int) -> bool:
-    """Return True if a section ends after this entry. It depends on no other, so an edit stays in its section."""
+    """Return True if a section ends after this entry. No other entry counts, so an edit affects only its section."""
     return zlib.crc32(path) * SECTION_SIZE < (SECTION_SIZE // SECTION_ENTRIES + size) << 32
 
 
@@ -98,7 +98,7 @@ class _SectionReader(Reader):
     _plain: list[tuple[bytes, int | None]]
 
     def read_section(self, top: int, section: list[Found]) -> bool:
-        """Pack what a walk has passed. Return False if something was left out, or replaced since."""
+        """Pack the entries of one section. Return False if one was left out, or replaced since the walk."""
         self._plain = []
         for above, group in groupby(section, lambda found: found.path[: -len(found.name)]):
             try:

@@ -16,7 +16,7 @@ from zenmesh.files.rules import Rules, ignore_file_of, matcher, under
 
 
 class Survey:
-    """The real directory `place`, as a repository or as plain files. Raises DirectoryError and OSError.
+    """A scan of the real path `place`, as a repository or as plain files. Raises DirectoryError and OSError.
 
     With `note`, later scans remember what is left out now.
     """

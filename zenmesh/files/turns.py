@@ -1,8 +1,8 @@
 """The files for the next turn of a conversation: the agent's work so far, with the borrower's edits since.
 
-If the last turn was applied, that is her working tree. Otherwise the two are merged, and `Root.local` keeps her own
-versions of the files that differ. So the patch of any turn starts from what she really had, and includes the earlier
-turns that she has not applied.
+If the last turn was applied, that is the working tree. Otherwise the two are merged, and `Root.local` keeps the
+borrower's versions of the files that differ. So the patch of any turn starts from the borrower's real files, and
+includes the earlier turns that were not applied.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def send_next_turn(
     """Store the files for the turn after the one that got `sent` and gave `result`. Raises DirectoryError.
 
     The rules of earlier turns stay in force. Where both sides changed the same lines, the borrower's win.
-    `task` is the one of `result`, as `apply` got it.
+    `task` is the id under which `apply` recorded `result`.
     """
     with Report(tell) as report, explained():
         conversation = Conversation(sent, store, directory)
@@ -136,7 +136,7 @@ class _StoredTree:
         return packer.finish(local=local.finish(), origin=root.origin, checkout=root.checkout, rules=root.rules)
 
     def _pack(self, rows: tuple[Entry, ...], writes: Mapping[bytes, Blob | None], packer: Packer) -> None:
-        """Take over the pages that stay the same. The lender may have kept them, too."""
+        """Pack `rows`, reusing the pages that are unchanged. The lender may still have them, too."""
         pages = ((name, page_of(name, self._store)) for name in hashes_of(self._root.pages))
         by_start = {page[0].path: (name, page) for name, page in pages}
         at = 0

@@ -46,7 +46,7 @@ def unpack(root: bytes, store: Chunks, directory: Path, caps: Caps | None = None
 
 
 def check_out(path: Path) -> None:
-    """Raise DirectoryError unless `path` is new or an empty directory. Call it before hours of work, too."""
+    """Raise DirectoryError unless `path` is new or an empty directory. Also call it before a long task starts."""
     with explained(path):
         if path.exists() and os.listdir(path):
             raise DirectoryError(f"{path} is not empty: name a new directory, or empty it")
@@ -92,7 +92,7 @@ def write_tree(
     written: Callable[[Entry, os.stat_result], None] = lambda entry, status: None,
     moved: Callable[[Entry, int, bytes], bool] = lambda entry, parent, name: False,
 ) -> None:
-    """Create checked entries below `top`. `exact` modes ignore the umask. `written` hears of each finished entry.
+    """Create checked entries below `top`. `exact` modes ignore the umask. `written` gets each finished entry.
 
     `moved` may put an entry in its place from elsewhere, and then returns True.
     """

@@ -38,7 +38,7 @@ Contents = Callable[[Entry], Iterable[bytes]]
 def update(
     directory: Path, store: Chunks, baseline: Baseline, old: bytes | None, changes: bytes, new: bytes | None
 ) -> None:
-    """Turn the files `old`, with the agent's `changes`, into `new`, and bring `baseline` along.
+    """Change `directory` from the files `old` with the agent's `changes` to `new`, and update `baseline`.
 
     Raises DirectoryError if that cannot be done in place. Then the directory is of no more use to an agent.
     """
@@ -83,7 +83,7 @@ def _only_in(one: Root, other: Root, store: Chunks) -> dict[bytes, Entry]:
 def _check_repository(
     directory: Path, store: Chunks, old: bytes, changes: bytes, new: bytes, paths: set[bytes]
 ) -> None:
-    """The agent's `.git` stays as it is. So `new` must describe that very repository."""
+    """Raise ManifestError unless `new` describes the agent's current repository, since its `.git` is not updated."""
     before, after = BaseTree(old, store), BaseTree(new, store)
     if before.record is None or after.record is None or not has_in_git(directory, b"zenmesh"):
         raise ManifestError("its git data is missing")

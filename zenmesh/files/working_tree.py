@@ -147,7 +147,7 @@ class WorkingTree:
             os.rename(new, name, src_dir_fd=staging, dst_dir_fd=parent)
 
     def _at(self, path: bytes, made: list[bytes] | None = None) -> tuple[int, bytes]:
-        """As `parent_of`. The descriptor is valid until the next call: most paths lie beside the one before."""
+        """Return the open parent and last name of `path`. The descriptor is cached, and valid until the next call."""
         above, _, name = path.rpartition(b"/")
         if self._open is None or self._open[0] != above:
             self.close()
@@ -169,7 +169,7 @@ class WorkingTree:
                 os.rmdir(name, dir_fd=parent)
 
     def _exists(self, path: bytes) -> bool:
-        """Compare names exactly: on macOS, `lstat` would take the old name of a file renamed by case for the new."""
+        """Return True if `path` exists in exactly this case. On macOS, `lstat` would also match another case."""
         above, _, name = path.rpartition(b"/")
         if above not in self._names:
             self._names[above] = set(names_in(self._at(path)[0])) if not above or self._exists(above) else set()
@@ -234,7 +234,7 @@ def _has_no_files(parent: int, name: bytes) -> bool:
 
 
 def _linked(parent: int, name: bytes, staging: int, old: bytes) -> bool:
-    """Keep the old file under a second name. Directories and some file systems do not allow that."""
+    """Hard-link the old file into `staging`. Return False if that fails, as for directories or some file systems."""
     try:
         os.link(name, old, src_dir_fd=parent, dst_dir_fd=staging, follow_symlinks=False)
     except OSError:
