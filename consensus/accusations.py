@@ -42,7 +42,7 @@ class Accusation(Statement, frozen=True):
 
     @property
     def charge(self) -> tuple[SwarmId, int, int]:
-        """(accused, term, incarnation). Accusations count together only if these are equal."""
+        """The triple (accused, term, incarnation). Only accusations with the same charge count together."""
         return SwarmId(self.accused), self.term, self.incarnation
 
 
@@ -80,7 +80,7 @@ def open_certificate(
     """Verify and return a certificate's accusations: one charge, distinct accusers and enough weight.
 
     Raises:
-        Stale: of another epoch.
+        Stale: an accusation belongs to another epoch.
         RemoteError: one of them is malformed or forged, or together they confirm nothing.
     """
     bodies = [open_accusation(raw, voters, federation, verify) for raw in raws]

@@ -24,7 +24,7 @@ class JoinStatus(IntEnum):
 
 
 class JoinRequest(Struct, frozen=True, array_like=True):
-    """[federation, grant of the ticket, member certificate, join sealed by the ticket key, version of the rules].
+    """A request to join: [federation, ticket's grant, member certificate, join sealed by the ticket key, rules].
 
     An absent part is None. A joiner that sends no version knows only version 1.
     """
@@ -37,7 +37,7 @@ class JoinRequest(Struct, frozen=True, array_like=True):
 
 
 class JoinResponse(Struct, frozen=True, array_like=True):
-    """[status, reason, genesis, height, retry delay, members' multiaddrs with /p2p/]."""
+    """The answer to a joiner: [status, reason, genesis, height, retry delay, members' multiaddrs with /p2p/]."""
 
     status: JoinStatus
     reason: Annotated[str, Meta(max_length=512)]

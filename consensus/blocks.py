@@ -36,7 +36,7 @@ Transaction = Annotated[bytes, Meta(min_length=1, max_length=MAX_TX)]
 
 
 class TxKind(IntEnum):
-    """Kinds of transactions; the number is on the chain and never reused."""
+    """The kind of a transaction. The numbers are stored on the chain and never reused."""
 
     JOIN = 1
     PROMOTE = 2
@@ -55,7 +55,7 @@ class TxKind(IntEnum):
 
 
 class Block(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """One height of the chain."""
+    """A block: the transactions that were decided at one height of the chain."""
 
     height: Annotated[int, Meta(ge=1, le=(1 << 62))]
     epoch: Natural
@@ -124,7 +124,7 @@ class TermBumpStatement(Struct, frozen=True, array_like=True, forbid_unknown_fie
 
 
 class RestoreTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A term bump for a swarm whose lost queen is needed for a quorum. See `consensus.takeover`."""
+    """Start a new term for a swarm when no quorum is possible without its lost queen. See `consensus.takeover`."""
 
     statement: Sealed
 
@@ -144,7 +144,7 @@ class LeaveStatement(Struct, frozen=True, array_like=True, forbid_unknown_fields
 
 
 class GovernTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Hand governance to the queens that signed a support. The other members become learners again."""
+    """Hand governance to the queens that signed a `SupportStatement`. The other members become learners again."""
 
     supports: Annotated[tuple[Sealed, ...], Meta(max_length=1024)]
 
@@ -158,7 +158,7 @@ class SupportStatement(Struct, frozen=True, array_like=True, forbid_unknown_fiel
 
 
 class TakeoverTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """GOVERN without the lost creator (`consensus.takeover`). Supports are unique and ascending by swarm id."""
+    """Hand over governance without the lost creator (`consensus.takeover`). Supports strictly ascend by swarm id."""
 
     supports: Annotated[tuple[Sealed, ...], Meta(min_length=1, max_length=1024)]
 
@@ -263,7 +263,7 @@ def encode_tx(body: TxBody) -> bytes:
 
 @read_once
 def decode_tx(raw: bytes) -> TxBody:
-    """The transaction in `raw`; raises DecodeError."""
+    """Decode a transaction. Raises DecodeError."""
     match cbor.decode(raw, MAX_TX):
         case [int() as code, bytes() as body] if type(code) is int and code in list(TxKind):
             return cbor.decode_as(body, _BODIES[TxKind(code)], MAX_TX)
@@ -275,7 +275,7 @@ def join_tx(grant: bytes | None, certificate: bytes, join: bytes | None, *, appr
 
 
 def promote_tx(federation: bytes, swarm: SwarmId, height: int, block_hash: bytes, key: keys.SigningKey) -> bytes:
-    """A transaction by which a learner asks for its weight."""
+    """Return the transaction by which a learner asks for its voting weight."""
     statement = PromoteStatement(federation, swarm, height, block_hash)
     return encode_tx(PromoteTx(swarm, cose.seal(ContentType.PROMOTE, cbor.encode_struct(statement), key, federation)))
 
@@ -283,41 +283,41 @@ def promote_tx(federation: bytes, swarm: SwarmId, height: int, block_hash: bytes
 def term_bump_tx(
     federation: bytes, certificate: bytes, key: keys.SigningKey, close_seq: int, close_hash: bytes
 ) -> bytes:
-    """A transaction that starts the term of `certificate`, sealed by its queen's `key`."""
+    """Return the transaction that starts the term of `certificate`, signed by the new queen's `key`."""
     statement = TermBumpStatement(federation, certificate, close_seq, close_hash)
     return encode_tx(TermBumpTx(cose.seal(ContentType.TERM_BUMP, cbor.encode_struct(statement), key, federation)))
 
 
 def restore_tx(bump: TermBumpTx) -> bytes:
-    """A transaction that applies `bump` when no quorum can order it."""
+    """Return the transaction that applies the term change `bump` when no quorum can order it."""
     return encode_tx(RestoreTx(bump.statement))
 
 
 def leave_tx(federation: bytes, swarm: SwarmId, term: int, key: keys.SigningKey) -> bytes:
-    """A transaction by which a queen takes its swarm out of the federation."""
+    """Return the transaction by which a queen takes its swarm out of the federation."""
     statement = LeaveStatement(federation, swarm, term)
     return encode_tx(LeaveTx(cose.seal(ContentType.LEAVE, cbor.encode_struct(statement), key, federation)))
 
 
 def failover_tx(statement: FailoverStatement, key: keys.SigningKey, accusations: Sequence[bytes] = ()) -> bytes:
-    """A transaction by which the backup that holds `key` takes over."""
+    """Return the transaction by which the backup that holds `key` becomes its swarm's queen."""
     sealed = cose.seal(ContentType.FAILOVER, cbor.encode_struct(statement), key, statement.federation)
     return encode_tx(FailoverTx(sealed, tuple(accusations)))
 
 
 def support(federation: bytes, swarm: SwarmId, term: int, key: keys.SigningKey) -> bytes:
-    """A queen's statement that it is ready to govern."""
+    """Return a queen's signed statement that it is ready to govern."""
     statement = cbor.encode_struct(SupportStatement(federation, swarm, term))
     return cose.seal(ContentType.SUPPORT, statement, key, federation)
 
 
 def sign_core(core: Core, key: keys.SigningKey, content: ContentType = ContentType.COMMIT) -> bytes:
-    """One validator's signature on `core`, as it stands in a certificate (64 bytes)."""
+    """Sign `core` as a validator, and return the 64-byte signature that goes into a certificate."""
     return cose.sign(content, cbor.encode_struct(core), key, core.federation)
 
 
 def make_certificate(core: Core, signers: list[int], signatures: list[bytes], validators: int) -> bytes:
-    """A certificate by the validators at the positions `signers` (ascending) of `validators`."""
+    """Encode a certificate. `signers` are ascending positions in a validator set of the size `validators`."""
     bitmap = bytearray((validators + 7) // 8)
     for position in signers:
         bitmap[position // 8] |= 1 << position % 8
@@ -362,5 +362,5 @@ def _open_certificate(
 
 
 def block_hash(raw: bytes) -> Digest:
-    """The hash of a block, over its bytes as received."""
+    """Hash a block's bytes exactly as they were received."""
     return sha256(raw)

@@ -56,7 +56,7 @@ def year_from(wall_ms: int, known_ms: int = 0) -> int:
     """Return the expiry of a new certificate: one year from now.
 
     `known_ms` is a time that other nodes have set. If it is about a year or more ahead of the local clock, one of the
-    clocks is or was wrong. The chain follows `known_ms`, so the year then starts there.
+    clocks is or was wrong. The chain follows `known_ms`, so the year is then counted from `known_ms`.
     """
     return (known_ms if known_ms > wall_ms + YEAR_MS - 30 * DAY_MS else wall_ms) + YEAR_MS
 
@@ -103,7 +103,7 @@ def make_member_cert(
     weight: int = 1,
     backups: tuple[Backup, ...] = (),
 ) -> bytes:
-    """A certificate sealed by the root key; `federation` None for one that goes into a genesis."""
+    """Return a member certificate signed by the root key. Pass `federation=None` if it goes into a genesis."""
     body = CertBody(
         federation=federation or NO_FEDERATION,
         swarm=swarm_id_of(root.public),
@@ -122,7 +122,7 @@ def make_member_cert(
 
 
 def parse_member_cert(raw: bytes, federation: bytes | None, verify: keys.Verify = keys.verify) -> MemberCert:
-    """The certificate in `raw`, verified for `federation` (None: inside a genesis).
+    """Decode a member certificate, and verify it for `federation`. Pass None for a certificate inside a genesis.
 
     Raises:
         RemoteError: malformed, forged, of another federation, or with an id that is not its root key's.

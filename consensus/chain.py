@@ -93,7 +93,7 @@ class Chain(Reader):
 
     @classmethod
     def from_genesis(cls, raw: bytes, verify: keys.Verify = keys.verify, anchor: Anchor | None = None) -> Chain:
-        """A chain of height 0; raises RemoteError when the genesis is malformed or forged."""
+        """Return a chain of height 0. Raises RemoteError if the genesis is malformed or forged."""
         return cls(parse_genesis(raw, verify), verify, anchor)
 
     def copy(self, verify: keys.Verify | None = None) -> Chain:
@@ -128,7 +128,7 @@ class Chain(Reader):
         )
 
     def resume(self, saved: SavedCheckpoint, records: Sequence[Record]) -> int:
-        """Move an empty chain to the checkpoint `saved`. Return how many of `records` lead up to it.
+        """Load the checkpoint `saved` into an empty chain. Return how many of `records` come before the checkpoint.
 
         This node verified and stored `records` itself. The block after the checkpoint certifies its state.
 
@@ -167,15 +167,15 @@ class Chain(Reader):
 
     @property
     def first(self) -> int:
-        """The lowest height from which every block is held."""
+        """The lowest height from which this node has every block up to the head."""
         return self._history.first
 
     @property
     def whole(self) -> bool:
         """Whether a node can run on this chain.
 
-        The state must have its outcomes. Enough blocks must follow the last state sync for new transactions to refer
-        to.
+        The state must include its proposal outcomes. Also, enough blocks must follow the last state sync, because new
+        transactions refer to recent blocks.
         """
         return self._has_outcomes and (self.first == 1 or self.height - self.first + 1 >= PROMOTE_HEIGHTS)
 
@@ -227,7 +227,7 @@ class Chain(Reader):
         return self.checkpoints.proof(self._history, height)
 
     def course(self, height: int, pass_not: int | None, max_bytes: int) -> list[Record]:
-        """Return the records that bring a chain at `height` to the last checkpoint that is not above `pass_not`.
+        """Return the state sync records that take a chain from `height` to the last checkpoint up to `pass_not`.
 
         The list has at most 256 records and `max_bytes`.
         """
@@ -237,7 +237,7 @@ class Chain(Reader):
     # growing
 
     def append(self, raw: bytes, certificate: bytes, state: bytes | None = None) -> bool:
-        """Append the next block. With `state`, the snapshot before it, jump to any later block of this epoch.
+        """Append the next block, or any later block of this epoch if `state` is the snapshot from just before it.
 
         Return False if the chain already has that height.
 
@@ -269,7 +269,7 @@ class Chain(Reader):
         self._judged.clear()
 
     def _sync_state(self, block: Block, record: Record) -> None:
-        """State sync: adopt the snapshot before `block` and append it. This epoch's validators must certify it."""
+        """Adopt the snapshot from just before `block`, then append `block`. This epoch's quorum must certify it."""
         assert record.state is not None, "state sync needs a snapshot"
         if block.epoch != self.epoch:
             raise ProtocolViolation("a snapshot of another epoch, whose voters are not known", Offence.CHAIN)
@@ -385,7 +385,7 @@ class Chain(Reader):
     def _known(self, block: Block, raw: bytes, certificate: bytes) -> bool:
         """Handle a block at a decided height: return False, or raise Equivocation if it proves a fork.
 
-        Anyone can send such a block. So that height's validators are looked up, not recomputed from earlier blocks.
+        Anyone can send such a block, so the check must be cheap: it looks up that height's validators in an index.
         """
         known = self._history.at(block.height)
         if known is None or known.block == raw:  # without our own block there is no proof of a fork
@@ -414,7 +414,7 @@ class Chain(Reader):
         return digest is not None and self._hash_at(height) not in (None, digest)
 
     def _hash_at(self, height: int) -> bytes | None:
-        """Return the hash of a consecutive block, or of the one just before them; None for other heights."""
+        """Return the hash of the block at `height`; None unless `height` is between `first` - 1 and the head."""
         if height == self.height:
             return self.head_hash  # the most common case
         if height == self.first - 1:

@@ -4,8 +4,8 @@ Normally this is the wall clock. But chain time never goes back. If a block was 
 can lie years in the future. Chain time then runs on from that block at the pace of the monotonic clock, until the
 wall clock catches up. Deadlines, tickets and certificates all use chain time.
 
-Each node counts on its own and starts again after a restart, so nodes can differ. A node that is ahead adopts the
-time of the next block. A node that is behind does not adopt it while it is within `WINDOW_MS`. Otherwise a leader
+Each node counts on its own and starts again after a restart, so nodes can differ. A node that is ahead of a new block
+adopts the block's time. A node that is at most `WINDOW_MS` behind the block keeps its own time. Otherwise a leader
 could push the time forward by one window per block.
 """
 
@@ -17,7 +17,7 @@ WINDOW_MS = 10_000  # the allowed clock skew between queens
 
 
 class ChainClock:
-    """One node's reading of its chain's time."""
+    """One node's estimate of the current chain time."""
 
     __slots__ = ("_height", "_ms", "_since")
 

@@ -1,4 +1,4 @@
-"""Evidence of equivocation: two statements of one key that an honest queen never signs both. Anyone can check it.
+"""Evidence of equivocation: two conflicting statements signed by one key. Anyone can check it.
 
 | statements | they contradict each other when |
 |---|---|
@@ -27,7 +27,7 @@ VOTES = (ContentType.PRE_PREPARE, ContentType.PREPARE, ContentType.COMMIT)
 
 
 def convicted(first: bytes, second: bytes, federation: bytes, verify: keys.Verify) -> PublicKey:
-    """The key that signed both of two contradicting statements.
+    """Verify that two statements contradict each other, and return the key that signed both.
 
     Raises:
         RemoteError: malformed, forged, by two keys, or no contradiction.

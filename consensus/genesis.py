@@ -64,20 +64,20 @@ class Genesis:
 
     @property
     def creator(self) -> SwarmId:
-        """The swarm that governs until the queens do."""
+        """The swarm that founded the federation. It governs alone until it hands over to the queens."""
         return self.members[0].swarm
 
 
 def make_genesis(
     name: str, params: Params, creator_cert: bytes, created_ms: int, root: keys.SigningKey, version: int = VERSION
 ) -> bytes:
-    """A genesis sealed by the creator's root key."""
+    """Return a genesis signed by the creator's root key."""
     body = _Body(version, name, params, (creator_cert,), created_ms)
     return cose.seal(ContentType.GENESIS, cbor.encode_struct(body), root, cose.GENESIS)
 
 
 def parse_genesis(raw: bytes, verify: keys.Verify = keys.verify) -> Genesis:
-    """The genesis in `raw`; raises RemoteError when it is malformed or forged."""
+    """Decode and verify a genesis. Raises RemoteError if it is malformed or forged."""
     envelope = cose.open_as(raw, ContentType.GENESIS, cose.GENESIS, limit=MAX_GENESIS, verify=verify)
     _check_version(envelope.payload)
     body = cbor.decode_as(envelope.payload, _Body)

@@ -19,8 +19,8 @@ from wire.types import MIB
 
 MINUTE_MS = 60_000
 HOUR = 60  # minutes
-PROPOSED = 8 * MIB  # per member and hour
-ACCEPTED = 2 * PROPOSED  # higher, since a leader may have missed some after a restart or a state sync
+PROPOSED = 8 * MIB  # the most bytes that a leader proposes per member and hour
+ACCEPTED = 2 * PROPOSED  # voters accept more, since a leader may undercount after a restart or a state sync
 EPOCH = 1 * MIB  # the charge for a new certificate or term: it starts an epoch, whose state is kept
 
 Added = tuple[SwarmId, int]
@@ -28,7 +28,7 @@ Row = tuple[int, bytes, int]  # minute, member, bytes
 
 
 def added_by(body: TxBody, size: int) -> Added | None:
-    """Return (member, bytes charged) for a transaction of `size` bytes; None if no member can repeat it at will."""
+    """Return (member, bytes charged) for a transaction of `size` bytes; None if members cannot repeat it at will."""
     match body:
         case ProposalTx(proposal=proposal):
             return SwarmId(peek_proposal(proposal).proposer), size

@@ -29,13 +29,13 @@ GRACE_MS = 30 * 24 * 3600 * 1000  # no member's certificate expires sooner after
 
 
 def govern(view: View, tx: GovernTx) -> tuple[Membership, GovernanceState]:
-    """The creator hands over to the queens that are ready."""
+    """Apply GOVERN: the creator hands governance to the queens that signed their support."""
     creator = view.genesis.creator
     return _handed_over(view, [creator, *(_supporter(view, statement) for statement in tx.supports)])
 
 
 def take_over(view: View, tx: TakeoverTx) -> tuple[Membership, GovernanceState]:
-    """Hand over without the lost creator, which becomes a learner like every member that is not ready.
+    """Apply TAKEOVER: hand governance to the supporting queens. The lost creator and the others become learners.
 
     The block's certificate, not this function, proves that the root keys agreed.
     """

@@ -25,7 +25,7 @@ from consensus.state import State
 from wire import cbor
 
 SPACING = 100  # heights from one checkpoint to the next
-_KEPT = 2  # checkpoints that are kept among those with enough blocks after them
+_KEPT = 2  # how many settled checkpoints are kept; a checkpoint settles when over `_LEAST` blocks follow it
 _LEAST = 8  # a gap of up to this many blocks is sent as blocks, not as a snapshot
 _CACHED = _KEPT + 1  # snapshots
 
@@ -77,7 +77,7 @@ class History:
         return self._path + self._blocks
 
     def tail(self, from_height: int) -> list[Record]:
-        """Consecutive blocks from `from_height` on, or from the first that there is."""
+        """Return the records of the consecutive part whose height is `from_height` or more."""
         return self._blocks[max(from_height - self.first, 0) :]
 
     @property
@@ -85,12 +85,12 @@ class History:
         return len(self._path) + len(self._blocks)
 
     def nth(self, position: int) -> Record:
-        """The block of the record at `position`, counted from 0, without a state."""
+        """Return the record at the zero-based `position`, without its snapshot."""
         behind = position - len(self._path)
         return Record(*(self._blocks[behind] if behind >= 0 else self._path[position])[:2])
 
     def at(self, height: int) -> Record | None:
-        """The block of `height`, if it is held in the consecutive part."""
+        """Return the record at `height`; None if it is outside the consecutive part."""
         return self._blocks[height - self.first] if self.first <= height <= self.height else None
 
     def up_to(self, height: int) -> list[Record]:
@@ -121,7 +121,7 @@ class CheckpointIndex:
         return twin
 
     def note(self, height: int, before: State, after: State, position: int, *, landed: bool) -> None:
-        """Index the block at `height`, whose record is at `position`. `landed`: it follows a whole snapshot."""
+        """Index the block at `height`, whose record is at `position`. Set `landed` if it follows a whole snapshot."""
         if after.epoch != before.epoch:
             self.turns.note(height, before.epoch, position, snapshot.encode(before, whole=False))
         if landed or (height > 1 and (height - 1) % self.spacing == 0):
@@ -139,7 +139,7 @@ class CheckpointIndex:
         return None if turn is None else snapshot.decode(self.turns.snapshot(turn), genesis, turn.epoch)[0]
 
     def newest(self, height: int) -> int | None:
-        """Return the height of the last checkpoint that has enough blocks after it, up to `height`."""
+        """Return the height of the last settled checkpoint (see `_KEPT`) in a chain whose head is at `height`."""
         return max(self._settled(height), default=None)
 
     def checkpoint(self, height: int) -> Checkpoint:
@@ -157,10 +157,10 @@ class CheckpointIndex:
         return raw
 
     def course(self, history: History, height: int, pass_not: int) -> list[Record]:
-        """Return the records from `height` to the last checkpoint up to `pass_not` that has enough blocks after it.
+        """Return the state sync records from `height` to the last settled checkpoint at or below `pass_not`.
 
-        Without such a checkpoint, return the epoch ends up to `pass_not` if this node lacks the next blocks, else
-        nothing. Return nothing if a snapshot is too large.
+        If there is no such checkpoint and this node lacks the blocks after `height`, return the epoch ends up to
+        `pass_not`. In all other cases, or if a snapshot is too large, return an empty list.
         """
         found = [at for at in self._settled(history.height) if height <= at <= pass_not]
         if not found:  # if the blocks are missing, at least lead towards `pass_not`
@@ -213,7 +213,7 @@ def _all_fit(steps: Iterable[Record]) -> bool:
 
 
 def bounded(records: Iterable[Record], max_bytes: int, most: int) -> list[Record]:
-    """The first of `records`, up to `max_bytes` and `most` of them, at least one."""
+    """Return the leading records that fit into `max_bytes`: at most `most`, and at least one."""
     found: list[Record] = []
     size = 0
     for record in records:

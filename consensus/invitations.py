@@ -24,7 +24,7 @@ _NEXT = SwarmId(bytes(16))  # a placeholder for the next joiner
 
 
 def brought_in(membership: Membership, swarm: SwarmId, creator: SwarmId) -> set[SwarmId]:
-    """Return `swarm` and all that it invited, directly or not. Past members count; the creator does not."""
+    """Return `swarm` and every swarm that it invited, directly or not: past members too, but never the creator."""
     guests: dict[SwarmId | None, list[SwarmId]] = {}
     for member in membership.everyone.values():
         guests.setdefault(member.inviter, []).append(member.swarm)
@@ -72,7 +72,7 @@ def without_vote(membership: Membership, inviter: SwarmId, creator: SwarmId) -> 
 def _first_of_group(membership: Membership, swarm: SwarmId, creator: SwarmId) -> SwarmId:
     """Return the root of `swarm`'s group: the member that the creator or a decision admitted.
 
-    A member that left and rejoined through its own guest forms a cycle. Any member of the cycle then serves.
+    A member that left and rejoined through its own guest forms a cycle. Then any member of the cycle is the root.
     """
     passed = {swarm}
     while True:

@@ -49,7 +49,7 @@ class MemberState(IntEnum):
 
 
 _GONE = (MemberState.LEFT, MemberState.EXPELLED)
-_RETURNS = (MemberState.LEARNER, MemberState.SUSPENDED, MemberState.TAKING_OVER)  # by proof of life alone
+_RETURNS = (MemberState.LEARNER, MemberState.SUSPENDED, MemberState.TAKING_OVER)  # need only a proof of life
 VOTING = (MemberState.ACTIVE, MemberState.TAKING_OVER)
 SILENT = (MemberState.SUSPENDED, MemberState.EXPIRED)  # these do not vote, but can count in the total
 SUSPENDED_COUNTS = 4  # up to so many members, the weight of a suspended one stays in the total
@@ -57,7 +57,7 @@ SUSPENDED_COUNTS = 4  # up to so many members, the weight of a suspended one sta
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Term:
-    """One queen generation of a swarm. Once it has ended, `close` is the (seq, hash) of its last valid batch."""
+    """One term of a swarm, with its queen. Once it has ended, `close` is the (seq, hash) of its last valid batch."""
 
     queen_key: PublicKey
     peer: PeerId
@@ -113,7 +113,7 @@ class Membership:
         return self._by_name.get(name)
 
     def by_peer(self, peer: PeerId) -> Member | None:
-        """The member whose current queen is `peer`."""
+        """Return the member whose current queen is `peer`, if any."""
         return self._by_peer.get(peer)
 
     def by_backup(self, peer: PeerId) -> Member | None:
@@ -255,7 +255,7 @@ class Membership:
 
     @staticmethod
     def _late_bump(member: Member, cert: MemberCert) -> RemoteError:
-        """Return the error for a bump to a used term: Stale if it was ordered, else a violation."""
+        """Return the error for a bump to a used term: Stale if this very bump is on the chain, else a violation."""
         detail = f"{member.name} is in term {member.term} already"
         known = member.terms.get(cert.term)
         ordered = known is not None and (known.queen_key, known.peer) == (cert.queen_key, cert.peer)
@@ -265,7 +265,7 @@ class Membership:
         return self._with(replace(self._require(swarm), state=state))
 
     def leave(self, swarm: SwarmId) -> Membership:
-        """Let a member leave. Raises Stale in quarantine, which it could escape by rejoining with a ticket."""
+        """Let a member leave. Raises Stale for a quarantined member, which could escape by rejoining by ticket."""
         if self._require(swarm).state is MemberState.QUARANTINED:
             raise Stale("a swarm in quarantine cannot leave: the members reinstate or expel it")
         return self.put(swarm, MemberState.LEFT)
@@ -298,7 +298,7 @@ class Membership:
         return member
 
     def _speaks_for(self, peer: PeerId) -> Member | None:
-        """The member whose queen or backup `peer` is."""
+        """Return the member that has `peer` as its queen or as a backup, if any."""
         return self.by_peer(peer) or self.by_backup(peer)
 
     def _check_nodes(self, cert: MemberCert) -> None:
@@ -330,7 +330,7 @@ class Membership:
         return replace(self, everyone=everyone).peaked()
 
     def peaked(self) -> Membership:
-        """Return a copy whose `peak` is at least `electorate`. Only a higher peak is hashed."""
+        """Return a copy whose `peak` is at least `electorate`. `peak` is hashed only if it exceeds `electorate`."""
         return replace(self, peak=max(self.peak, self.electorate))
 
 
@@ -347,7 +347,7 @@ def _next_term(member: Member, number: int, term: Term, close: tuple[int, bytes]
 
 
 def hash_of(membership: Membership) -> Digest:
-    """The hash of everything in `membership`.
+    """Hash all fields of `membership`.
 
     Values that most chains never have (a peak above the electorate, backups) are hashed only if present, so chains
     without them keep their hashes.

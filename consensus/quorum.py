@@ -20,7 +20,7 @@ SMALL_FEDERATION = 3  # up to so many members, a majority decides
 
 
 class QuorumSetting(StrEnum):
-    """The genesis parameter: choose by size, or insist on the Byzantine quorum at any size."""
+    """The genesis parameter `quorum`: AUTO picks the rule by member count; BYZANTINE always needs two thirds."""
 
     AUTO = "auto"
     BYZANTINE = "byzantine"
@@ -34,23 +34,23 @@ class QuorumName(StrEnum):
 
 
 def reaches_quorum(weight: int, total: int) -> bool:
-    """More than two thirds."""
+    """Return True if `weight` is more than two thirds of `total`."""
     return 3 * weight > 2 * total
 
 
 def reaches_weak_quorum(weight: int, total: int) -> bool:
-    """At least one third."""
+    """Return True if `weight` is at least one third of `total`."""
     return 3 * weight >= total
 
 
 def reaches_majority(weight: int, total: int) -> bool:
-    """More than half."""
+    """Return True if `weight` is more than half of `total`."""
     return 2 * weight > total
 
 
 @dataclass(frozen=True, slots=True)
 class QuorumRule:
-    """The rule of one epoch; `members` counts members in any state."""
+    """The quorum rule of one epoch. `members` is the number of members, whatever their state."""
 
     setting: QuorumSetting
     members: int
@@ -61,11 +61,11 @@ class QuorumRule:
         return QuorumName.MAJORITY if small else QuorumName.TWO_THIRDS
 
     def reached(self, weight: int, total: int) -> bool:
-        """Whether `weight` of `total` decides."""
+        """Return True if `weight` is a quorum of `total`."""
         return (reaches_majority if self.name is QuorumName.MAJORITY else reaches_quorum)(weight, total)
 
     def needed(self, total: int) -> int:
-        """The least weight of `total` that decides."""
+        """Return the smallest weight that is a quorum of `total`."""
         return total // 2 + 1 if self.name is QuorumName.MAJORITY else 2 * total // 3 + 1
 
 

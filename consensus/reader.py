@@ -13,7 +13,7 @@ from wire.ids import Digest, PeerId, PublicKey, SwarmId
 
 
 class Reader:
-    """A state with its genesis. It serves as the `KeyRing` of the replicated state."""
+    """Answers queries about a chain state and its genesis. It also serves as the `KeyRing` of `crdt.replica`."""
 
     genesis: Genesis
     state: State
@@ -89,7 +89,7 @@ class Reader:
         return self.state.membership.by_name(name)
 
     def queen_key(self, swarm: SwarmId, term: int) -> PublicKey | None:
-        """The key that signs for `swarm` in `term`, past members included."""
+        """Return the key that signs for `swarm` in `term`, even if the swarm is no longer a member."""
         member = self.state.membership.everyone.get(swarm)
         known = member.terms.get(term) if member else None
         return known.queen_key if known else None
@@ -102,13 +102,13 @@ class Reader:
 
 
 class HistoricalState(Reader):
-    """Answers the same queries for an earlier state of the chain."""
+    """A `Reader` for an earlier state of the chain."""
 
     def __init__(self, genesis: Genesis, state: State) -> None:
         self.genesis, self.state = genesis, state
 
 
 def alone(creator: Member, key: PublicKey, epoch: int) -> ValidatorSet:
-    """The creator as the only validator."""
+    """Return a validator set whose only validator is the creator, with `key`."""
     validator = Validator(swarm=creator.swarm, term=creator.term, key=key, weight=1)
     return ValidatorSet(epoch, (validator,), QuorumRule(QuorumSetting.AUTO, 1))

@@ -61,7 +61,7 @@ _Weight = Natural
 
 
 class TermSnapshot(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """One queen generation of a swarm."""
+    """One term of a swarm: its queen, and where its log ends."""
 
     term: Natural
     queen_key: Bytes32
@@ -146,7 +146,7 @@ class DirectiveSnapshot(Struct, frozen=True, array_like=True, forbid_unknown_fie
 
 
 class ChainSnapshot(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A whole state, or a light one, without outcomes."""
+    """A snapshot of the chain's state. In a light snapshot, `outcomes` is None."""
 
     quorum: QuorumSetting
     peak: Natural

@@ -202,7 +202,7 @@ class Step:
         if not voters.validators:
             raise ProtocolViolation("no voter would be left, so nothing could be decided any more")
         if not voters.is_quorum(voter.swarm for voter in voters.validators):
-            raise Stale(  # no offence: it may be valid on a node that is one block apart
+            raise Stale(  # no offence: a node that is one block ahead or behind may find it valid
                 "the remaining voters would have no quorum: first reinstate or expel suspended and expired members"
             )
 

@@ -15,7 +15,7 @@ from wire.types import ContentType
 
 
 class Statement(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """The first field of every statement. The envelope is bound to a federation too; this field is for readers."""
+    """The base of all signed statements. `federation` is for readers: the signature already binds the federation."""
 
     federation: Bytes32
 

@@ -27,7 +27,7 @@ from wire.ids import SwarmId
 from wire.types import ContentType
 
 ACCUSED_FOR_MS = 180_000  # the lifetime of an accusation, by block time
-FAILOVER_FOR_MS = 60_000  # its lifetime as the proof for a failover
+FAILOVER_FOR_MS = 60_000  # the lifetime of an accusation as the proof for a failover
 CLOCKS_APART_MS = 10_000  # how far a statement's time may be ahead of the block's
 
 

@@ -75,7 +75,7 @@ def _of_queens(chain: Reader, block: Block, verify: keys.Verify) -> tuple[Valida
 
 
 def roots(chain: Reader) -> ValidatorSet:
-    """Return the root keys of the members that have a vote, each with weight 1. More than two thirds decide."""
+    """Return a validator set of the voting members' root keys, each with weight 1. More than two thirds decide."""
     members = [member for member in chain.members() if member.certified_weight]
     return ValidatorSet(
         epoch=chain.epoch,

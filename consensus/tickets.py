@@ -27,7 +27,7 @@ PREFIX = "zm1"
 MAX_TICKET = 8 * KIB
 MAX_TEXT = 6_500  # characters; sixteen of the longest addresses need 6,200. Base58 decoding is quadratic
 MAX_PASTED = 8 * MAX_TEXT  # including the characters that mail and chat programs insert
-MAX_RELAYS = 4  # each takes the room of an address
+MAX_RELAYS = 4  # each relay takes the place of one address in a ticket
 _CHECKSUM = 4
 
 
@@ -88,7 +88,7 @@ def make_ticket(
     anchor: Anchor,
     relays: tuple[str, ...] = (),
 ) -> str:
-    """The text of a ticket; `seed` (32 bytes) and `ticket_id` (16) are fresh randomness."""
+    """Return the text of a new ticket. `seed` (32 bytes) and `ticket_id` (16 bytes) must be fresh random bytes."""
     ticket_key = keys.SigningKey(seed)
     grant = Grant(federation, ticket_id, ticket_key.public, expires_ms, inviter, inviter_term)
     sealed = cose.seal(ContentType.TICKET, cbor.encode_struct(grant), inviter_key, federation)
@@ -144,12 +144,12 @@ def parse_ticket(text: str) -> Ticket:
 
 
 def seal_join(ticket: Ticket, certificate: bytes) -> bytes:
-    """The joiner's proof that it holds the ticket, for this certificate."""
+    """Sign `certificate` with the ticket's key, to prove that the joiner holds the ticket."""
     return cose.seal(ContentType.JOIN, sha256(certificate), ticket.key, ticket.federation)
 
 
 def open_grant(raw: bytes, inviter_key: PublicKey, federation: bytes, verify: keys.Verify) -> Grant:
-    """The grant in `raw`, sealed by `inviter_key`; raises RemoteError."""
+    """Decode a grant, and verify that `inviter_key` signed it. Raises RemoteError."""
     envelope = cose.open_as(raw, ContentType.TICKET, federation, limit=MAX_TICKET, verify=verify)
     grant = cbor.decode_as(envelope.payload, Grant)
     if envelope.kid != inviter_key or grant.federation != federation:
@@ -158,7 +158,7 @@ def open_grant(raw: bytes, inviter_key: PublicKey, federation: bytes, verify: ke
 
 
 def peek_grant(raw: bytes) -> Grant:
-    """The grant in `raw`, unverified, to find out whose key must verify it; raises DecodeError."""
+    """Decode a grant unverified, to find out whose key must verify it. Raises DecodeError."""
     return cbor.decode_as(cose.parse(raw, MAX_TICKET).payload, Grant)
 
 

@@ -89,7 +89,7 @@ def apply(view: View, tx: TxBody) -> tuple[Membership, GovernanceState]:
 
 
 def new_queen_of(tx: TxBody, swarm: SwarmId, federation: bytes, verify: keys.Verify) -> PublicKey | None:
-    """The queen key of the term that `tx` starts for `swarm`, if it does that."""
+    """Return the new queen's key if `tx` starts a term for `swarm`, else None."""
     if not isinstance(tx, TermBumpTx):
         return None
     cert, _ = _open_bump(tx, federation, verify)
@@ -197,7 +197,7 @@ def _bump(view: View, tx: TermBumpTx) -> Membership:
 
 
 def _restore(view: View, tx: RestoreTx) -> tuple[Membership, GovernanceState]:
-    """Start a member's new term on one signature (`restorer`). Raise the rules version, so older nodes stop here."""
+    """Start a member's new term without a quorum. Bump the rules version, so that older nodes stop at this block."""
     standing = view.governed()
     restorer(view.voters, tx, view.federation, view.verify)
     version = RESTORED_ALONE if len(view.voters) == 1 else RESTORED_MEMBERS
@@ -230,7 +230,7 @@ def _open_bump(tx: TermBumpTx, federation: bytes, verify: keys.Verify) -> tuple[
 
 
 def _check_fenced(member: Member | None, signer: bytes, what: str) -> None:
-    """Raises Stale if a queen of an earlier term signed. That queen may not know yet that it was replaced."""
+    """Raises Stale if `signer` was the member's queen in an earlier term. It may not know that it was replaced."""
     earlier = () if member is None else (known for term, known in member.terms.items() if term < member.term)
     if any(known.queen_key == signer for known in earlier):
         raise Stale(f"{what} by a queen of the term before: another one speaks for the swarm since")
@@ -291,7 +291,7 @@ def _vote(view: View, tx: BallotTx) -> GovernanceState:
 
 
 def _check_voter(view: View, swarm: SwarmId, term: int, signer: bytes, what: str) -> None:
-    """Check that a voter of this epoch signed. A voter of an earlier or later epoch is Stale, which is no offence."""
+    """Check that a voter of this epoch signed. A voter of another epoch raises Stale, which is no offence."""
     voter = view.voters.validator(swarm)
     if voter is not None and (term, signer) == (voter.term, voter.key):
         return

@@ -121,7 +121,7 @@ class ValidatorSet:
     # certificates
 
     def certify(self, core: Core, signatures: Mapping[SwarmId, bytes]) -> bytes:
-        """A certificate from `signatures` on `core`, which reach a quorum."""
+        """Build a certificate from `signatures` on `core`. The signers must form a quorum."""
         chosen: list[int] = []
         weight = 0
         for position, validator in enumerate(self.validators):

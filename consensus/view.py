@@ -1,4 +1,4 @@
-"""The inputs for validating a transaction: the state before it and its block. This is not a PBFT view."""
+"""The inputs for validating a transaction: the previous state, and its block's time. This is not a PBFT view."""
 
 from __future__ import annotations
 

@@ -74,7 +74,7 @@ class Vote(Struct, frozen=True, array_like=True):
 
 
 class CertificateNews(Struct, frozen=True, array_like=True):
-    """The certificate of a quorum that voted in `phase`."""
+    """A message that carries the certificate of a quorum that voted in `phase`."""
 
     phase: Phase
     certificate: RawCertificate

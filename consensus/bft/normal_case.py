@@ -188,7 +188,7 @@ class NormalCase:
     def batch_deadline(self) -> Instant | None:
         """Return the time until which the leader waits for more transactions.
 
-        The ballots on a governance proposal take about one round to arrive. Waiting puts both into one block.
+        Ballots arrive about one round after their governance proposal. By waiting, the leader puts them in its block.
         """
         state = self._state
         oldest = state.pool.oldest()

@@ -47,7 +47,7 @@ class Pacemaker:
 
     @property
     def base(self) -> int:
-        """T0: the timeout of a view when none has failed since the last decision."""
+        """The base timeout T0, which applies if no view has failed since the last decision."""
         slowest = max(self._rounds, default=0)
         return max(self.scale * self._pace.floor, min(self.scale * self._pace.slow, _SLOWEST * slowest))
 

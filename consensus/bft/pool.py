@@ -20,7 +20,7 @@ from wire.errors import Overloaded, ProtocolViolation, RemoteError, Stale
 from wire.ids import Digest, SwarmId, sha256
 from wire.time import Instant
 
-MAX_ASIDE = 1024  # ballots without their proposal
+MAX_ASIDE = 1024  # the most ballots that may wait for their proposal
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +103,7 @@ class Pool:
             self._count(tx, decode_tx(tx), -1)
 
     def all(self) -> list[bytes]:
-        """Every transaction, the oldest first."""
+        """Return all pending transactions, oldest first."""
         return [waiting.tx for waiting in self._waiting.values()]
 
     def overdue(self, since: Instant) -> list[bytes]:

@@ -45,7 +45,7 @@ BODIES: dict[MessageType, type[msgspec.Struct]] = {
     MessageType.NEW_VIEW: NewView,
 }
 MESSAGES = frozenset(BODIES)
-REPEATS_PER_PAUSE = 4  # average receivers of a retransmission, among many voters
+REPEATS_PER_PAUSE = 4  # with many voters, a retransmission goes to this many of them on average
 FOR_ALL = frozenset(4**power for power in range(12))  # these retransmissions (1st, 4th, 16th…) go to all validators
 
 
@@ -202,7 +202,7 @@ class Replica:
 
     @property
     def _position(self) -> tuple[int, int, bool]:
-        """(decided height, view, whether it has started). Held messages are tried again only when this changes."""
+        """The triple (decided height, view, view has started). Held messages are retried only when it changes."""
         return self._state.chain.height, self._state.view, self._state.entered
 
     def _dispatch(self, sender: SwarmId, kind: MessageType, body: bytes, now: Instant, wall_ms: int) -> None:
@@ -258,7 +258,7 @@ class Replica:
     def _process_held(self, now: Instant, wall_ms: int) -> None:
         """Process the held messages again if the position has changed.
 
-        An invalid one is dropped without blame, because it was not sent for the current position.
+        An invalid message is dropped without blame, because it was not sent for the current position.
         """
         if self._judged_at == self._position:
             return
@@ -282,8 +282,8 @@ class Replica:
     def _repeat(self, now: Instant) -> None:
         """Retransmit this replica's messages when nothing has been decided for a while.
 
-        Also forward overdue transactions to the leader. Otherwise a replica with a transaction that no other has
-        would be the only one to time out, and the view would lose its vote.
+        Also forward overdue transactions to the leader. Otherwise a replica that alone knows a transaction would time
+        out alone and leave the view, which would then lack its vote.
 
         A VIEW_CHANGE can carry a block, and every replica sends one to every other. The leader needs it to start the
         view, and gets every retransmission. The others only count it, and get it at growing intervals. With many

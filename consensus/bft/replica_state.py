@@ -34,7 +34,7 @@ class ReplicaConfig:
 
     pace: TimeoutBounds = field(default_factory=TimeoutBounds)
     batch_delay: int = seconds(0.01)  # a leader waits at least this long for ballots
-    batch_patience: int = seconds(0.25)  # it waits one round if that is longer, but at most this long
+    batch_patience: int = seconds(0.25)  # a leader waits one round if that is longer, but at most this long
     repeat: int = seconds(0.5)  # the retransmission interval while nothing is decided
     submit_again: int = 16  # overdue transactions forwarded to the leader at a time
     clock_window_ms: int = WINDOW_MS  # allowed distance between a new block's time and the local wall clock
@@ -84,7 +84,7 @@ class ReplicaState:
         """Switch to the chain's current validator set. Messages of earlier epochs no longer count."""
         self.validators: ValidatorSet = self.chain.validators()
         seat = self.validators.validator(self.me)
-        # another key means that another node now votes for this swarm
+        # if the validator's key is not ours, another node now votes for this swarm
         self._seated = seat is not None and seat.key == self.rules.public
         self.rules.begin_epoch(self.validators.epoch)
         self.pacemaker.resize(len(self.validators))
@@ -129,7 +129,7 @@ class ReplicaState:
         return begun or len(self.pool) > 0 or self.chain.state.overdue(time_ms)
 
     def place(self, sender: SwarmId, epoch: int, height: int) -> bool:
-        """Whether a message is for the open height. If not, send blocks to `sender` or request blocks from it."""
+        """Return True if a message is for the open height. Otherwise send blocks to `sender`, or fetch from it."""
         if epoch < self.validators.epoch or height < self.height:
             self.serve(sender, min(height, self.chain.height))
             return False
@@ -139,7 +139,7 @@ class ReplicaState:
         return True
 
     def place_vote(self, sender: SwarmId, phase: Phase, core: Core) -> None:
-        """Call `place` for a vote, except for the first such vote of its sender at an adjacent height.
+        """Run the catch-up check (`place`) for a vote, unless it is its sender's first at an adjacent height.
 
         Rounds overlap. The last votes on a block arrive after its decision, and the first votes on the next block
         arrive before it. So at an adjacent height, only a retransmitted vote shows that one side is behind.

@@ -160,7 +160,7 @@ class ViewChangeRules:
 
 
 def weakest(changes: Sequence[Change], view: int, validators: ValidatorSet) -> int | None:
-    """Return the lowest requested view above `view`, if a weak quorum (f + 1) requests views above it."""
+    """Return the lowest requested view above `view`; None unless a weak quorum (f + 1) requests such views."""
     higher = [change for change in changes if change.header.new_view > view]
     if not higher or not validators.is_weak(change.swarm for change in higher):
         return None

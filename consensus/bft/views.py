@@ -3,9 +3,9 @@
     timeout, or a weak quorum of VIEW_CHANGE for higher views ──► persist a VIEW_CHANGE and send it to all
     a quorum of VIEW_CHANGE for one view ──► its leader sends NEW_VIEW ──► replicas recompute its plan, then enter
 
-A view change that reports a higher decided height counts only once this replica has those blocks. So a Byzantine one
-that reports blocks that do not exist never counts. A replica that restarts within a view resends its signed
-VIEW_CHANGE, and gets the NEW_VIEW in reply.
+A view change that reports a higher decided height counts only once this replica has those blocks. So a Byzantine
+view change that invents blocks never counts. A replica that restarts within a view resends its signed VIEW_CHANGE,
+and gets the NEW_VIEW in reply.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Views:
         self._change_rules = ViewChangeRules(state.validators, state.federation, state.verify)
         self._changes: dict[SwarmId, Change] = {}
         self.opening: bytes | None = None  # the current view's NEW_VIEW, for replicas that missed it
-        self._answered: dict[SwarmId, Instant] = {}  # the earliest time at which each peer gets it again
+        self._answered: dict[SwarmId, Instant] = {}  # when each peer may get the NEW_VIEW again
 
     def resume(self) -> None:
         """Restore this replica's own VIEW_CHANGE and NEW_VIEW after a restart."""

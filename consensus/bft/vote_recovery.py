@@ -1,8 +1,8 @@
 """Detects votes that this replica signed and that are missing from its journal.
 
 A disk that was rolled back, for example by a hypervisor, looks intact. Nothing on it shows that votes are missing, so
-the replica could vote twice. So each peer that connects sends back what the replica signed about undecided
-heights (HEARD). These carry the replica's signature and cannot be forged, so one unknown statement proves the loss.
+the replica could vote twice. So each peer that connects sends back the replica's statements about undecided heights
+(HEARD). They carry the replica's signature and cannot be forged, so one unknown statement proves the loss.
 Statements about decided heights or earlier epochs no longer bind the replica.
 """
 
@@ -19,7 +19,7 @@ _PHASES = {content.value: phase for phase, content in CONTENT.items()}
 
 
 def remembered(raw: bytes, rules: SafetyRules, chain: Chain, verify: keys.Verify) -> bool:
-    """Whether `rules` know the vote or view change `raw`, or it no longer binds this replica.
+    """Whether the vote or view change `raw` is in this replica's journal, or no longer binds the replica.
 
     A statement signed by another key, such as that of an earlier term, does not bind it.
 

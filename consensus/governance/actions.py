@@ -31,7 +31,7 @@ from wire import cbor, keys
 from wire.errors import DecodeError, ProtocolViolation, UsageError
 from wire.ids import SwarmId
 
-MAX_POSITIONS = 200  # details hold at most 1024 items
+MAX_POSITIONS = 200  # because the details of a proposal hold at most 1024 CBOR items
 _DAY_MS = 24 * 3600 * 1000
 # fields, and the rules versions that add them
 _LATER = {"with_invited": BOUND_INVITATIONS, "positions": WRITE_POLICY}
@@ -44,7 +44,7 @@ Duration = Annotated[int, Meta(ge=1, le=30 * _DAY_MS)]
 
 
 class Priority(StrEnum):
-    """How urgent something is."""
+    """The priority of an allocation, a task, a lease or a swarm."""
 
     LOW = "low"
     NORMAL = "normal"
@@ -285,7 +285,7 @@ ACTIONS: Mapping[str, Action] = {
 
 
 def check_details(subject: Subject, action: str, details: Mapping[str, object]) -> Details:
-    """Typed details; raises UsageError that names the field where they do not fit the action."""
+    """Validate an action's details, and return them as its dataclass. Raises UsageError that names the bad field."""
     row = ACTIONS.get(action)
     if row is None:
         raise UsageError(f"no action is called {action!r}: there are {', '.join(ACTIONS)}")
@@ -323,7 +323,7 @@ def _allowed_values(hint: Any) -> str:
 
 
 def read_details(subject: Subject, action: str, raw: bytes) -> Details:
-    """Typed details of a proposal as received; raises DecodeError where they do not fit the action."""
+    """Decode the details of a received proposal. Raises DecodeError if they do not fit the action."""
     details = cbor.decode(raw, MAX_DETAILS)
     if not isinstance(details, dict):
         raise DecodeError("the details of a proposal are a map")
@@ -369,7 +369,7 @@ def check_rules(body: ProposalBody, version: int) -> None:
 
 
 def parameter_changed(params: Params, change: SetParameter) -> Params:
-    """Return `params` with one changed. Raises UsageError, which names the parameter and its rule."""
+    """Return `params` with `change` applied. Raises UsageError, which names the parameter and its rule."""
     names = [name for name in Params.__struct_fields__ if name != "profile"]
     if change.name not in names:
         raise UsageError(

@@ -23,14 +23,14 @@ from wire import cbor
 from wire.ids import ZERO_DIGEST, Digest, SwarmId, tagged_hash
 
 BOUND_INVITATIONS = 2  # from this rules version on, a joiner starts with weight 0: see `consensus.invitations`
-RESTORED_MEMBERS = 3  # one of two voters can restore the other; doing so starts this version (`consensus.takeover`)
-RESTORED_ALONE = 4  # the only voter's root key can restore it; doing so starts this version
-WRITE_POLICY = 5  # `write: false` of a policy takes effect
+RESTORED_MEMBERS = 3  # the rules version after one of two voters restored the other (`consensus.takeover`)
+RESTORED_ALONE = 4  # the rules version after the only voter's root key restored it
+WRITE_POLICY = 5  # from this rules version on, `write: false` in a policy takes effect
 RULES = WRITE_POLICY  # the newest version of the federation's rules that this code knows
 _VOID = "void"
 MAX_OPEN = 1024
 MAX_OPEN_OF_ONE = 16
-MAX_OUTCOMES = 1024  # the newest; older ones are in the blocks
+MAX_OUTCOMES = 1024  # the state keeps the newest outcomes; older ones are only in the blocks
 MAX_DIRECTIVES = 4096
 MAX_PRIORITIES = 4096
 
@@ -90,17 +90,17 @@ def open_table(entries: Iterable[OpenProposal] = ()) -> Table[ProposalId, OpenPr
 
 
 def priority_table(entries: Iterable[tuple[tuple[str, str], str]] = ()) -> Table[tuple[str, str], str]:
-    """Priorities, by (kind, target)."""
+    """Return a table of priorities, keyed by (kind, target)."""
     return Table(_priority_row, entries)
 
 
 def directive_table(entries: Iterable[tuple[ProposalId, Directive]] = ()) -> Table[ProposalId, Directive]:
-    """Directives by proposal id, oldest first."""
+    """Return a table of directives, keyed by proposal id, oldest first."""
     by_time = sorted(entries, key=lambda entry: entry[1].time_ms)
     return Table(_directive_row, by_time)
 
 
-# The hashed rows of these tables. They are named functions because a state is copied together with them.
+# These functions give each table's hashed rows. They are not lambdas, because they are copied along with a state.
 
 
 def _open_row(_: ProposalId, entry: OpenProposal) -> object:

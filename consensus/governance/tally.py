@@ -1,4 +1,4 @@
-"""The tally: from the ballots on the chain to APPROVED, REJECTED, EXPIRED, or still open. Pure arithmetic.
+"""Counts a proposal's ballots, and decides whether it is APPROVED, REJECTED, EXPIRED or still open.
 
     APPROVED   approve > τ·W          REJECTED   approve + outstanding ≤ τ·W          else open, until the deadline
 
@@ -30,7 +30,7 @@ class Status(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tally:
-    """Weights by choice, out of `total`."""
+    """The voting weight behind each choice on a proposal, and the total weight of the voters."""
 
     approve: int
     reject: int
@@ -44,7 +44,7 @@ class Tally:
 
 
 def count(ballots: Mapping[SwarmId, Choice], voters: ValidatorSet, without: SwarmId | None = None) -> Tally:
-    """The weights behind each choice; `without` neither votes nor counts."""
+    """Sum the voters' weights for each choice. The member `without` is left out of the sums and of the total."""
     weights = dict.fromkeys(Choice, 0)
     total = voters.total
     for validator in voters.validators:
