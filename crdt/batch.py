@@ -84,7 +84,7 @@ class Batch:
 
 
 def build(header: Header, ops: bytes, key: keys.SigningKey) -> bytes:
-    """Seal `header` and put `ops` (already encoded) beside it."""
+    """Sign `header`, and encode it as a batch together with the already encoded `ops`."""
     envelope = cose.seal(ContentType.BATCH, cbor.encode_struct(header), key, header.federation)
     return cbor.encode([envelope, ops])
 
@@ -120,7 +120,7 @@ _parse_once = lru_cache(maxsize=64)(_parse)
 
 
 def parse_header(envelope: bytes) -> SignedHeader:
-    """The sealed header in `envelope`, unverified; raises DecodeError."""
+    """Parse a signed batch header without verifying it. Raises DecodeError."""
     parsed = cose.parse(envelope, MAX_HEADER)
     if parsed.content_type != ContentType.BATCH:
         raise DecodeError(f"{parsed.content_type} where a batch header belongs", Offence.PROTOCOL)

@@ -80,7 +80,7 @@ def id_of(name: str) -> bytes:
 
 
 def taken_of(counts: Iterable[Count]) -> PNCounter:
-    """Return the join of what all logs removed."""
+    """Return the join of the amounts that all logs removed from the counter."""
     taken = PNCounter()
     for count in counts:
         if _actors(count.taken):
@@ -89,7 +89,7 @@ def taken_of(counts: Iterable[Count]) -> PNCounter:
 
 
 def added_of(counts: Iterable[Count]) -> PNCounter:
-    """Return the join of what all logs added."""
+    """Return the join of the amounts that all logs added to the counter."""
     added = PNCounter()
     for count in counts:
         added = added.join(count.added)
@@ -97,7 +97,7 @@ def added_of(counts: Iterable[Count]) -> PNCounter:
 
 
 def total_of(counts: Iterable[Count]) -> int:
-    """The sum of what was added and not taken away."""
+    """Return the counter's value: the sum of all additions that no log has removed."""
     counts = list(counts)
     taken = taken_of(counts)
     return sum(_left(c.added.up, taken.up) - _left(c.added.down, taken.down) for c in counts)
@@ -108,7 +108,7 @@ def _left(added: GCounter, taken: GCounter) -> int:
 
 
 def _covers(added: PNCounter, taken: PNCounter, actor: Actor) -> bool:
-    """Whether no more was removed from `actor` than it added."""
+    """Return True if the amounts removed from `actor`'s totals do not exceed the amounts that it added."""
     sides = (added.up, taken.up), (added.down, taken.down)
     return all(took.totals[actor] <= own.totals[actor] for own, took in sides)
 

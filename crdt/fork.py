@@ -41,7 +41,7 @@ def build(one: bytes, other: bytes) -> bytes:
 
 
 def parse(raw: bytes) -> ForkProof:
-    """The proof in `raw`; raises RemoteError where the two headers do not contradict each other."""
+    """Parse a fork proof. Raises RemoteError unless its two headers contradict each other."""
     match cbor.decode(raw, MAX_PROOF):
         case [bytes() as one, bytes() as other] if one < other:
             first, second = batch.parse_header(one), batch.parse_header(other)

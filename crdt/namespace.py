@@ -23,7 +23,7 @@ from wire.ids import SwarmId
 
 @dataclass(frozen=True, slots=True)
 class Value:
-    """A value as read: its bytes, its origin, and whether its log turned out to be forked."""
+    """A value that was read: its bytes, the dot and stamp of its write, and whether its log has forked."""
 
     value: bytes
     dot: Dot
@@ -32,32 +32,32 @@ class Value:
 
 
 class Namespace:
-    """Reads over all owner logs."""
+    """Holds all owner logs, and reads each swarm's data across its terms."""
 
     def __init__(self) -> None:
         self.logs: dict[Author, OwnerLog] = {}
         self.dirty: dict[Author, None] = {}  # the logs that changed since their last snapshot
 
     def swarms(self) -> list[SwarmId]:
-        """Every swarm with a log, ascending."""
+        """Return the swarms that have a log, in ascending order."""
         return sorted({author.swarm: None for author in self.logs})
 
     def get(self, swarm: SwarmId, collection: str, key: str) -> Value | None:
-        """The register at (collection, key) in `swarm`'s namespace."""
+        """Return the value of the register at (collection, key) in `swarm`'s namespace, if any."""
         found = _newest(self._terms(swarm), key_path(collection, key))
         return None if found is None else _value(*found)
 
     def items(
         self, swarm: SwarmId, collection: str, prefix: str = "", after: str | None = None
     ) -> Iterator[tuple[str, Value]]:
-        """Registers of a collection whose key starts with `prefix` and sorts after `after`, ascending."""
+        """Yield a collection's registers whose key starts with `prefix` and sorts after `after`, in key order."""
         logs = self._terms(swarm)
         for key, _ in groupby(heapq.merge(*(log.keys(collection).matching(prefix, after) for log in logs))):
             if found := _newest(logs, key_path(collection, key)):
                 yield key, _value(*found)
 
     def elements(self, swarm: SwarmId, collection: str, key: str) -> list[bytes]:
-        """The elements of the set at (collection, key), ascending."""
+        """Return the sorted elements of the set at (collection, key)."""
         present: dict[bytes, None] = {}
         removed: dict[bytes, list[tuple[int, int, int]]] = {}  # by path, the dots that newer terms removed
         for log in self._terms(swarm):
@@ -75,7 +75,7 @@ class Namespace:
     def observed(
         self, author: Author, collection: str, key: str, element: bytes | None = None
     ) -> tuple[tuple[int, int, int], ...]:
-        """Dots of older terms that a removal by `author` must name."""
+        """Return the dots that older terms hold for this key or element. A removal by `author` must name them."""
         path = key_path(collection, key) if element is None else element_path(collection, key, element)
         older = [log for log in self._terms(author.swarm) if log.author.term < author.term]
         found = [decode_entry(log.entries[path], log.author.term) for log in older if path in log.entries]
@@ -86,7 +86,7 @@ class Namespace:
         )
 
     def _terms(self, swarm: SwarmId) -> list[OwnerLog]:
-        """The swarm's logs, newest term first."""
+        """Return the swarm's logs, newest term first."""
         authors = sorted((author for author in self.logs if author.swarm == swarm), reverse=True)
         return [self.logs[author] for author in authors]
 

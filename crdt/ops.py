@@ -71,7 +71,7 @@ ELEMENTS = (OpKind.ADD, OpKind.RM)
 
 
 class Op(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """[collection, key, kind, value or element, observed dots of older terms]."""
+    """One write to a log: [collection, key, kind, value or element, observed dots of older terms]."""
 
     collection: Annotated[str, Meta(min_length=1, max_length=MAX_COLLECTION)]
     key: Annotated[str, Meta(min_length=1, max_length=MAX_KEY)]
@@ -100,7 +100,7 @@ class _Entry(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
 
 
 def encode_op(op: Op) -> bytes:
-    """The bytes of `op`; raises ProposalTooLarge when it is over a limit."""
+    """Encode `op`. Raises ProposalTooLarge if it is over a size limit."""
     raw = cbor.encode_struct(op)
     size = len(op.key.encode())
     if not 0 < len(op.collection) <= MAX_COLLECTION:
@@ -176,7 +176,7 @@ def entry_digest(entry: bytes) -> bytes:
 
 
 def decode_entry(raw: bytes, term: int) -> Entry:
-    """The entry in `raw`, of the log of `term`; raises DecodeError."""
+    """Decode an entry of the log of `term`. Raises DecodeError."""
     entry = _fields(raw)
     return Entry(decode_op(entry.op), Dot(term, entry.seq, entry.index), entry.hlc)
 
@@ -187,7 +187,7 @@ def op_of(entry: bytes) -> bytes:
 
 
 def stamp_of(entry: bytes) -> int:
-    """Return the stamp, the third number, of an entry that was already validated."""
+    """Return the HLC stamp of an already validated entry, by reading its third CBOR number."""
     at = 1
     for _ in range(2):
         at += 1 + _NUMBER_SIZES.get(entry[at], 0)

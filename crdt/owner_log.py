@@ -40,7 +40,7 @@ class Limits:
 
     entries_per_owner: int = 10_000
     bytes_per_owner: int = 4 * 1024 * 1024
-    retained_bytes: int = 2 * 1024 * 1024  # of memory for recent batches, of all logs together
+    retained_bytes: int = 2 * 1024 * 1024  # the memory for the recent batches of all logs together
     owners: int = 4096  # logs, of all swarms together
     terms: int = 64  # logs that each swarm may have even when `owners` is reached
     future_ms: int = 5_000  # ignored; earlier releases had it
@@ -75,7 +75,7 @@ class OwnerLog:
         self.entries: dict[bytes, bytes] = {}
         self.trie = Trie()
         self.size = 0  # bytes of all entries
-        self.retained_bytes = 0  # of memory; the replica keeps the sum within its limit
+        self.retained_bytes = 0  # memory used by retained batches; the replica limits the sum
         self._limits = limits
         self._base: Head | None = None  # the head before the first retained batch
         self._retained: deque[Retained] = deque()
@@ -108,7 +108,7 @@ class OwnerLog:
         return 4 * len(self.entries) > 3 * limits.entries_per_owner or 4 * self.size > 3 * limits.bytes_per_owner
 
     def keys(self, collection: str) -> SortedKeys:
-        """The keys of the registers of a collection, with those that hold a tombstone."""
+        """Return the keys of a collection's registers, including keys that hold only a tombstone."""
         if collection not in self._keys:
             ops = (decode_op(op_of(entry)) for entry in self.entries.values())
             self._keys[collection] = SortedKeys(
@@ -117,7 +117,7 @@ class OwnerLog:
         return self._keys[collection]
 
     def batches_from(self, seq: int) -> Iterator[bytes]:
-        """Retained batches from `seq` on, oldest first; the caller has checked `first_retained`."""
+        """Yield the retained batches from `seq` on, oldest first. The caller must check `first_retained`."""
         skip = max(seq - self.first_retained, 0)
         for index in range(skip, len(self._retained)):
             yield self._retained[index].raw
@@ -134,7 +134,7 @@ class OwnerLog:
     # writing
 
     def preview(self, ops: Sequence[bytes], seq: int, hlc: int) -> Digest:
-        """The state root after `ops`; changes nothing. Raises ProtocolViolation when over quota."""
+        """Return the state root that `ops` would lead to, and change nothing. Raises ProtocolViolation over quota."""
         undo = self._change(ops, seq, hlc)
         root = self.trie.root
         self._put(undo)
@@ -186,7 +186,7 @@ class OwnerLog:
         self.entries, self.trie, self.size = {}, Trie(), 0
 
     def install(self, head: Head, entries: dict[bytes, bytes], trie: Trie) -> None:
-        """Replace everything by a verified snapshot."""
+        """Replace this log's head and entries by a verified snapshot."""
         assert trie.root == head.root, "a snapshot is verified before it is installed"
         self.head, self._base = head, head
         self.entries, self.trie, self._keys = entries, trie, {}
@@ -195,7 +195,7 @@ class OwnerLog:
         self.retained_bytes = 0
 
     def forget(self, keep_bytes: int, acked: int = 0) -> None:
-        """Drop the oldest retained batches: those up to `acked`, and those over `keep_bytes` in all."""
+        """Drop the retained batches up to `acked`. Then drop the oldest until at most `keep_bytes` remain."""
         while self._retained and (self.retained_bytes > keep_bytes or self.first_retained <= acked):
             first = self._retained.popleft()
             self.retained_bytes -= first.size

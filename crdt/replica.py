@@ -34,7 +34,7 @@ class KeyRing(Protocol):
     """The membership data that a replica needs about authors."""
 
     def queen_key(self, swarm: SwarmId, term: int) -> PublicKey | None:
-        """The key that signs for `swarm` in `term`; None when the chain here names none (yet)."""
+        """Return the key that signs for `swarm` in `term`; None if the local chain does not know one yet."""
         ...
 
     def close_of(self, swarm: SwarmId, term: int) -> tuple[int, bytes] | None:
@@ -71,7 +71,7 @@ class Row(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Receipt:
-    """The outcome for one batch or proof; FORKED carries the proof."""
+    """The result of receiving one batch or fork proof. `proof` is set if the status is FORKED."""
 
     status: ReceiptStatus
     author: Author
@@ -103,7 +103,7 @@ class Replica(Namespace):
     # writing
 
     def compose(self, author: Author, ops: Sequence[Op], hlc: int, key: keys.SigningKey) -> bytes:
-        """Sign and apply the next batch of our own log; the bytes to persist and send.
+        """Sign and apply the next batch of our own log. Return its bytes, which the caller persists and sends.
 
         Raises:
             UsageError: an op or the batch is over a limit, or the quota is used up; nothing changed.
@@ -140,7 +140,7 @@ class Replica(Namespace):
         self._trim_retained()
 
     def _trim_retained(self) -> None:
-        """Trim the log that retains the most first, so that a busy writer cannot evict a quiet one's batches."""
+        """Limit the retained batches. Trim the largest log first, so a busy log cannot evict a quiet one's."""
         while sum(map(_RETAINED, self.logs.values())) > self.limits.retained_bytes:
             largest = max(self.logs.values(), key=_RETAINED)
             largest.forget(largest.retained_bytes - 1)
@@ -186,7 +186,7 @@ class Replica(Namespace):
         return None
 
     def _compare(self, log: OwnerLog | None, signed: batches.SignedHeader) -> Receipt:
-        """Compare a verified header with the held one at its seq. It is a duplicate, or it proves a fork."""
+        """Compare a verified header with ours at the same seq, and report a duplicate or a fork."""
         assert log is not None, "a held sequence number means a log"
         author, seq = signed.author, signed.header.seq
         mine = log.head_at(seq)
@@ -213,7 +213,7 @@ class Replica(Namespace):
         return Receipt(ReceiptStatus.FORKED, author, proof.seq, raw)
 
     def _cuts_more(self, author: Author, known: int, seq: int) -> bool:
-        """Whether a fork at `seq`, below the `known` one, removes batches that are held here.
+        """Whether a fork at `seq` is earlier than the `known` fork, and would remove batches that this node holds.
 
         Other proofs are useless, and a malicious author could sign one for every seq that its log never had.
         """
@@ -223,7 +223,7 @@ class Replica(Namespace):
     # where logs end
 
     def cut_of(self, author: Author) -> int | None:
-        """Return the last valid batch: before any fork, and within the term's close. None if the log has no end."""
+        """Return the seq of a log's last valid batch, as set by a fork or its term's end; None if neither applies."""
         proof, close = self.proofs.get(author), self.key_ring.close_of(*author)
         ends = [] if proof is None else [fork.parse(proof).seq - 1]
         return min(ends if close is None else [*ends, close[0]], default=None)
@@ -256,7 +256,7 @@ class Replica(Namespace):
         return log.head if log else None
 
     def root(self) -> Digest:
-        """The hash of all rows: equal on two nodes iff they hold the same."""
+        """Return the hash of the version vector. It is equal on two nodes exactly if they hold the same logs."""
         if self._root is None:
             self._root = tagged_hash("zenmesh/federation", b"".join([part for _, part in self._vector().values()]))
         return self._root
@@ -274,7 +274,7 @@ class Replica(Namespace):
         return (cut is None or seq <= cut) and (log.stranded or seq > log.seq)
 
     def install(self, author: Author, log: OwnerLog) -> None:
-        """Replace one author's log by a verified one (from a snapshot)."""
+        """Replace `author`'s log by a verified log from a snapshot."""
         self.logs[author] = log
         self.shared.relist(log)
         self._changed(author)
@@ -292,16 +292,16 @@ class Replica(Namespace):
         return OwnerLog(author, self.limits)
 
     def verify_fork(self, proof: fork.ForkProof) -> bool:
-        """True for an authentic proof; False when its author is unknown here. Raises BadSignature when forged."""
+        """Verify a fork proof's signatures. Return False if its author is unknown. Raises BadSignature if forged."""
         return self.verify_header(proof.first) and self.verify_header(proof.second)
 
     def verify_head(self, envelope: bytes) -> batches.SignedHeader | None:
-        """An authentic header; None when its author is unknown here. Raises RemoteError when forged."""
+        """Parse and verify a header. Return None if its author is unknown. Raises RemoteError if it is forged."""
         signed = batches.parse_header(envelope)
         return signed if self.verify_header(signed) else None
 
     def verify_header(self, signed: batches.SignedHeader) -> bool:
-        """True for an authentic header; False when its author is unknown here. Raises BadSignature when forged."""
+        """Verify a header's signature. Return False if its author is unknown. Raises BadSignature if it is forged."""
         key = self.key_ring.queen_key(*signed.author)
         if key is None:
             return False

@@ -11,7 +11,7 @@ in whatever order the logs arrived:
 
 Writes are ordered by the batch's stamp, then by swarm. A writer picks a stamp above all that it sees at the key, so
 the last writer wins whatever its term or clock. A writer whose clock was ahead records a correction in its log
-(`crdt.clock_corrections`). Until then, its writes from the future of the local clock are ignored.
+(`crdt.clock_corrections`). Until then, readers ignore its writes whose stamps are ahead of their own clocks.
 
 An RM or DEL stays as a tombstone while other logs hold entries that it hides. Its `observed` names their dots.
 Removing a whole set is one PUT in `shared-set`, which records how far the remover saw each log. Unseen additions
@@ -186,12 +186,12 @@ class Shared:
         return None if self.value(key, latest) is None else Kind.VALUE
 
     def value(self, key: str, latest: int = _EVER) -> bytes | None:
-        """The value that was written last."""
+        """Return the value that was last written at `key`; None if there is none or it was deleted."""
         newest = _newest(self._entries_at(key, (VALUES, None)), latest)
         return None if newest is None else newest.value
 
     def elements(self, key: str, latest: int = _EVER) -> list[bytes]:
-        """The elements of the set, ascending."""
+        """Return the sorted elements of the set at `key`."""
         return sorted(self._elements(key, latest))
 
     def count(self, key: str) -> int:
@@ -210,13 +210,13 @@ class Shared:
                 yield element
 
     def _clears(self, key: str, latest: int) -> list[SlotEntry]:
-        """The removals of the whole set."""
+        """Return the entries that remove the whole set at `key`."""
         return [one for one in self._entries_at(key, (SETS, None)).values() if one.stamp.hlc <= latest]
 
     # writing
 
     def newest(self, ops: Iterable[Op], latest: int) -> int:
-        """Return the largest stamp in the slots that `ops` write. Their stamp must be larger to take effect."""
+        """Return the largest stamp in the slots that `ops` write. The ops take effect only with a larger stamp."""
         return max((self._newest_at(op, latest) for op in ops if op.collection in _COLLECTIONS), default=0)
 
     def _newest_at(self, op: Op, latest: int) -> int:
@@ -247,7 +247,7 @@ class Shared:
         return tuple((one.stamp.term, one.stamp.seq, one.stamp.place) for one in newest)
 
     def clear(self, key: str) -> bytes:
-        """Return the value that removes a whole set: the last observed position of each log in it."""
+        """Return the PUT value that clears the set at `key`: the last position that this node saw of each log."""
         seen: dict[Author, tuple[int, int]] = {}
         for (collection, element), entries in self._slots(key).items():
             if collection == SETS and element is not None:
@@ -260,7 +260,7 @@ class Shared:
     ) -> bytes:
         """Return `author`'s counter entry after adding `amount` at `stamp`.
 
-        `before` is its entry in a batch that is not written yet. A known, non-empty `id_` changes nothing.
+        `before` is the author's entry in a batch that is not written yet. An `id_` that was used before adds nothing.
 
         Raises:
             UsageError: the total exceeds 63 bits.
@@ -283,7 +283,7 @@ class Shared:
     # garbage collection
 
     def waste(self, author: Author, latest: int) -> Iterator[Op]:
-        """Yield ops that delete `author`'s entries that neither show nor hide anything."""
+        """Yield ops that delete those of `author`'s entries that have no effect on any visible value."""
         for key in dict.fromkeys([*self._keys, *self._undecoded]):
             for (collection, element), entries in self._slots(key).items():
                 if author in entries and self._redundant(author, key, (collection, element), latest):

@@ -25,7 +25,7 @@ from wire import cbor
 from wire.errors import BadSignature, Offence
 from wire.ids import SwarmId
 
-MAX_SNAPSHOT = 1 << 32  # bytes; on disk only, where quotas have bounded it already
+MAX_SNAPSHOT = 1 << 32  # bytes; snapshots are read only from disk, and quotas already bound their size
 
 
 class _Blob(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -76,7 +76,7 @@ def load_snapshot(replica: Replica, raw: bytes) -> Author:
 
 @dataclass(frozen=True, slots=True)
 class _State:
-    """Entries by path and their trie, which leads to the root that the header signs."""
+    """A log's state: a signed header, the entries by path, and their trie, whose root must match the header."""
 
     signed: SignedHeader
     entries: dict[bytes, bytes]
@@ -92,7 +92,7 @@ def _verified(replica: Replica, author: Author, envelope: bytes, entries: Iterab
 
 
 def trie_of(entries: dict[bytes, bytes]) -> Trie:
-    """The trie over entries by path."""
+    """Build the Merkle trie of `entries`, which are keyed by path."""
     return Trie((path, entry_digest(entry)) for path, entry in entries.items())
 
 

@@ -16,7 +16,7 @@ class SortedKeys:
         self._keys[bisect_left(self._keys, key) : bisect_right(self._keys, key)] = [key] if present else []
 
     def matching(self, prefix: str, after: str | None = None) -> Iterator[str]:
-        """The keys that begin with `prefix` and sort after `after`, ascending."""
+        """Yield the keys that begin with `prefix` and sort after `after`, in ascending order."""
         keys = self._keys
         at = max(bisect_left(keys, prefix), 0 if after is None else bisect_right(keys, after))
         while at < len(keys) and (key := keys[at]).startswith(prefix):

@@ -1,4 +1,4 @@
-"""A 16-ary hash-prefix Merkle trie: a short digest of a large map, and a map of where two maps differ.
+"""A 16-ary Merkle trie over hash prefixes. It gives a large map a short digest, and finds where two maps differ.
 
 Keys are 32-byte paths (hashes of entry addresses), values 32-byte digests of entries. A node that holds at most
 `SPLIT` entries is a bucket; a larger one has 16 children by the next nibble of the path, down to `MAX_DEPTH`
@@ -51,20 +51,20 @@ class Inner:
 
 
 def hash_of(node: Bucket | Inner) -> bytes:
-    """The hash of a node as `Trie.below` shows it."""
+    """Hash a node that is in the form that `Trie.below` returns."""
     if isinstance(node, Inner):
         return sha256(_NODE + b"".join(node.children)).digest()
     return _bucket_hash(b"".join([path + digest for path, digest in node.entries]))
 
 
 def nibble(path: bytes, depth: int) -> int:
-    """The nibble of `path` that leads from `depth` to `depth + 1`."""
+    """Return the nibble of `path` that selects the child of a node at `depth`."""
     byte = path[depth >> 1]
     return byte & 15 if depth & 1 else byte >> 4
 
 
 class _Branch:
-    """An inner node, with the hashes of its children as far as they are known (else empty)."""
+    """An inner node. `hashes` caches the hash of each child; b"" means that it is not computed yet."""
 
     __slots__ = ("children", "hashes", "size")
 
@@ -81,7 +81,7 @@ _Node = _Branch | bytes  # a bucket is its records, one after another
 
 
 class Trie:
-    """A mutable trie. `root` is a value: two tries with equal entries have equal roots."""
+    """A mutable Merkle trie. Two tries with equal entries have equal roots."""
 
     __slots__ = ("_root", "_root_hash")
 
@@ -95,13 +95,13 @@ class Trie:
 
     @property
     def root(self) -> Digest:
-        """The hash of everything."""
+        """The root hash, which covers all entries."""
         if self._root_hash is None:
             self._root_hash = _hash(self._root)
         return Digest(self._root_hash)
 
     def get(self, path: bytes) -> bytes | None:
-        """The digest at `path`."""
+        """Return the digest at `path`, if any."""
         node, depth = self._root, 0
         while isinstance(node, _Branch):
             node, depth = node.children[nibble(path, depth)], depth + 1
@@ -111,11 +111,11 @@ class Trie:
         self.update({path: digest})
 
     def remove(self, path: bytes) -> None:
-        """Take `path` out, if it is there."""
+        """Remove `path` if it is present."""
         self.update({path: None})
 
     def update(self, changes: Mapping[bytes, bytes | None]) -> None:
-        """Set the digests at many paths; None takes a path out."""
+        """Set the digests at many paths. A digest of None removes its path."""
         records = [path if digest is None else path + digest for path, digest in changes.items()]
         self._root = _changed(self._root, records, 0)
         self._root_hash = None
@@ -132,12 +132,12 @@ class Trie:
         return hash_of(self.below(prefix))
 
     def under(self, prefix: Prefix) -> Iterator[tuple[bytes, bytes]]:
-        """Entries below `prefix`, ascending by path."""
+        """Yield the (path, digest) pairs whose path starts with `prefix`, in path order."""
         node, depth = self._descend(prefix)
         yield from (item for item in _walk(node, depth, b"") if _under(item[0], prefix, depth))
 
     def walk(self, after: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Entries ascending by path, those beyond `after` only."""
+        """Yield the (path, digest) pairs whose path sorts after `after`, in path order."""
         yield from _walk(self._root, 0, after)
 
     def copy(self) -> Trie:
@@ -178,7 +178,7 @@ def _walk(node: _Node, depth: int, after: bytes) -> Iterator[tuple[bytes, bytes]
 
 
 def _built(records: list[bytes], depth: int) -> _Node:
-    """The node over `records`, which ascend."""
+    """Build the subtree that holds the sorted `records`."""
     if len(records) <= SPLIT or depth == MAX_DEPTH:
         return b"".join(records)
     children: list[_Node] = [b""] * FANOUT
@@ -188,7 +188,7 @@ def _built(records: list[bytes], depth: int) -> _Node:
 
 
 def _changed(node: _Node, changes: list[bytes], depth: int) -> _Node:
-    """`node` after `changes`: records to set, and bare paths to take out."""
+    """Return `node` with `changes` applied. A full record sets an entry, and a bare path removes one."""
     if not isinstance(node, _Branch):
         return _built(_merged(node, changes), depth)
     children, hashes = node.children, node.hashes
@@ -203,7 +203,7 @@ def _changed(node: _Node, changes: list[bytes], depth: int) -> _Node:
 
 
 def _merged(bucket: bytes, changes: list[bytes]) -> list[bytes]:
-    """The records of a bucket after `changes`, ascending."""
+    """Return the sorted records of `bucket` with `changes` applied."""
     latest = {bucket[at : at + _PATH]: bucket[at : at + _RECORD] for at in range(0, len(bucket), _RECORD)}
     for change in changes:
         latest[change[:_PATH]] = change
@@ -211,7 +211,7 @@ def _merged(bucket: bytes, changes: list[bytes]) -> list[bytes]:
 
 
 def _by_nibble(records: list[bytes], depth: int) -> dict[int, list[bytes]]:
-    """`records` by their nibble at `depth`."""
+    """Group `records` by their nibble at `depth`."""
     parts: dict[int, list[bytes]] = {}
     at, shift = depth >> 1, 0 if depth & 1 else 4
     for record in records:

@@ -14,7 +14,7 @@ from crdt.owner_log import OwnerLog
 
 
 class ForkSearch:
-    """Searches downwards from one differing pair."""
+    """A binary search for the first differing batch, below a batch that is known to differ."""
 
     def __init__(self, log: OwnerLog, differing: SignedHeader) -> None:
         self.author = log.author
@@ -23,7 +23,7 @@ class ForkSearch:
         self._found = differing
 
     def next_seq(self) -> int | None:
-        """The batch whose header is needed next; None when the place is found."""
+        """Return the seq of the next header to request from the peer; None once the fork is found."""
         while self._low < self._found.header.seq:
             middle = (self._low + self._found.header.seq) // 2
             if self._log.head_at(middle) is not None:
@@ -40,7 +40,7 @@ class ForkSearch:
             self._found = signed
 
     def proof(self) -> bytes | None:
-        """The proof of the fork; None when our own log was cut meanwhile."""
+        """Return the proof of the fork; None if our own log was cut during the search."""
         mine = self._log.head_at(self._found.header.seq)
         if mine is None or mine.hash == self._found.hash:
             return None

@@ -59,8 +59,8 @@ class Hello(Struct, frozen=True, array_like=True):
 class Want(Struct, frozen=True, array_like=True):
     """A request for the batches of one log after batch `seq`, whose hash is `hash`.
 
-    If those batches are not retained, or `seq` is 0 and `anew` is set, the answer is the signed head. With `stream`,
-    the entries after the path `after` follow it.
+    If those batches are not retained, or `seq` is 0 and `anew` is set, the peer answers with the log's signed head.
+    If `stream` is set, it then sends the entries after the path `after`.
     """
 
     swarm: Bytes16
@@ -77,20 +77,20 @@ class Want(Struct, frozen=True, array_like=True):
 
 
 class Wants(Struct, frozen=True, array_like=True):
-    """SYNC_WANT."""
+    """SYNC_WANT: requests for the logs in which the receiver is ahead."""
 
     wants: Annotated[tuple[Want, ...], Meta(max_length=MAX_ROWS)]
 
 
 class Batches(Struct, frozen=True, array_like=True):
-    """SYNC_BATCHES: batches in log order, and how many wants are answered in full with this message."""
+    """SYNC_BATCHES: batches in log order. `answered` is the number of wants that this message completes."""
 
     batches: Annotated[tuple[bytes, ...], Meta(max_length=1024)]
     answered: Natural
 
 
 class Snapshot(Struct, frozen=True, array_like=True):
-    """SYNC_SNAPSHOT: the signed head of a log, how many entries belong to it, and whether they follow."""
+    """SYNC_SNAPSHOT: the signed head of a log, its number of entries, and whether the entries follow as a stream."""
 
     head: Envelope
     entries: Natural
@@ -112,9 +112,9 @@ class Entries(Struct, frozen=True, array_like=True):
 
 
 class TreeRequest(Struct, frozen=True, array_like=True):
-    """SYNC_TREE_REQUEST: the trie nodes at `prefixes`, and the entries at `paths`, of a log at `seq`.
+    """SYNC_TREE_REQUEST: asks for the trie nodes at `prefixes` and the entries at `paths` of a log at `seq`.
 
-    A log that has moved on is answered with SYNC_SNAPSHOT, its new head.
+    If the log has grown past `seq`, the peer answers with its new head in a SYNC_SNAPSHOT.
     """
 
     swarm: Bytes16
@@ -174,7 +174,7 @@ class HeaderRequest(Struct, frozen=True, array_like=True):
 
 
 class HeaderReply(Struct, frozen=True, array_like=True):
-    """SYNC_HEADER: the sealed header of batch `seq`, null when it is not known any more. `answered` as in batches."""
+    """SYNC_HEADER: the signed header of batch `seq`, or None if it was dropped. `answered` is as in `Batches`."""
 
     swarm: Bytes16
     term: Natural

@@ -9,8 +9,8 @@ Each row of the peer's version vector that is ahead of ours becomes a want. An a
 A header that conflicts with ours starts a search for the fork (`crdt.sync.fork_search`). Staged entries outlive the
 session, so an interrupted full sync resumes.
 
-Concurrent sessions divide the work (`crdt.sync.shares`). Each requests only logs that no other is fetching: all that
-merely grew, and a portion of those that are missing entirely. When these have arrived, it requests the next portion.
+Concurrent sessions divide the work (`crdt.sync.shares`). A session requests only logs that no other is fetching: all
+that this node has in part, and a portion of those that it lacks entirely. When they arrive, it requests more.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ MAX_RETARGETS = 16  # per repair: a log that grows faster than it is compared is
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BatchAccepted:
-    """A batch was verified and applied: persist it."""
+    """A batch was verified and applied. The caller must persist it."""
 
     author: Author
     seq: int
@@ -63,7 +63,7 @@ class BatchAccepted:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SnapshotInstalled:
-    """A whole log was verified and replaced: persist `blob`, its snapshot."""
+    """A whole log was verified and replaced. The caller must persist its snapshot, `blob`."""
 
     author: Author
     seq: int
@@ -72,7 +72,7 @@ class SnapshotInstalled:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ForkFound:
-    """An author's log has forked: persist and gossip the proof in `receipt`."""
+    """An author's log has forked. The caller must persist and gossip the proof in `receipt`."""
 
     receipt: Receipt
 
@@ -130,12 +130,12 @@ class Puller:
 
     @property
     def done(self) -> bool:
-        """Nothing is awaited from the peer."""
+        """Whether this node has nothing left to request from the peer, and awaits no answer."""
         return self._idle and not self._ahead and not self._outgoing
 
     @property
     def _idle(self) -> bool:
-        """Everything that was asked for is answered."""
+        """Whether the peer has answered all requests so far."""
         searching = self._search is not None or self._conflicts
         return not (self._unanswered or self._stream or self._repairs or searching)
 
@@ -156,7 +156,7 @@ class Puller:
     # comparing
 
     def compare(self, rows: Sequence[VectorRow]) -> None:
-        """Compare the peer's version vector with ours. Send the fork proofs that it lacks, and note what we lack."""
+        """Compare the peer's version vector with ours. Queue the fork proofs that it lacks; note the logs we lack."""
         theirs = {(row.swarm, row.term): row for row in rows}
         for author, proof in self._replica.proofs.items():
             row = theirs.get(author)

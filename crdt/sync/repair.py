@@ -72,11 +72,11 @@ class Repair:
 
     @property
     def complete(self) -> bool:
-        """Nothing is left to fetch: `result` leads to the target's root."""
+        """Whether all differences have been fetched, so that `result` has the target's root."""
         return not self._unseen and not self._missing
 
     def result(self) -> dict[bytes, bytes]:
-        """The entries of the target, by path."""
+        """Return the entries of the target state, by path."""
         merged = self._base | self._fetched
         for path in self._dropped:
             del merged[path]
@@ -85,7 +85,7 @@ class Repair:
     # answers
 
     def on_tree(self, tree: Tree) -> None:
-        """Handle the requested nodes. Raises ProtocolViolation if they are others, or have the wrong hashes."""
+        """Handle received trie nodes. Raises ProtocolViolation if they were not requested, or have wrong hashes."""
         prefixes, paths = self._asked
         if [node.prefix for node in tree.nodes] != [bytes(prefix) for prefix in prefixes]:
             raise ProtocolViolation("a tree answer that does not match the request")

@@ -37,7 +37,7 @@ from crdt.sync.messages import (
 from crdt.trie import Bucket, Trie
 from wire.errors import Offence, ProtocolViolation
 
-SMALL_STATE = 64 * 1024  # bytes: batches up to this are never worth a snapshot
+SMALL_STATE = 64 * 1024  # bytes; batches up to this total are always sent as batches, not as a snapshot
 MAX_WANTS = 2 * MAX_ROWS
 MAX_REQUESTS = 64  # header and tree requests waiting
 MAX_PINNED = 4  # states
@@ -129,7 +129,7 @@ class Server:
     # wants
 
     def _answer_wants(self) -> None:
-        """Send one message of batches for as many wants as fit. A want that batches cannot answer goes alone."""
+        """Answer as many wants as fit into one message of batches. A want that batches cannot answer goes alone."""
         batches: list[bytes] = []
         size, answered, self._again = 0, self._again, 0
         while self._wants and size < DATA_BYTES:
@@ -238,7 +238,7 @@ class Server:
 
 
 def _take(log: OwnerLog, first: int, room: int) -> tuple[list[bytes], bool]:
-    """Retained batches from `first` on, up to `room` bytes and at least one; True when that is all of them."""
+    """Return the batches from `first` on that fit into `room` bytes (at least one), and whether none is left."""
     taken: list[bytes] = []
     for batch in log.batches_from(first):
         if taken and room < len(batch):

@@ -89,7 +89,7 @@ class SyncSession:
 
     @property
     def finished(self) -> bool:
-        """Both sides have what they wanted."""
+        """Whether both sides have received everything that they requested."""
         return self._bye_sent and self._bye_received
 
     @property
@@ -132,7 +132,7 @@ class SyncSession:
         return message
 
     def receive_message(self, code: int, payload: bytes, wall_ms: int = 0) -> list[SyncEvent]:
-        """Take one message of the peer, and return what to persist. `wall_ms` is ignored; earlier releases had it.
+        """Handle a peer's message, and return the events to persist. `wall_ms` is ignored; older releases used it.
 
         Raises:
             RemoteError: the peer lied or broke the protocol. The replica holds nothing unverified; drop the session.
@@ -146,7 +146,7 @@ class SyncSession:
         return []
 
     def _hello(self) -> bytes:
-        """Build our HELLO. An answering one omits the live logs for which the peer sent the same row."""
+        """Build our HELLO. If it answers the peer's HELLO, it omits the live logs whose rows match the peer's."""
         rows = self._replica.rows()
         if self._told:
             rows = [row for row in rows if row.flag is not Flag.LIVE or row[:5] not in self._told]
@@ -162,7 +162,7 @@ class SyncSession:
 
     def _on_hello(self, hello: Hello) -> None:
         if hello.nonce == self._peer_nonce or hello.answers not in (0, self._nonce):
-            return  # heard already, or the answer to a session that we started over
+            return  # a duplicate, or the answer to a session that we have restarted
         if self._peer_nonce:
             self._restarts += 1
             if self._restarts > MAX_RESTARTS:

@@ -1,7 +1,7 @@
 """Divides the missing logs among a node's sync sessions, and tracks their joint progress.
 
 Different peers send different logs, and none is sent twice. A session claims the logs that it requests until it ends.
-It leaves a log that another session has claimed to that one (`SyncSession.left`). If that session breaks off, the log
+It skips the logs that another session has claimed (`SyncSession.left`). If that other session breaks off, its logs
 must be requested again.
 
 Progress is counted in batches, up to each log's length when it was first found missing. Later writes do not reduce
@@ -29,7 +29,7 @@ def portion(logs: Sequence[T]) -> Sequence[T]:
 
 @dataclass(slots=True)
 class _Goal:
-    """A log's missing batches: after `begun`, up to `seq`. `staged` is the share that staged entries stand for."""
+    """The batches that a log lacks: after `begun`, up to `seq`. `staged` estimates staged entries in batches."""
 
     begun: int
     seq: int

@@ -1,4 +1,4 @@
-"""Causal contexts: which dots were seen, gaps included.
+"""Causal contexts: the sets of dots that a replica has seen. Unlike version vectors, they may have gaps.
 
 A context is a set of dots that only grows. It usually holds all dots of an actor up to some counter. So it is stored
 as a version vector plus a *cloud* of the dots after a gap, which arises when deltas arrive out of order. When a gap
@@ -29,35 +29,35 @@ class CausalContext:
 
     @staticmethod
     def of(dots: Iterable[ActorDot]) -> CausalContext:
-        """The context of exactly these dots."""
+        """Return the context that contains exactly `dots`."""
         return _compact(VersionVector(), dots)
 
     def __contains__(self, dot: ActorDot) -> bool:
         return dot in self.vector or dot in self.cloud
 
     def next_dot(self, actor: Actor) -> ActorDot:
-        """The dot of `actor`'s next change; raises UsageError when its counter is used up or its name too long."""
+        """Return the dot of `actor`'s next change. Raises UsageError if its counter or name is over the limit."""
         newest = max((dot.counter for dot in self.cloud if dot.actor == actor), default=self.vector[actor])
         dot = ActorDot(actor, newest + 1)
         fit(dot, ActorDot)
         return dot
 
     def join(self, other: CausalContext) -> CausalContext:
-        """Everything that either has seen."""
+        """Return the union of both contexts."""
         return _compact(self.vector.join(other.vector), self.cloud | other.cloud)
 
     def overlap(self, other: CausalContext) -> int:
-        """How many dots both have seen, without listing them."""
+        """Count the dots that are in both contexts, without enumerating them."""
         shared = sum(min(counter, other.vector[actor]) for actor, counter in self.vector.counters.items())
         return shared + sum(dot in other for dot in self.cloud) + sum(dot in self.vector for dot in other.cloud)
 
     def parts(self) -> tuple[list[ActorDot], list[ActorDot]]:
-        """Rows of the vector and of the cloud, each ascending."""
+        """Return the sorted rows of the vector, and the sorted dots of the cloud."""
         return self.vector.rows(), sorted(self.cloud)
 
     @staticmethod
     def parse(vector: object, cloud: object) -> CausalContext:
-        """The context with these decoded rows; raises DecodeError."""
+        """Build a context from decoded CBOR rows. Raises DecodeError."""
         dots = shape(cloud, list[ActorDot])
         check_ascending(dots)
         context = CausalContext(VersionVector.parse(vector), frozenset(dots))
@@ -70,7 +70,7 @@ class CausalContext:
 
     @staticmethod
     def decode(raw: bytes) -> CausalContext:
-        """The context in `raw`; raises DecodeError."""
+        """Decode a context. Raises DecodeError."""
         return CausalContext.parse(*unseal(Kind.CAUSAL_CONTEXT, raw, 2))
 
 

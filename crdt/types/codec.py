@@ -45,7 +45,7 @@ class Kind(IntEnum):
 
 
 def seal(kind: Kind, *parts: object) -> bytes:
-    """The bytes of a value; raises ProposalTooLarge when no peer would take them."""
+    """Encode a value of `kind`. Raises ProposalTooLarge if it is too large or too deep for peers to accept."""
     if _depth(parts) > cbor.MAX_DEPTH:
         raise ProposalTooLarge("maps within maps are nested too deep to be sent")
     raw = cbor.encode([int(kind), *parts])
@@ -55,7 +55,7 @@ def seal(kind: Kind, *parts: object) -> bytes:
 
 
 def unseal(kind: Kind, raw: bytes, parts: int) -> list[Any]:
-    """The `parts` parts of the value in `raw`, which must be of `kind`; raises DecodeError."""
+    """Decode a value of `kind`, and return its parts, whose number must be `parts`. Raises DecodeError."""
     value = cbor.decode(raw, MAX_STATE, MAX_STATE)
     if not isinstance(value, list) or len(value) != 1 + parts or shape(value[0], int) != kind:
         raise DecodeError(f"not a {kind.name} of {parts} parts")
@@ -63,7 +63,7 @@ def unseal(kind: Kind, raw: bytes, parts: int) -> list[Any]:
 
 
 def shape(value: object, form: type[T]) -> T:
-    """A decoded value as a `form`; raises DecodeError where it does not fit."""
+    """Convert a decoded CBOR value to the type `form`. Raises DecodeError if it does not fit."""
     try:
         return msgspec.convert(value, form, builtin_types=(bytes,))
     except msgspec.ValidationError as error:

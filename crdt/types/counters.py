@@ -1,4 +1,4 @@
-"""Counters: grow-only, up and down, and one that can be reset.
+"""Replicated counters: one that only grows, one that goes up and down, and one that can also be reset.
 
 A `GCounter` keeps a total per actor and reads the sum; only the actor raises its own total, so of two totals the
 larger is the newer (Shapiro et al., "A comprehensive study of convergent and commutative replicated data types",
@@ -8,7 +8,7 @@ go back to zero: a concurrent addition would bring the old total back.
 An `ORCounter` can: it remembers each addition by its dot, so a reset takes away exactly the additions that it
 observed and no others. That precision costs one dot per addition until the next reset. Totals per actor would be
 smaller, but then a reset either misses or swallows concurrent additions (Baquero, Almeida, Lerche: "The problem with
-embedded CRDT counters and a solution", PaPoC 2016). So: `PNCounter` for what ticks often, `ORCounter` inside maps.
+embedded CRDT counters and a solution", PaPoC 2016). Use `PNCounter` for frequent changes, `ORCounter` inside maps.
 
     GCounter  = CBOR [3, [[actor, total], …]]       PNCounter = CBOR [4, [[actor, up], …], [[actor, down], …]]
     ORCounter = CBOR [5, vector rows, cloud rows, [[[actor, counter], amount], …]]
@@ -57,7 +57,7 @@ class GCounter:
 
     @staticmethod
     def decode(raw: bytes) -> GCounter:
-        """The counter in `raw`; raises DecodeError."""
+        """Decode a counter. Raises DecodeError."""
         (totals,) = unseal(Kind.G_COUNTER, raw, 1)
         return GCounter(VersionVector.parse(totals))
 
@@ -87,14 +87,14 @@ class PNCounter:
 
     @staticmethod
     def decode(raw: bytes) -> PNCounter:
-        """The counter in `raw`; raises DecodeError."""
+        """Decode a counter. Raises DecodeError."""
         up, down = unseal(Kind.PN_COUNTER, raw, 2)
         return PNCounter(GCounter(VersionVector.parse(up)), GCounter(VersionVector.parse(down)))
 
 
 @dataclass(frozen=True, slots=True)
 class ORCounter(Causal[DotFun[int]]):
-    """A number that goes up and down, and back to zero by an observed reset."""
+    """A counter that goes up and down, and can be reset. A reset removes only the additions that it observed."""
 
     KIND = Kind.OR_COUNTER
 

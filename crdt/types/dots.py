@@ -1,4 +1,4 @@
-"""Dots: the names of changes.
+"""Dots: the unique ids of changes.
 
 An *actor* is a writer with its own counter. It numbers its changes 1, 2, 3, …, so (actor, counter) identifies one
 change in the whole federation for ever. Two writers must never share an actor, and an actor that lost its state must
@@ -23,7 +23,7 @@ Counter = Annotated[int, Meta(ge=1, le=MAX_COUNTER)]
 
 
 class ActorDot(NamedTuple):
-    """The name of one change: the `counter`-th of `actor`. Dots sort by actor, then counter."""
+    """The id of `actor`'s change number `counter`. Dots sort by actor, then counter."""
 
     actor: ActorId
     counter: Counter

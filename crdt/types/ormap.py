@@ -1,4 +1,4 @@
-"""Observed-remove map: named values of the other types, maps among them.
+"""Observed-remove map: its values are counters, registers, sets or other maps.
 
 A map is a store of stores under one causal context (Almeida et al. 2018, the OR-map). A change of a nested value is a
 delta of that value, wrapped under its key; to remove a key is to reset the value that stands there:
@@ -40,7 +40,7 @@ CausalT = TypeVar("CausalT", bound=Causal[Any])
 
 
 class Field(NamedTuple):
-    """A place in a map: a key and the type of what it holds."""
+    """A field of a map: a key, and the type of its value."""
 
     key: Key
     kind: Kind
@@ -55,11 +55,11 @@ class ORMap(Causal[DotMap[Field, DotStore]]):
     store: DotMap[Field, DotStore] = field(default_factory=DotMap)
 
     def fields(self) -> list[Field]:
-        """Every field that holds something, ascending."""
+        """Return the non-empty fields, sorted."""
         return sorted(self.store.entries)
 
     def at(self, key: bytes, type_: type[CausalT]) -> CausalT:
-        """The value of type `type_` at `key`, as a view under this map's context; an empty one when there is none."""
+        """Return the `type_` value at `key`, or an empty one. It is a view that shares this map's context."""
         place = Field(key, type_.KIND)
         fit(place, Field)
         inner = self.store.entries.get(place)

@@ -22,7 +22,7 @@ from wire.errors import DecodeError
 
 @dataclass(frozen=True, slots=True)
 class ORSet(Causal[DotMap[bytes, DotSet]]):
-    """A set of byte strings; `reset` empties it of what is observed."""
+    """An observed-remove set of byte strings. `reset` removes all elements that this copy has observed."""
 
     KIND = Kind.OR_SET
 

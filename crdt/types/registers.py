@@ -1,6 +1,6 @@
-"""Registers: one value, written by anyone. They differ in what concurrent writes leave behind.
+"""Registers: single values that any actor can write. The two types differ in how they treat concurrent writes.
 
-An `MVRegister` keeps them all, and the next write replaces those that it saw (Shapiro et al. 2011, §3.2.2,
+An `MVRegister` keeps concurrent writes, and the next write replaces those that it saw (Shapiro et al. 2011, §3.2.2,
 specification 10; the dots replace its version vectors). An `LWWRegister` shows the greatest write by (term, hlc, dot)
 (§3.2.1, specification 8, with a total order in place of a timestamp): the term comes first, so that a writer of a
 closed term cannot win by its clock, and the dot last, so that no two writes tie.
@@ -34,7 +34,7 @@ class Write(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class LWWRegister(Causal[DotFun[Write]]):
-    """The last writer wins."""
+    """A last-writer-wins register."""
 
     KIND = Kind.LWW_REGISTER
 
@@ -42,7 +42,7 @@ class LWWRegister(Causal[DotFun[Write]]):
 
     @property
     def newest(self) -> Write | None:
-        """The winning write; None when nothing is written, or all that was has been reset."""
+        """The winning write; None if nothing was written, or a reset removed all writes."""
         found = max(self.store.values.items(), key=_order, default=None)
         return None if found is None else found[1]
 

@@ -77,12 +77,12 @@ class DotSet(DotStore):
         return DotSet(frozenset(kept | news))
 
     def rows(self) -> list[ActorDot]:
-        """The plain form, ascending."""
+        """Return the sorted dots, for encoding."""
         return sorted(self.members)
 
     @staticmethod
     def parse(rows: object) -> DotSet:
-        """The store with these decoded rows; raises DecodeError."""
+        """Build a store from decoded CBOR rows. Raises DecodeError."""
         dots = shape(rows, list[ActorDot])
         check_ascending(dots)
         return DotSet(frozenset(dots))
@@ -90,7 +90,7 @@ class DotSet(DotStore):
 
 @dataclass(frozen=True, slots=True)
 class DotFun(DotStore, Generic[V]):
-    """A value at every dot.
+    """A dot store that maps each dot to a value.
 
     A dot identifies one change, so both sides hold the same value for it. If a faulty actor gives one dot two values,
     the greater one wins, and the copies still converge.
@@ -114,12 +114,12 @@ class DotFun(DotStore, Generic[V]):
         return DotFun(kept)
 
     def rows(self) -> list[tuple[ActorDot, V]]:
-        """The plain form, ascending by dot."""
+        """Return the (dot, value) pairs sorted by dot, for encoding."""
         return sorted(self.values.items())
 
     @staticmethod
     def parse(rows: object, form: type[V]) -> DotFun[V]:
-        """The store with these decoded rows and values of `form`; raises DecodeError."""
+        """Build a store from decoded CBOR rows whose values have the type `form`. Raises DecodeError."""
         pairs = shape(rows, list[tuple[ActorDot, form]])  # type: ignore[valid-type]  # a runtime form
         check_ascending([dot for dot, _ in pairs])
         return DotFun(dict(pairs))
@@ -127,7 +127,7 @@ class DotFun(DotStore, Generic[V]):
 
 @dataclass(frozen=True, slots=True)
 class DotMap(DotStore, Generic[K, S]):
-    """A store under each key. No store is empty, so a key exists only while it has a live dot."""
+    """A dot store that maps keys to non-empty inner stores. So a key exists only while it has a live dot."""
 
     entries: Mapping[K, S] = field(default_factory=dict)
 
@@ -156,7 +156,7 @@ StoreT = TypeVar("StoreT", bound=DotStore)
 
 @dataclass(frozen=True, slots=True)
 class Causal(ABC, Generic[StoreT]):
-    """A value made of a dot store and the context that its dots were seen in: a state, or a delta."""
+    """A causal CRDT: a dot store with its causal context. It can be a full state or a delta."""
 
     KIND: ClassVar[Kind]
 
@@ -164,7 +164,7 @@ class Causal(ABC, Generic[StoreT]):
     context: CausalContext = field(default_factory=CausalContext)
 
     def join(self, other: Self) -> Self:
-        """The least value that includes both."""
+        """Merge this value with `other`, and return their least upper bound."""
         store = self.store.join(self.context, other.store, other.context)
         return type(self)(store, self.context.join(other.context))
 
@@ -178,7 +178,7 @@ class Causal(ABC, Generic[StoreT]):
 
     @classmethod
     def decode(cls, raw: bytes) -> Self:
-        """The value in `raw`; raises DecodeError."""
+        """Decode a value of this type. Raises DecodeError."""
         vector, cloud, plain = unseal(cls.KIND, raw, 3)
         context, store = CausalContext.parse(vector, cloud), cls.parse_store(plain)
         places = Counter(store.dots())
@@ -188,12 +188,12 @@ class Causal(ABC, Generic[StoreT]):
 
     @abstractmethod
     def plain_store(self) -> list[Any]:
-        """The store as plain rows."""
+        """Return the store as lists and tuples, for encoding."""
 
     @classmethod
     @abstractmethod
     def parse_store(cls, plain: Any) -> StoreT:
-        """The store with these decoded rows; raises DecodeError."""
+        """Build a store from decoded CBOR rows. Raises DecodeError."""
 
     def _delta(self, store: StoreT, dots: Iterable[ActorDot]) -> Self:
         """Return a delta that adds `store` and removes those of `dots` that are not in it."""

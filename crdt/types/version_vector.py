@@ -55,19 +55,19 @@ class VersionVector:
         return _RELATIONS[self <= other, other <= self]
 
     def join(self, other: VersionVector) -> VersionVector:
-        """Everything that either has seen."""
+        """Return the vector that has the larger counter for each actor."""
         joined = dict(self.counters)
         for actor, counter in other.counters.items():
             joined[actor] = max(counter, self[actor])
         return VersionVector(joined)
 
     def rows(self) -> list[ActorDot]:
-        """The newest dot of every actor, ascending."""
+        """Return the newest dot of each actor, sorted by actor."""
         return [ActorDot(actor, counter) for actor, counter in sorted(self.counters.items())]
 
     @staticmethod
     def parse(rows: object) -> VersionVector:
-        """The vector with these decoded rows; raises DecodeError."""
+        """Build a vector from decoded CBOR rows. Raises DecodeError."""
         dots = shape(rows, list[ActorDot])
         check_ascending([dot.actor for dot in dots])
         return VersionVector({dot.actor: dot.counter for dot in dots})
@@ -77,6 +77,6 @@ class VersionVector:
 
     @staticmethod
     def decode(raw: bytes) -> VersionVector:
-        """The vector in `raw`; raises DecodeError."""
+        """Decode a vector. Raises DecodeError."""
         (rows,) = unseal(Kind.VERSION_VECTOR, raw, 1)
         return VersionVector.parse(rows)
