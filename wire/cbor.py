@@ -50,10 +50,10 @@ REFUSED_TAGS: dict[int, Any] = dict.fromkeys(_KNOWN_TAGS, _no_tag)
 
 
 def encode(value: object) -> bytes:
-    """`value` (ints of 64 bits, bytes, str, bool, None, lists, tuples, dicts of these) as deterministic CBOR.
+    """Encode `value` as deterministic CBOR. It may hold 64-bit ints, bytes, str, bool, None, lists, tuples, dicts.
 
     Raises:
-        AssertionError: a float or another type: our own mistake, since only our own values are encoded.
+        AssertionError: it holds a float or another type. That is a bug, since only our own values are encoded.
     """
     assert _are_plain((value,)), "only ints of 64 bits, bytes, text, bool, None, lists and text-keyed dicts"
     return cbor2.dumps(value, canonical=True)
@@ -72,12 +72,12 @@ def head(major: int, value: int) -> bytes:
 
 
 def encode_struct(message: msgspec.Struct) -> bytes:
-    """A typed message as a positional CBOR array."""
+    """Encode a typed message as a positional CBOR array."""
     return encode(msgspec.to_builtins(message, builtin_types=(bytes,)))
 
 
 def decode(data: bytes, limit: int = DEFAULT_LIMIT, items: int = MAX_ITEMS) -> object:
-    """The value that `data` encodes.
+    """Decode deterministic CBOR, and refuse any other encoding.
 
     Raises:
         DecodeError: over `limit` bytes or `items` items, nested deeper than `MAX_DEPTH`, or not deterministic CBOR of
@@ -94,7 +94,7 @@ def decode(data: bytes, limit: int = DEFAULT_LIMIT, items: int = MAX_ITEMS) -> o
 
 
 def decode_as(data: bytes, kind: type[StructT], limit: int = DEFAULT_LIMIT) -> StructT:
-    """`data` as a typed message of class `kind`.
+    """Decode `data` as a typed message of class `kind`.
 
     Recent small immutable messages are cached, since several services decode each vote, block and certificate.
 
@@ -155,7 +155,7 @@ def _most(kind: inspect.Type) -> int:
 
 
 def convert(value: object, kind: type[StructT]) -> StructT:
-    """A decoded value as a typed message of class `kind`; raises DecodeError where it does not fit."""
+    """Convert a decoded CBOR value to a message of class `kind`. Raises DecodeError if it does not fit."""
     try:
         return msgspec.convert(value, kind, builtin_types=(bytes,))
     except msgspec.ValidationError as error:
@@ -167,7 +167,7 @@ def _are_plain(items: Iterable[Any]) -> bool:
     for item in items:
         if type(item) in _ATOMS:
             continue
-        if isinstance(item, int):  # an enum's, too
+        if isinstance(item, int):  # includes IntEnum members
             plain = _INT_MIN <= item <= _INT_MAX
         elif isinstance(item, _ARRAYS):
             plain = _are_plain(item)

@@ -47,7 +47,7 @@ class Envelope:
 
 
 def seal(content_type: str, payload: bytes, key: keys.SigningKey, federation: bytes) -> bytes:
-    """`payload` signed by `key` for `federation` (32 bytes, or `GENESIS`), as COSE_Sign1 bytes."""
+    """Sign `payload` with `key` for `federation` (32 bytes, or `GENESIS`), and return the COSE_Sign1 bytes."""
     signature = sign(content_type, payload, key, federation)
     return _TAG_SIGN1 + cbor.encode([_protected(content_type, key.public), {}, payload, signature])
 
@@ -59,10 +59,10 @@ def sign(content_type: str, payload: bytes, key: keys.SigningKey, federation: by
 
 @read_once
 def parse(raw: bytes, limit: int = cbor.DEFAULT_LIMIT) -> Envelope:
-    """The envelope in `raw`, unverified.
+    """Parse an envelope without verifying its signature.
 
     Raises:
-        DecodeError: not exactly the structure above, in deterministic form.
+        DecodeError: `raw` does not have exactly the structure that this module describes, in deterministic form.
     """
     if not raw.startswith(_TAG_SIGN1):
         raise DecodeError("not a COSE_Sign1 (CBOR tag 18)")
@@ -90,7 +90,7 @@ def check_signature(
     federation: bytes,
     verify: keys.Verify = keys.verify,
 ) -> None:
-    """Like `check`, for the parts of an envelope. Votes and certificates carry only the signature."""
+    """Verify a signature without its envelope, as votes and certificates carry it. Raises BadSignature."""
     if not verify(kid, _signed_bytes(_protected(content_type, kid), payload, federation), signature):
         raise BadSignature(f"bad signature on {content_type} for this federation")
 
@@ -99,7 +99,7 @@ def check_signature(
 def open_as(
     raw: bytes, content_type: str, federation: bytes, *, limit: int, verify: keys.Verify = keys.verify
 ) -> Envelope:
-    """Parse, require `content_type`, and verify; raises DecodeError or BadSignature."""
+    """Parse an envelope, and verify its content type and signature. Raises DecodeError or BadSignature."""
     envelope = parse(raw, limit)
     if envelope.content_type != content_type:
         raise DecodeError(f"{envelope.content_type} where {content_type} belongs", Offence.PROTOCOL)
@@ -108,7 +108,7 @@ def open_as(
 
 
 def reassemble(content_type: str, payload: bytes, kid: PublicKey, signature: bytes) -> Envelope:
-    """The envelope that `kid` would have sealed, from its parts."""
+    """Rebuild the envelope that `kid` signed from its payload and signature."""
     protected = _protected(content_type, kid)
     raw = _TAG_SIGN1 + cbor.encode([protected, {}, payload, signature])
     return Envelope(raw, content_type, kid, payload, protected, signature)

@@ -63,7 +63,7 @@ class Offence(StrEnum):
 
 
 class RemoteError(ZenmeshError):
-    """Input from outside broke a rule. The receiving machine is unchanged."""
+    """A peer's input broke a rule. The state machine that received it is unchanged."""
 
     offence = Offence.PROTOCOL
 
@@ -81,7 +81,7 @@ class DecodeError(RemoteError):
 
 
 class BadSignature(RemoteError):
-    """A signature, signer or federation that does not match."""
+    """The signature is invalid, or comes from the wrong signer or federation."""
 
     offence = Offence.SIGNATURE
 

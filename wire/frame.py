@@ -23,7 +23,7 @@ from wire.errors import DecodeError, Offence
 LENGTH_SIZE = 4
 MAX_BODY = 4 * 1024 * 1024  # bytes
 MAX_MESSAGES = 256
-COMPRESS_ABOVE = 512  # bytes: below this, zstd does not pay
+COMPRESS_ABOVE = 512  # bytes: smaller content is not worth compressing
 SAMPLE_ABOVE = 64 * 1024  # bytes: larger content is tested on a sample first
 SAMPLE_SLICES, SLICE = 8, 2048  # the sample: the number of slices, and the bytes of each
 
@@ -35,7 +35,7 @@ _VALUE_SIZES = {25: 2, 26: 4}  # the bytes that follow a CBOR head, by its low b
 
 
 def pack_message(code: int, payload: bytes) -> bytes:
-    """A message of type `code` (see `wire.types`)."""
+    """Encode a message with the type `code` (see `wire.types`) and `payload`."""
     return _prefix(code, len(payload)) + payload
 
 
@@ -46,7 +46,7 @@ def _prefix(code: int, size: int) -> bytes:
 
 
 def unpack_message(message: bytes, limit: int = MAX_BODY) -> tuple[int, bytes]:
-    """(type code, payload) of a message; raises DecodeError."""
+    """Return the (type code, payload) of a message. Raises DecodeError."""
     if len(message) > limit:
         raise DecodeError(f"{len(message)} bytes where {limit} are allowed", Offence.OVERSIZE)
     try:
@@ -78,7 +78,7 @@ def _value(message: bytes | memoryview, at: int) -> tuple[int, int]:
 
 
 def encode_frame(messages: Sequence[bytes], *, compress: bool = True) -> bytes:
-    """`messages` as one frame, length prefix included."""
+    """Encode `messages` as one frame, including its length prefix."""
     assert 0 < len(messages) <= MAX_MESSAGES, "a frame holds 1 to 256 messages"
     parts = [cbor.head(4, len(messages))]
     for message in messages:
@@ -94,7 +94,7 @@ def encode_frame(messages: Sequence[bytes], *, compress: bool = True) -> bytes:
 
 
 def body_size(prefix: bytes, limit: int = MAX_BODY) -> int:
-    """The length in a frame's 4-byte prefix; raises DecodeError (oversize) before anything is allocated."""
+    """Return the size in a frame's 4-byte prefix. A bad size raises DecodeError before anything is allocated."""
     size = int.from_bytes(prefix, "big")
     if not 1 < size <= limit:
         raise DecodeError(f"frame of {size} bytes where 2 to {limit} are allowed", Offence.OVERSIZE)
@@ -111,7 +111,7 @@ def unpacked_size(body: bytes, limit: int = MAX_BODY) -> int:
 
 
 def decode_frame(body: bytes, limit: int = MAX_BODY) -> list[bytes]:
-    """The messages in a frame's body (without the length prefix).
+    """Return the messages in a frame's body, which excludes the length prefix.
 
     Raises:
         DecodeError: unknown flag, not zstd, more than `limit` bytes once decompressed, or not an array of messages.
@@ -147,7 +147,7 @@ def _messages(content: memoryview) -> list[bytes]:
 
 
 def _compressed(content: memoryview) -> bytes | None:
-    """`content` as zstd, if that saves a tenth of it."""
+    """Compress `content` with zstd. Return None if that saves less than a tenth."""
     if len(content) > SAMPLE_ABOVE:
         step = len(content) // SAMPLE_SLICES
         sample = b"".join([content[at : at + SLICE] for at in range(0, step * SAMPLE_SLICES, step)])
@@ -173,7 +173,7 @@ def _declared(content: bytes, limit: int) -> int:
 
 
 def _decompress(content: bytes, limit: int) -> bytes:
-    """zstd with the output capped: the declared size is checked first, and never trusted alone."""
+    """Decompress at most `limit` bytes of zstd. The declared size is checked first, and zstd then enforces it."""
     _declared(content, limit)
     try:
         # Without a size in the header the library would need max_output_size; with one, it allocates exactly that.

@@ -42,22 +42,22 @@ MAX_CID = 128  # characters
 
 
 def sha256(*parts: bytes) -> Digest:
-    """SHA-256 of the concatenation of `parts` (32 bytes)."""
+    """Return the SHA-256 of the concatenated `parts`."""
     return Digest(hashlib.sha256(b"".join(parts)).digest())
 
 
 def tagged_hash(tag: str, *parts: bytes) -> Digest:
-    """SHA-256 in its own domain: `tag` ‖ 0x00 ‖ parts, so that hashes of different things never collide."""
+    """Return the SHA-256 of `tag` ‖ 0x00 ‖ parts. The tag keeps the hashes of different kinds of data apart."""
     return sha256(tag.encode(), b"\0", *parts)
 
 
 def swarm_id_of(root_key: PublicKey) -> SwarmId:
-    """The 16-byte id of the swarm whose root public key is `root_key`."""
+    """Return the 16-byte id of the swarm whose root public key is `root_key`."""
     return SwarmId(tagged_hash("zenmesh/swarm", root_key)[:SWARM_ID_SIZE])
 
 
 def peer_id_of(node_key: PublicKey) -> PeerId:
-    """The libp2p peer id of an Ed25519 node key."""
+    """Return the libp2p peer id of an Ed25519 node key."""
     return PeerId(base58.b58encode(_ED25519_PEER_ID_PREFIX + node_key).decode())
 
 
@@ -74,7 +74,7 @@ def read_peer_id(text: str) -> PeerId:
 
 
 def node_key_of(peer: PeerId) -> PublicKey | None:
-    """The Ed25519 node key inside a peer id, or None when `peer` is not such an id."""
+    """Return the Ed25519 node key that a peer id contains; None if `peer` is not such an id."""
     try:
         raw = base58.b58decode(peer)
     except ValueError:

@@ -1,7 +1,7 @@
-"""Ed25519 keys over libsodium (PyNaCl), the one verifier in use everywhere.
+"""Ed25519 signing and verification with libsodium (PyNaCl). All of zenmesh uses this one verifier.
 
-Implementations differ on edge-case signatures; a federation in which two members disagree on one signature splits.
-So nothing else in zenmesh verifies (RFC 8032; libsodium refuses small-order keys and non-canonical S).
+Implementations differ on edge-case signatures, and a federation splits if two members disagree on one signature.
+So no other code in zenmesh verifies signatures (RFC 8032; libsodium refuses small-order keys and non-canonical S).
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class SigningKey:
         return bytes(self._key)
 
     def sign(self, message: bytes) -> bytes:
-        """The 64-byte signature of `message`; the same for the same message every time."""
+        """Return the 64-byte signature of `message`. Signing is deterministic."""
         return bytes(self._key.sign(message).signature)
 
     def __repr__(self) -> str:
@@ -39,7 +39,7 @@ class SigningKey:
 
 
 def verify(public: bytes, message: bytes, signature: bytes) -> bool:
-    """True iff `signature` is `public`'s on `message`. Never raises, whatever the bytes."""
+    """Return True if the key `public` made `signature` on `message`. Malformed input returns False."""
     if len(public) != KEY_SIZE or len(signature) != SIGNATURE_SIZE:
         return False
     try:

@@ -1,4 +1,4 @@
-"""The manifest of a directory (`zenmesh._manifest`) as the node reads it: a broken one is a DecodeError."""
+"""Wraps the directory manifest readers of `zenmesh._manifest`, so that a broken manifest raises DecodeError."""
 
 from __future__ import annotations
 
@@ -70,6 +70,6 @@ check_size = _decoding()(_manifest.check_size)
 
 
 def in_order(entries: Iterable[Entry]) -> Iterator[Entry]:
-    """Yield the entries as long as each comes once, after its directory. Raises DecodeError."""
+    """Yield `entries`. Raises DecodeError at an entry that is a duplicate, or comes before its directory."""
     with _decoding():
         yield from _manifest.in_order(entries)

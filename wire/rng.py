@@ -1,8 +1,8 @@
-"""Seeded randomness that splits by name.
+"""Seeded random numbers, which can be split into independent named streams.
 
-`rng.split("probe")` depends on the seed and the path of names alone, never on how much was drawn elsewhere, so
-that taking one consumer away does not reshuffle the others: minimizing a failing run depends on it. This is the one
-pure module that wraps `random`.
+`rng.split("probe")` depends only on the seed and the path of names, never on how much was drawn elsewhere. So
+removing one consumer does not change the numbers that the others get. Minimizing a failing run depends on that. This
+is the only pure module that uses `random`.
 """
 
 from __future__ import annotations
@@ -25,19 +25,19 @@ class Rng:
         self._random = random.Random(hashlib.sha256(self._path).digest())
 
     def split(self, name: str) -> Rng:
-        """An independent stream, named within this one."""
+        """Return an independent stream that depends only on this stream's seed and `name`."""
         return Rng(hashlib.sha256(self._path + b"/" + name.encode()).digest())
 
     def random(self) -> float:
-        """Uniform in [0, 1)."""
+        """Return a uniform random float in [0, 1)."""
         return self._random.random()
 
     def uniform(self, low: float, high: float) -> float:
-        """Uniform in [low, high]."""
+        """Return a uniform random float in [low, high]."""
         return self._random.uniform(low, high)
 
     def randbelow(self, bound: int) -> int:
-        """Uniform in [0, bound)."""
+        """Return a uniform random integer in [0, bound)."""
         assert bound > 0, "nothing is below zero"
         bits = bound.bit_length()
         while (drawn := self._random.getrandbits(bits)) >= bound:
@@ -48,7 +48,7 @@ class Rng:
         return self._random.randbytes(count)
 
     def choice(self, items: Sequence[T]) -> T:
-        """One of `items`, which must not be empty."""
+        """Return a random element of `items`, which must not be empty."""
         return items[self._random.randrange(len(items))]
 
     def sample(self, items: Sequence[T], count: int) -> list[T]:

@@ -15,7 +15,7 @@ _MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BO
 
 
 def clean(text: object, instead: Callable[[str], str] = lambda _: "?") -> str:
-    """Return `text` as one printable line. `instead` gives the replacement of every other character."""
+    """Return `text` as one printable line. Each unprintable character is replaced by `instead(character)`."""
     shown = str(text)
     return shown if shown.isprintable() else "".join(one if one.isprintable() else instead(one) for one in shown)
 
@@ -35,16 +35,15 @@ def escape(character: str) -> str:
 
 
 def dump_json(value: object, *, ascii_only: bool = False) -> str:
-    """One line of JSON that a terminal may show: what is not printable is escaped, so the value stays the same."""
+    """Encode `value` as one line of JSON that is safe for a terminal. Unprintable characters are escaped."""
     return clean(json.dumps(value, ensure_ascii=ascii_only), escape)
 
 
 def saved_text(data: bytes) -> str:
-    """The text in `data`, as editors and shells save it: UTF-8, with a byte-order mark or without, or UTF-16 (as
-    Notepad and PowerShell do); lines may end as on Windows.
+    """Decode a user's text file: UTF-8, or UTF-16 as Notepad and PowerShell save it. CRLF becomes LF.
 
     Raises:
-        UnicodeDecodeError: it is none of these.
+        UnicodeDecodeError: `data` is neither UTF-8 nor UTF-16. A byte-order mark is optional in both.
     """
     encoding = next((name for mark, name in _MARKS.items() if data.startswith(mark)), None)
     if encoding is None:  # without a mark, assume that the text begins with an ASCII character

@@ -21,7 +21,7 @@ HLC_MAX = (1 << 64) - 1
 
 
 def seconds(value: float) -> int:
-    """`value` seconds as a whole number of microseconds."""
+    """Convert `value` seconds to whole microseconds."""
     return round(value * SECOND)
 
 
@@ -31,12 +31,12 @@ def hlc_of(wall_ms: int, counter: int = 0) -> Hlc:
 
 
 def hlc_wall_ms(stamp: int) -> int:
-    """The wall-clock part of a stamp, in milliseconds since 1970."""
+    """Return the wall-clock part of a stamp, in milliseconds since 1970."""
     return stamp >> _COUNTER_BITS
 
 
 class HlcClock:
-    """One author's clock: stamps strictly increase, whatever the wall clock does."""
+    """The hybrid logical clock of one author. Its stamps strictly increase, even if the wall clock goes back."""
 
     __slots__ = ("_last",)
 
@@ -48,10 +48,10 @@ class HlcClock:
         return Hlc(self._last)
 
     def now(self, wall_ms: int) -> Hlc:
-        """A new stamp, larger than every earlier one and not before `wall_ms`."""
+        """Return a new stamp that is larger than every earlier one, and not before `wall_ms`."""
         self._last = max(self._last + 1, hlc_of(wall_ms))
         return Hlc(self._last)
 
     def observe(self, stamp: int) -> None:
-        """Later stamps follow `stamp`. The caller has refused stamps from the future."""
+        """Make all later stamps larger than `stamp`. The caller must refuse stamps from the future first."""
         self._last = max(self._last, stamp)

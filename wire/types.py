@@ -1,7 +1,7 @@
 """The registry of message types and signed statements, with their channels and size limits.
 
 Docs and test vectors are generated from this table. Codes are never reused; an unknown code is counted and ignored.
-`name` is the one that the message catalogue gives to users.
+The message catalogue shows users each type under its enum name.
 """
 
 from __future__ import annotations

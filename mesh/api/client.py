@@ -29,7 +29,7 @@ class CallFailed(ZenmeshError):
 
 
 class Client:
-    """Speaks to the node whose control socket is at `path`."""
+    """Calls the operations of the node whose control socket is at `path`."""
 
     def __init__(self, path: Path | SocketTransport, timeout_s: float = TIMEOUT_S) -> None:
         self._transport = path if isinstance(path, SocketTransport) else SocketTransport(lambda: path, timeout_s)
@@ -57,7 +57,7 @@ class Client:
             return bytes_of(*answer)
 
     def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
-        """Return the status and the body of one HTTP answer. Raises NotRunning or CallFailed when none comes."""
+        """Send one HTTP request, and return (status, body). Raises NotRunning or CallFailed if no answer comes."""
         with _as_call_failed(Busy):
             return self._transport.request(method, target, body)
 

@@ -20,7 +20,7 @@ MAX_NAMES = CHUNK // HASH_SIZE  # in one request
 
 
 class Refused(Exception):
-    """The request cannot be carried out; `kind` is why, the message is for its sender."""
+    """The request cannot be carried out. `kind` is the cause, and the message is shown to the client."""
 
     def __init__(self, kind: FailureKind, message: str) -> None:
         super().__init__(message)

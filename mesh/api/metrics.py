@@ -1,8 +1,8 @@
-"""Prometheus text exposition (version 0.0.4) of a node's numbers, written by hand.
+"""Writes a node's metrics in the Prometheus text format (version 0.0.4), without the client library.
 
-The format is a dozen lines of rules, and the client library would cost the daemon 3 MB of memory. A test reads what
-is written here with the library's own parser. Names follow `zenmesh_<machine>_<noun>_<unit|total>`; counters get
-their `_total` here. No peer id is ever a label: labels must not grow with strangers.
+The format is simple, and the client library would cost the daemon 3 MB of memory. A test parses this module's output
+with the library's own parser. Names follow `zenmesh_<machine>_<noun>_<unit|total>`, and `render` adds the `_total` of
+counters. A peer id is never a label, because strangers could then create any number of time series.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _ESCAPES = {"\\": r"\\", "\n": r"\n", '"': r"\""}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Metrics:
-    """One reading. Names come without prefix and suffix, for example `node_batches_applied`.
+    """A node's metrics at one moment. Names have no prefix or suffix, for example `node_batches_applied`.
 
     `counters` only ever grow; `gauges` go up and down; `info` is text (version, lifecycle), exported as the labels
     of one gauge that is always 1.
@@ -36,7 +36,7 @@ class Metrics:
 
 
 def render(metrics: Metrics) -> str:
-    """`metrics` and this process's own numbers as Prometheus text."""
+    """Return `metrics` and this process's resource usage in the Prometheus text format."""
     lines: list[str] = []
     for name in sorted(metrics.counters):
         lines += _family(f"{PREFIX}{_legal(name)}_total", "counter", _words(name), metrics.counters[name])

@@ -10,7 +10,7 @@ _PAGE = os.sysconf("SC_PAGE_SIZE")
 
 
 def resident_bytes() -> int:
-    """Resident set size; the peak where the kernel has no /proc."""
+    """Return the current resident set size, or its peak on a system without /proc."""
     try:
         with open("/proc/self/statm", "rb") as file:
             return int(file.read().split()[1]) * _PAGE
@@ -20,13 +20,13 @@ def resident_bytes() -> int:
 
 
 def cpu_seconds() -> float:
-    """User and system time used so far."""
+    """Return the user and system CPU time that this process has used."""
     times = os.times()
     return times.user + times.system
 
 
 def open_files() -> int:
-    """Open descriptors; 0 where the kernel does not say."""
+    """Return the number of open file descriptors, or 0 on a system without /proc."""
     try:
         return len(os.listdir("/proc/self/fd")) - 1  # minus the descriptor that the listing uses
     except OSError:

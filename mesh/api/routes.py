@@ -98,7 +98,7 @@ def by_get(name: str) -> bool:
 
 
 def patience_s(operation: Operation) -> float:
-    """Return the extra time that this operation may take. One that waits for a decision waits for its deadline."""
+    """Return the extra seconds that `operation` may take. For example, a proposal may wait until its deadline."""
     return operation.patience_s()
 
 
@@ -137,7 +137,7 @@ def _value(field: _Field, raw: bytes) -> object:
 
 
 def _explain(field: _Field, raw: bytes, error: Exception) -> str:
-    """Return the message that the type has for a violated constraint (`commands.rule`), else that of msgspec."""
+    """Return the error text for a bad field: its constraint's own message (`commands.rule`), else msgspec's."""
     message = next((one.extra["message"] for one in field.constraints if one.extra), None)
     if message is None or not re.match(r"Expected `\w+` (<|>|matching|of length)", str(error)):
         return f"{field.name}: {error}"

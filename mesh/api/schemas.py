@@ -25,12 +25,12 @@ def request_schema(operation: str) -> Schema:
 
 
 def result_schema(operation: str) -> Schema:
-    """Return the schema of what `operation` answers."""
+    """Return the schema of `operation`'s result."""
     return schema_of(*RESULTS[operation])
 
 
 def schema_of(*kinds: type) -> Schema:
-    """Return a schema without references that any of `kinds` fits."""
+    """Return one JSON schema that accepts a value of any of `kinds`. All references are inlined."""
     schemas, named = msgspec.json.schema_components(kinds, schema_hook=_any_value, ref_template="{name}")
     for schema in named.values():
         if "description" in schema:

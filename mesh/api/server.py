@@ -51,7 +51,7 @@ class TaskStatus(Protocol):
 
 
 class Control(Protocol):
-    """The node, as the API sees it."""
+    """The methods of the node that the API calls."""
 
     async def execute(self, operation: Operation) -> Outcome: ...
     def metrics(self) -> Metrics: ...
@@ -61,7 +61,7 @@ class Control(Protocol):
 class Limits:
     """The resource limits of one client, and of all clients together."""
 
-    connections: int = 512  # at once, on the control socket; more are told to come back
+    connections: int = 512  # open at once on the control socket; further clients are told to retry
     header_bytes: int = 16 * 1024
     body_bytes: int = 1024 * 1024
     idle_s: float = 30.0  # for a whole request to arrive, and for an answer to be taken
@@ -77,8 +77,8 @@ class Answer:
     status: int
     body: bytes
     content_type: str = _JSON
-    allow: str = ""  # the allowed methods, if this one is not
-    bodiless: bool = False  # the answer to HEAD: that of GET, without its body
+    allow: str = ""  # the Allow header of a 405 response
+    bodiless: bool = False  # set for HEAD: the response is that of GET, without its body
     unread: bool = False  # the request was not read, so the client may send it again
 
 
@@ -90,8 +90,8 @@ async def serve(
     chunks: ChunkStore | None = None,
     task_status: TaskStatus = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve until cancelled. Reports the TCP addresses (`host:port`) of the metrics when started. `place` returns the
-    path of the Unix socket, and is called again if the socket disappears. `chunks` stores the users' directories.
+    """Serve the control API until cancelled. `task_status` gets the metrics addresses (`host:port`). `place` returns
+    the path of the Unix socket, and is called again if the socket disappears. `chunks` stores the users' directories.
 
     Raises:
         ConfigError: the metrics address cannot be bound.
@@ -116,7 +116,7 @@ async def serve(
 
 
 async def serve_metrics(read: Callable[[], Metrics], address: str, task_status: TaskStatus) -> None:
-    """Serve the metrics of a process that is no node, at `host:port`, until cancelled. Raises as `serve`."""
+    """Serve a non-node process's metrics at `address` (`host:port`) until cancelled. Raises as `serve` does."""
 
     async def answer(method: str, target: str, body: bytes) -> Answer:
         path = target.partition("?")[0]
@@ -159,7 +159,7 @@ class _ControlSocket:
     """
 
     def __init__(self, place: Callable[[], Path]) -> None:
-        """Raises ConfigError and Busy."""
+        """Open the socket. Raises ConfigError or Busy, as `sockets.listen` does."""
         self._place = place
         self._opened: list[trio.SocketListener] = []
         self._open()
@@ -198,7 +198,7 @@ class _ControlSocket:
 
 
 class Api:
-    """Answers one request at a time; knows paths and operations, nothing of connections."""
+    """Routes an HTTP request to its operation, and builds the response. `_Listener` handles the connections."""
 
     def __init__(
         self, control: Control, limits: Limits, *, operations: bool, chunks: ChunkStore | None = None
@@ -266,7 +266,7 @@ class Api:
 
 
 def refusal(status: int, message: str) -> Answer:
-    """The answer to a request that never became an operation."""
+    """Return the error response for a request that is rejected before it reaches the node."""
     return _encoded(status, routes.answer(Failure(kind=FailureKind.USAGE, message=message))[1])
 
 
@@ -293,7 +293,7 @@ def _encoded(status: int, body: dict[str, object]) -> Answer:
 
 @dataclass(slots=True, eq=False)
 class _Client:
-    """One client. `idle_since` is None while it waits for us."""
+    """One client connection. `idle_since` is None while the server works on its request."""
 
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     idle_since: float | None = None
@@ -360,7 +360,7 @@ class _Listener:
     async def _next_answer(
         self, stream: trio.SocketStream, connection: h11.Connection, client: _Client
     ) -> Answer | None:
-        """Read one request and answer it; None when the client leaves or falls silent between requests."""
+        """Read one request, and return its response; None if the client closes or times out between requests."""
         request: h11.Request | None = None
         body = bytearray()
         with trio.move_on_after(self._limits.idle_s) as patience:
@@ -423,7 +423,7 @@ class _Listener:
             await stream.send_all(raw)
 
     async def _linger(self, stream: trio.SocketStream) -> None:
-        """Read on for a moment: closing with input unread would reset the answer away (RFC 9112 §9.6)."""
+        """Discard input for a moment. A close with unread input would reset and lose the answer (RFC 9112 §9.6)."""
         with trio.move_on_after(self._limits.linger_s):
             await stream.send_eof()
             while await stream.receive_some(_BODY_CHUNK):
@@ -431,7 +431,7 @@ class _Listener:
 
 
 async def _accept(listener: trio.SocketListener, clients: _Listener) -> None:
-    """Admit clients for ever; a process short of descriptors waits instead of dying."""
+    """Accept clients until cancelled. If file descriptors or memory run out, wait and retry."""
     async with trio.open_nursery() as nursery:
         while True:
             try:

@@ -50,7 +50,7 @@ def remove(path: Path) -> None:
 
 
 def peer_uid(sock: socket.socket) -> int:
-    """The user at the other end, as the kernel knows it."""
+    """Return the user id of the process at the other end of `sock`, as the kernel reports it."""
     if hasattr(socket, "SO_PEERCRED"):
         raw, layout = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, UCRED.size), UCRED
     else:

@@ -35,7 +35,7 @@ KNOWN_PAGES, KNOWN_NAMES = 256, 128  # the page cache: its pages, and the chunks
 
 
 class MissingChunk(DirectoryError):
-    """A chunk is not here, or was damaged and removed."""
+    """A chunk is not in the store, or was damaged and removed."""
 
     def __init__(self, name: bytes) -> None:
         super().__init__(f"a part of it is missing here (chunk {name.hex()[:16]})")
@@ -61,7 +61,7 @@ class ChunkStore:
         *,
         read_only: bool = False,
     ) -> None:
-        """Leave `spare` bytes of the disk free. Raises StoreError if the directory cannot be used."""
+        """Open the store, which keeps `spare` bytes of the disk free. Raises StoreError if that fails."""
         self._directory = directory
         self._fs = fs
         self._clock = clock
@@ -76,16 +76,16 @@ class ChunkStore:
         with disk_errors(directory):
             fs.make_directory(directory)
             remove_temporaries(directory, fs)
-            fs.sync_directory(directory)  # what a killed process renamed counts as durable from here on
+            fs.sync_directory(directory)  # makes the renames of a killed process durable
             names = [name for name in map(_name_of, fs.names(directory)) if name]
         self._used = dict.fromkeys(names, clock())
 
     def __reduce__(self) -> tuple[object, ...]:
-        """A copy in another process can only `get`: one store owns the directory."""
+        """Pickle this store as a read-only copy that supports only `get`, since one store owns the directory."""
         return partial(ChunkStore, read_only=True), (self._directory,)
 
     def __contains__(self, name: bytes) -> bool:
-        """Whether the chunk is here; it counts as used now."""
+        """Return True if the store has the chunk, and mark it as used now."""
         with self._lock:
             return self._touch(name)
 
@@ -96,7 +96,7 @@ class ChunkStore:
         """Keep `chunk`, and return its name. It is durable once `settle` has returned.
 
         Raises:
-            WrongChunk: it is not what `name` says, and is not kept.
+            WrongChunk: the chunk's hash is not `name`. It is not stored.
             StoreError: the disk refused it.
         """
         assert not self._read_only, "another store owns the directory"
@@ -144,11 +144,11 @@ class ChunkStore:
         return chunk
 
     def named_by(self, page: bytes) -> tuple[int, list[bytes]]:
-        """Return a page's count of chunk references, and the distinct chunks. Raises as `get`, and DecodeError.
+        """Return a manifest page's number of chunk references, and its distinct chunks. Raises as `get` does.
 
-        Each turn on a repository asks several times about nearly the same pages, so the answers are remembered.
+        A bad page raises DecodeError. Results are cached: each turn on a repository reads nearly the same pages.
         """
-        chunk = self.get(page)  # each time: this finds damage
+        chunk = self.get(page)  # read even if cached, to detect damage
         if (known := self._pages.get(page)) is None:
             names = chunks_of_page(chunk)
             known = len(names), b"".join(dict.fromkeys(names))
@@ -162,7 +162,7 @@ class ChunkStore:
     def drop(self, keep: Container[bytes], idle_s: float) -> int:
         """Remove chunks that are not in `keep` and were unused for `idle_s`. Return their number.
 
-        A start counts as a use of every chunk. Raises StoreError.
+        Opening the store counts as a use of every chunk. Raises StoreError.
         """
         latest = self._clock() - idle_s
         old = [name for name, used in list(self._used.items()) if used <= latest and name not in keep]
@@ -258,12 +258,12 @@ def missing(root: bytes, store: ChunkStore, most: int = 1024, limit: int = MAX_S
 
 
 def chunks_of(root: bytes, store: ChunkStore) -> set[bytes]:
-    """Return the chunks of `root` that the stored pages name. Raises StoreError."""
+    """Return the chunk names of the directory `root`, as far as its pages are stored. Raises StoreError."""
     return chunks_of_all([root], store)
 
 
 def chunks_of_all(roots: Iterable[bytes], store: ChunkStore) -> set[bytes]:
-    """As `chunks_of`, for many directories. A page that they share is read once."""
+    """Return the chunk names of all the directories `roots`. A page that they share is read once."""
     found, pages = set(roots), set[bytes]()
     for root in found:
         with suppress(MissingChunk, DecodeError):
@@ -275,7 +275,7 @@ def chunks_of_all(roots: Iterable[bytes], store: ChunkStore) -> set[bytes]:
 
 
 def _name_of(file: str) -> bytes | None:
-    """The name of the chunk in `file`, if it is one."""
+    """Return the chunk name that the file name `file` spells in hex; None for other files."""
     try:
         name = bytes.fromhex(file)
     except ValueError:

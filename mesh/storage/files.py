@@ -57,15 +57,15 @@ class FileSystem(Protocol):
         ...
 
     def names(self, directory: Path) -> list[str]:
-        """The names in `directory`, sorted."""
+        """Return the sorted names of the entries in `directory`."""
         ...
 
     def read(self, path: Path) -> bytes:
-        """The whole file."""
+        """Return the whole content of the file."""
         ...
 
     def read_at(self, path: Path, offset: int, size: int) -> bytes:
-        """Up to `size` bytes from `offset`; empty at the end."""
+        """Read up to `size` bytes from `offset`. The result is empty at the end of the file."""
         ...
 
     def open_new(self, path: Path) -> int:
@@ -77,7 +77,7 @@ class FileSystem(Protocol):
         ...
 
     def open_append(self, path: Path) -> int:
-        """A handle that writes at the end of the existing file `path`."""
+        """Open the existing file `path` for appending, and return a handle."""
         ...
 
     def write(self, handle: int, data: bytes) -> None:
@@ -91,13 +91,13 @@ class FileSystem(Protocol):
     def close(self, handle: int) -> None: ...
 
     def rename(self, old: Path, new: Path) -> None:
-        """Put `old` in the place of `new`, atomically."""
+        """Rename `old` to `new` atomically, replacing any file at `new`."""
         ...
 
     def remove(self, path: Path) -> None: ...
 
     def make_directory(self, path: Path) -> None:
-        """Make `path` (0700) and its parents, unless it is there."""
+        """Create the directory `path` (0700) and its parents, if they do not exist."""
         ...
 
     def sync_directory(self, path: Path) -> None:
@@ -218,21 +218,21 @@ def replace_file(path: Path, parts: Iterable[bytes], fs: FileSystem = POSIX, *, 
         fs.rename(temporary, path)
     except (Exception, KeyboardInterrupt):
         with contextlib.suppress(OSError):
-            fs.remove(temporary)  # on a full disk each try would take more; and it may hold keys
+            fs.remove(temporary)  # else retries would fill the disk further; it may also hold keys
         raise
     if settle:
         fs.sync_directory(path.parent)
 
 
 def remove_temporaries(directory: Path, fs: FileSystem = POSIX) -> None:
-    """Remove what interrupted replacements left behind."""
+    """Remove the temporary files that interrupted calls of `replace_file` left in `directory`."""
     for name in fs.names(directory):
         if name.startswith(".") and name.endswith(".tmp"):
             fs.remove(directory / name)
 
 
 def file_name(name: str, suffix: str) -> str:
-    """A safe file name for any `name`: what is neither letter, digit nor `_.-~` is percent-encoded.
+    """Return a safe file name for `name`. Characters other than letters, digits and `_.-~` are percent-encoded.
 
     Raises:
         ValueError: the name is empty or too long.
@@ -244,7 +244,7 @@ def file_name(name: str, suffix: str) -> str:
 
 
 def name_of(file: str, suffix: str) -> str:
-    """The inverse of `file_name`."""
+    """Return the name that `file_name` encoded as `file`."""
     return unquote(file.removesuffix(suffix))
 
 
@@ -255,16 +255,16 @@ def sealed_header(name: str, length: int) -> bytes:
 
 
 def seal(name: str, data: bytes) -> tuple[bytes, bytes, bytes]:
-    """The parts of a sealed file; `data` itself is not copied."""
+    """Return the (header, data, checksum) of a sealed file as separate parts, so that `data` is not copied."""
     header = sealed_header(name, len(data))
     return header, data, _TRAILER.pack(zlib.crc32(data, zlib.crc32(header)))
 
 
 def unseal(name: str, raw: bytes) -> bytes:
-    """The data of the sealed file `raw`.
+    """Check the sealed file `raw`, and return its data.
 
     Raises:
-        ValueError: says what is wrong with it.
+        ValueError: the file is damaged; the message says how.
     """
     end = len(raw) - _TRAILER.size
     start = len(sealed_header(name, 0))

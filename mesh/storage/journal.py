@@ -53,8 +53,8 @@ class Record:
 
 @dataclass(slots=True)
 class Scan:
-    """The contents of a segment. `end`: the end of its good part. `cut`: the bytes after it form no record. `torn`:
-    they are too few for a record, so only a write that was never durable is lost."""
+    """The result of reading a segment. `end` is where its good part ends. `cut` is set if bad bytes follow `end`.
+    `torn` is set if those bytes are too few for a record, so that only a write that was never durable is lost."""
 
     salt: bytes = b""
     records: list[Record] = field(default_factory=list)
@@ -66,13 +66,13 @@ class Scan:
 
 
 def encode_headers(salt: bytes) -> bytes:
-    """The first bytes of a segment: the header, twice."""
+    """Return the start of a segment: two copies of its header."""
     unchecked = _FILE_HEADER.pack(_FILE_MAGIC, salt, _VERSION, 0)[:-4]
     return 2 * (unchecked + zlib.crc32(unchecked).to_bytes(4, "big"))
 
 
 def encode_records(salt: bytes, sequence: int, records: Iterable[Record]) -> bytes:
-    """The bytes of `records`, the first of which is number `sequence` of its segment."""
+    """Encode `records` for a segment, numbering them from `sequence`."""
     seed = zlib.crc32(salt)
     parts = []
     for number, record in enumerate(records, sequence):
@@ -161,7 +161,7 @@ class _Reader:
         return there < body_start - offset + int(_RECORD_HEADER.unpack_from(self._raw, offset)[2])
 
     def sequence_at(self, offset: int) -> int:
-        """The number of the good record at `offset`."""
+        """Return the sequence number of the good record at `offset`."""
         number: int = _RECORD_HEADER.unpack_from(self._raw, offset)[1]
         return number
 
@@ -176,7 +176,7 @@ class _Reader:
 
 
 class Segment:
-    """A segment open for appending. One writer; durable when `append` returns."""
+    """A journal segment that one writer has open for appending. Records are durable when `append` returns."""
 
     def __init__(self, path: Path, fs: FileSystem, image: bytes, salt: bytes, sequence: int) -> None:
         """Open the file `path`. `image` is its content: exactly `sequence` good records."""

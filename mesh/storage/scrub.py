@@ -39,7 +39,7 @@ class SegmentTarget:
 
 
 def scrub(targets: Sequence[SealedTarget | SegmentTarget], fs: FileSystem) -> Iterator[Damage | None]:
-    """One pass over `targets`."""
+    """Check the checksums of `targets`. Yield None after each piece read, and a `Damage` for each fault found."""
     for target in targets:
         try:
             match target:
@@ -56,7 +56,7 @@ def scrub(targets: Sequence[SealedTarget | SegmentTarget], fs: FileSystem) -> It
 def _scrub_sealed(target: SealedTarget, fs: FileSystem) -> Iterator[Damage | None]:
     """Check a sealed file piece by piece against the checksum at its end, to save memory.
 
-    A file replaced between two pieces also fails. A full read then decides.
+    A file that is replaced between two pieces fails this check too. So a failure is confirmed by a full read.
     """
     checksum, offset, tail = 0, 0, b""
     while piece := fs.read_at(target.path, offset, PIECE):

@@ -66,7 +66,7 @@ class Doubt(IntEnum):
 
     NONE = 0
     TAIL = 1  # the last write was torn: it was never sent, unless the cause is bit rot
-    DAMAGE = 2  # more than that
+    DAMAGE = 2  # more than the last write may be lost
 
 
 class _Mark(IntEnum):
@@ -99,12 +99,12 @@ class Recovered:
 
     @property
     def damaged(self) -> bool:
-        """More than the last write may be missing."""
+        """Whether more than the last write may be missing."""
         return self.doubt is Doubt.DAMAGE
 
 
 class Store:
-    """One directory, one process, one caller at a time (`scrub` may run beside it). All calls block."""
+    """The journal and snapshots in one directory. Calls block. Only `scrub` may run alongside another call."""
 
     def __init__(
         self, directory: Path, fs: FileSystem, segment: Segment, number: int, doubt: Doubt, torn: bool
@@ -124,9 +124,9 @@ class Store:
 
     @classmethod
     def open(cls, directory: Path, fs: FileSystem = POSIX, *, expected: bool = False) -> tuple[Store, Recovered]:
-        """Read everything, repair what can be repaired, and prepare to append.
+        """Open the store: read all files, repair what can be repaired, and return the store and the recovered data.
 
-        With `expected`, or when snapshots are there, a missing journal is damage; else it is a new store.
+        A missing journal counts as damage if `expected` is set or snapshots exist. Otherwise the store is new.
 
         Raises:
             StoreError: the directory cannot be read or written.
@@ -179,8 +179,8 @@ class Store:
             self._segment.append(records)
 
     def save_file(self, name: str, data: bytes, durable: bool = True) -> None:
-        """Replace the file `name`. It is always whole; without `durable` it may be the old one after a power cut,
-        and damage to it raises no doubt.
+        """Replace the sealed file `name` atomically. Without `durable` it is a cache: a power cut may bring back the
+        old content, and damage to it does not set `doubt`.
 
         Raises:
             StoreError: the store is poisoned.
@@ -190,7 +190,7 @@ class Store:
             replace_file(path, seal(name, data), self._fs, settle=durable)
 
     def compact(self, snapshots: Mapping[str, bytes]) -> None:
-        """Save `snapshots`, which with those saved before cover every record so far, and start the journal anew.
+        """Save `snapshots`, and start a new journal. With the earlier snapshots, they must cover every record.
 
         Raises:
             StoreError: the store is poisoned.
@@ -208,7 +208,7 @@ class Store:
             self._fs.remove(old.path)
 
     def settle(self) -> None:
-        """End the doubt: others have confirmed that nothing this node signed is missing here.
+        """Clear `doubt`. Call it once other nodes have confirmed that nothing this node signed is missing here.
 
         Raises:
             StoreError: the store is poisoned.
@@ -237,8 +237,7 @@ class Store:
                 self._failure = _CLOSED
 
     def scrub(self) -> Iterator[Damage | None]:
-        """Read everything on disk again: `None` after each piece, `Damage` for what is bad. May run in another
-        thread; see `scrub`."""
+        """Return an iterator that checks all files (see `mesh.storage.scrub`). It may run in another thread."""
         segment = self._segment
         targets: list[SealedTarget | SegmentTarget] = [SegmentTarget(segment.path, *segment.extent)]
         with disk_errors(self._directory):
@@ -264,11 +263,11 @@ class Store:
 
 
 _CLOSED = "the store is closed"
-_TORN = bytes([Doubt.TAIL, 1])  # doubt about a write that, judging by the disk, was never sent
+_TORN = bytes([Doubt.TAIL, 1])  # the body of a DOUBT record for a write that was never durable, so never sent
 
 
 def _load_files(directory: Path, names: Sequence[str], fs: FileSystem, recovered: Recovered) -> list[Path]:
-    """Read every sealed file into `recovered`; returns those that are damaged."""
+    """Read every sealed file into `recovered`. Return the paths of the damaged files."""
     bad = []
     for file, suffix in _sealed(names):
         path, name = directory / file, name_of(file, suffix)

@@ -1,4 +1,4 @@
-"""Ended tasks in SQLite (the interface is `mesh.protocol.archive_io`).
+"""The archive of ended tasks, stored in SQLite. Its interface is `mesh.protocol.archive_io`.
 
 One connection reads for the node, and another writes in a thread. With a write-ahead log neither waits for the other.
 Triggers keep the totals, so no start and no write has to count the rows. SQLite does not notice a flipped bit in a
@@ -62,7 +62,7 @@ PRAGMA user_version = {VERSION};
 COMMIT;
 """
 
-# Earlier versions lack these, and work with a file that has them. So the version of the file stays.
+# Earlier releases lack these tables and indexes, but can use a file that has them. So `VERSION` stays the same.
 _TURNS = """
 BEGIN;
 CREATE INDEX IF NOT EXISTS turns ON tasks (number, conversation) WHERE conversation IS NOT NULL;
@@ -193,7 +193,7 @@ class SqliteArchive:
             return _totals(self._reader)
 
     def _checked(self, query: str, values: Sequence[object] | dict[str, object]) -> list[bytes]:
-        """The values of a query for (task, value with checksum)."""
+        """Run a query for (task, checksummed value) rows, and return the verified values. Raises CorruptLog."""
         with self._errors():
             rows = self._reader.execute(query, values).fetchall()
         for task, value in rows:
@@ -204,7 +204,7 @@ class SqliteArchive:
     # writing
 
     def write(self, order: WriteArchive) -> ArchiveWritten:
-        """Carry out the order in one durable transaction. Blocks, and never raises because of the disk."""
+        """Apply `order` in one durable transaction. This blocks. A disk error is returned, not raised."""
         try:
             with self._errors(), self._writer as database:
                 _add(database, order)
@@ -229,7 +229,7 @@ class SqliteArchive:
 
 
 class MemoryArchive(SqliteArchive):
-    """The same archive without a file, for simulated worlds. It can be copied and pickled."""
+    """An in-memory `SqliteArchive` for simulations. It can be copied and pickled."""
 
     def __init__(self, image: bytes = b"") -> None:
         super().__init__(Path("archive"))
@@ -308,7 +308,7 @@ def _expire(database: sqlite3.Connection, order: WriteArchive) -> None:
 
 
 def _forget_effects(database: sqlite3.Connection, keys: set[str]) -> None:
-    """Remove the effects of those keys that no task has any more."""
+    """Remove the effects of each task key in `keys` that no archived task has any more."""
     query = "DELETE FROM effects WHERE task_key = :key AND NOT EXISTS (SELECT 1 FROM tasks WHERE key = :key)"
     database.executemany(query, ({"key": key} for key in sorted(keys)))
 
