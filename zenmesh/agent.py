@@ -47,7 +47,7 @@ class UnknownOutcome(Failed):
 
 
 class Interrupted(BaseException):
-    """The task was cancelled, or the agent must exit. Let it pass: like KeyboardInterrupt, it is no `Exception`."""
+    """The task was cancelled, or the agent must exit. Let it propagate: it is a `BaseException`."""
 
 
 class Task:
