@@ -3,8 +3,8 @@
     scenario = named("partition", seed=7, swarms=5, faults_s=60)
     again(scenario)          # the command that runs exactly this again
 
-The faults follow a fixed script. The seed decides the writes, proposals, votes and delays. The queens govern, unless
-one of three is hostile: consensus cannot tolerate that, though shared state can. In the end all hosts that are not
+The faults follow a fixed script. The seed decides the writes, proposals, votes and delays. Consensus is off if one of
+only three swarms is hostile, because only the shared memory tolerates that. In the end all hosts that are not
 hostile are healed and must converge. `random` has no script: it is the scenario that fuzzing draws for the seed.
 """
 

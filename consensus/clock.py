@@ -4,9 +4,9 @@ Normally this is the wall clock. But chain time never goes back. If a block was 
 can lie years in the future. Chain time then runs on from that block at the pace of the monotonic clock, until the
 wall clock catches up. Deadlines, tickets and certificates all use chain time.
 
-Each node counts on its own and starts again after a restart, so nodes can differ. A node that is ahead of a new block
-adopts the block's time. A node that is at most `WINDOW_MS` behind the block keeps its own time. Otherwise a leader
-could push the time forward by one window per block.
+Each node counts on its own and starts again after a restart, so nodes can differ. A node adopts the time of each new
+block, unless that time is ahead of its own by at most `WINDOW_MS`. Without this exception, a leader could push the
+time forward by one window per block.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ class Replays:
         self._swept_at = 1024
 
     def rows(self) -> tuple[tuple[ProposalId, int], ...]:
-        """Return each proposal with its deadline, for the checkpoint."""
+        """Return each proposal with its deadline, to be saved with the chain's state."""
         return tuple(self._until_ms.items())
 
     def copy(self) -> Replays:

@@ -133,7 +133,7 @@ def _voucher(view: View, tx: JoinTx) -> tuple[SwarmId | None, bytes | None]:
 
 
 def _check_allowance(view: View, inviter: Member, *, approved: bool) -> None:
-    """Check the inviter's limit. More guests need a decision, or the creator's approval while it governs."""
+    """Check the limit of members per inviter. Above it, a join needs a vote or a governing creator's approval."""
     creator = view.genesis.creator
     if not view.standing.governed and (approved or inviter.swarm == creator):
         return

@@ -1,4 +1,4 @@
-"""Takeover files, which users carry between nodes and root keys. They hold no secret.
+"""Takeover files. Users carry them between a node and the machines with the root keys. They hold no secret.
 
 | file | made by | holds |
 |---|---|---|

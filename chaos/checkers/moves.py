@@ -85,7 +85,7 @@ class Moved(Checker):
 
 
 def moving(world: World, core: Sequence[Host]) -> list[tuple[Host, str]]:
-    """Return each unfinished move between hosts of the core, as a host and a description."""
+    """Return a (host, description) for each unfinished move between the healed hosts in `core`."""
     peers = {host.peer for host in core}
     return [
         (host, what)

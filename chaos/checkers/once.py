@@ -1,4 +1,4 @@
-"""A process persists each batch only once, however often it receives it."""
+"""A process persists each batch of memory writes only once, however often it receives it."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from mesh.protocol.effects import Persist, RecordKind
 
 
 class Once(Checker):
-    """Remembers the batches that each process wrote."""
+    """Remembers the batches of memory writes that each process persisted."""
 
     name = "once"
 

@@ -1,4 +1,4 @@
-"""The copy of a lender's project that agents with `knows` may read: only the files that git does not ignore."""
+"""Copies a lender's project (`lend --knows`) for agents to read. The copy omits the files that git ignores."""
 
 from __future__ import annotations
 

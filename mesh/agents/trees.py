@@ -1,7 +1,7 @@
-"""Writes the repository of a task, and checks it afterwards for the next one (`kept_trees.py`).
+"""Writes the repository of a task, and checks it afterwards so that the next task can reuse it (`kept_trees.py`).
 
-Both need about 1.3 KB of memory for each file, and Python gives little of that back. So a side process does them for
-a large tree. Its start takes a tenth of a second. All functions block.
+Both steps need about 1.3 KB of memory for each file, and Python returns little of it to the system. So a separate
+process handles a large tree. That process takes a tenth of a second to start. All functions block.
 """
 
 from __future__ import annotations

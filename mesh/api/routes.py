@@ -1,7 +1,7 @@
 """The tables of the control API: paths to operations, and failures to HTTP status codes.
 
     POST /v1/<operation>   JSON object of the operation's fields  →  {"ok": true, "result": {…}}
-    GET  /v1/<operation>   those that only show, without fields       {"ok": false, "error": {kind, code, message, …}}
+    GET  /v1/<operation>   read-only operations, without fields       {"ok": false, "error": {kind, code, message, …}}
 
 A request is checked against the types of its operation's fields, with their constraints, before the node sees it. A
 plain `bytes` field keeps the JSON text that was sent, so that a user's numbers are never rewritten.

@@ -1,8 +1,8 @@
 """The lifecycle that users see: INIT → DISCOVERING → CONNECTING → SYNCING → OPERATIONAL ⇄ RECOVERING.
 
-A pure function of what the node sees, evaluated after every event; the table below is the whole rule.
+The node computes its state after every event. The first row that describes the node gives the state.
 
-| state | first row whose condition holds |
+| state | the node |
 |---|---|
 | INIT | its swarm belongs to no federation any more |
 | RECOVERING | was its swarm's queen, and another one took over |
@@ -45,7 +45,7 @@ class LifecycleInputs(NamedTuple):
 
     @property
     def missing(self) -> int:
-        """Return the number of further links needed to reach more than half of the voters, this one included."""
+        """Return how many more links this node needs to reach a majority of the voters. It counts itself."""
         return max(0, (self.members if self.voters is None else self.voters) // 2 - self.linked)
 
 

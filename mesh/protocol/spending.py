@@ -1,4 +1,4 @@
-"""The cost of a model's use, and its limits. The node and its model gateway both count in these values.
+"""Types for the cost of using a model, and for spending limits. The node and its gateway both use them.
 
 Money is counted in millionths of a US dollar, so sums are exact.
 """

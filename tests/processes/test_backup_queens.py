@@ -1,4 +1,4 @@
-"""A queen with a backup is killed, in real processes and by the commands that people type."""
+"""A backup takes over when its queen is killed. The test uses real processes and the command line."""
 
 from __future__ import annotations
 

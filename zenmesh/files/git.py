@@ -41,7 +41,7 @@ def run(
     variables: Mapping[str, str] | None = None,
     stdout: IO[bytes] | int = subprocess.PIPE,
 ) -> subprocess.CompletedProcess[bytes]:
-    """Run git, and raise DirectoryError unless it ends with one of `codes`. With `scratch` no settings apply."""
+    """Run git. Raises DirectoryError unless its exit code is in `codes`. `scratch` ignores the user's git config."""
     if scratch:
         env = {"PATH": os.environ.get("PATH", os.defpath), "GIT_CONFIG_NOSYSTEM": "1", "GIT_ATTR_NOSYSTEM": "1"}
         env["GIT_CEILING_DIRECTORIES"] = str(directory.parent)
@@ -89,9 +89,9 @@ def ignored_among(directory: Path, paths: list[bytes], scratch: bool = False) ->
 
 
 def checkout_of(directory: Path, *, travels: bool = True) -> Checkout:
-    """Return the place of `directory` in its repository, with the ignore rules that stand outside of it.
+    """Return the place of `directory` in its repository, and the ignore rules from files outside `directory`.
 
-    If it `travels`, no link in the working tree is followed: an agent may have pointed it at a private file.
+    Set `travels` if the result is sent away. Then links in the working tree are skipped: one may lead to a secret.
     """
     top, prefix = top_of(directory), _line(directory, "rev-parse", "--show-prefix")
     default = os.path.join(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"), "git/ignore")
@@ -149,7 +149,7 @@ def ignored_in(directory: Path) -> tuple[list[bytes], list[bytes]]:
 
 
 def ignores_case(directory: Path) -> bool:
-    """Return True if ignore rules match in any case there."""
+    """Return True if the repository's ignore rules are case-insensitive."""
     return _line(directory, "config", "--bool", "--default", "false", "core.ignoreCase") == "true"
 
 

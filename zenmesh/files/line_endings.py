@@ -24,7 +24,7 @@ _BINARY = re.compile(rb"\0|\r(?!\n)")
 
 
 def normalized(edits: Mapping[bytes, Edit], base: Callable[[bytes], Blob | None]) -> dict[bytes, Edit]:
-    """Return those of `edits` that get other endings. `base` finds an unchanged file. Raises DirectoryError."""
+    """Return the edits whose CRLF must become LF, converted. `base` reads unchanged files. Raises DirectoryError."""
     found = {path: edit.result for path, edit in edits.items() if edit.result and _has_returns(edit.result)}
     names = {b".gitattributes", *(parent + b"/.gitattributes" for path in found for parent in parents(path))}
     rules = {name: blob for name in names if (blob := edits[name].result if name in edits else base(name))}
@@ -48,7 +48,7 @@ def _without_returns(blob: Blob) -> Blob:
 
 
 def _attributes(rules: Mapping[bytes, Blob], paths: list[bytes]) -> list[tuple[bytes, bytes, bytes]]:
-    """Return each path with its attributes `text` and `eol`. No file gets a name that the agent chose."""
+    """Return each path with its attributes `text` and `eol`. The agent's paths are never created on disk."""
     with tempfile.TemporaryDirectory(prefix="zenmesh-") as name:
         scratch = Path(name)
         with opened(scratch) as top, GitWriter(top, Checkout()) as writer:

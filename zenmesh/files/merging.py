@@ -24,7 +24,7 @@ class Tree(Protocol):
         """Return the file or link at `path`, or None if there is nothing or a directory."""
 
     def below(self, path: bytes) -> Iterable[bytes]:
-        """Return all but the directories below `path`."""
+        """Return the paths of everything below `path` that is not a directory."""
 
 
 class Overlay:
@@ -46,10 +46,10 @@ class Overlay:
 
 
 class Merge:
-    """A merge of edits into `ours`. `writes` has the new files, where None deletes.
+    """Merges a patch into the user's tree `ours`. `writes` maps each path to its new file, or to None to delete it.
 
-    For paths in `conflicts`, the user's version stays. With a `label` for the edits, lines in conflict get git's
-    markers instead.
+    `conflicts` gives the reason for each path in conflict. The user's side wins a conflict. If `label` names the
+    patch, conflicting lines get git's markers instead.
     """
 
     def __init__(self, patch: Edits, ours: Tree, label: str = "") -> None:

@@ -54,7 +54,7 @@ def ago(at_ms: int) -> str:
 
 
 def last_turn_text(row: Result) -> str:
-    """Return when the last turn was, and its state unless it is done."""
+    """Describe the last turn, such as "running", "asks you", "failed 3 h ago", or only "3 h ago" if it is done."""
     turn = row["last_turn"]
     if not turn["ended_ms"]:
         return "asks you" if turn.get("question") else str(turn["state"]).lower()

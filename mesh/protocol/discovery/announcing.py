@@ -1,10 +1,10 @@
 """A swarm's signed announcements: DISCOVERY (addresses and capabilities) and HEARTBEAT (a digest of its state).
 
 DISCOVERY goes to each new link, and on gossip after a change or at intervals (`Profile.announce`). In a small
-federation it also goes directly to each member. Those of other swarms are sent on request
+federation it also goes directly to each member. A node sends the DISCOVERY of other swarms on request
 (`mesh.protocol.discovery.address_query`).
 
-HEARTBEAT goes on gossip, so that other nodes see what they are missing. It is sent at the profile's pace while the
+HEARTBEAT goes on gossip, so that other nodes see what they are missing. It goes every `Profile.heartbeat` while the
 state changes, and otherwise as rarely as DISCOVERY, because gossip passes each message through every node several
 times. A HEARTBEAT that refutes accusations is urgent: it goes directly to each member, and later to each new link.
 
@@ -172,7 +172,7 @@ class Announcing(Service):
     def _head_announced(self, body: Heartbeat, now: Instant) -> bool:
         """Return True if a HEARTBEAT of any member has announced the latest block. One announcement is enough.
 
-        In a large federation all members together announce one block per period.
+        In a large federation, also return True if any other member's HEARTBEAT arrived within the last period.
         """
         if is_large(self._context) and now < self._heard_at + self._context.config.profile.heartbeat:
             return True

@@ -207,7 +207,7 @@ def test_a_home_of_any_length_is_served(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("encoding", ["ascii", "utf-8", "latin-1"])
 def test_what_a_terminal_cannot_show_is_no_error(tmp_path: Path, encoding: str) -> None:
-    """A path with non-text bytes still gives one JSON object and one sentence, in any terminal encoding."""
+    """A path with non-text bytes gives one error line, or one JSON object with `--json`, in any terminal encoding."""
     strange = os.fsencode(tmp_path) + b"/h\xff\xc3\xbc"
     for options in (["--json"], []):
         done = subprocess.run(

@@ -1,4 +1,4 @@
-"""After a log is cut, a replica syncs the valid part from any peer that has it, and blames nobody for the rest."""
+"""A fork or the end of a term truncates a log. A replica syncs the valid part from any peer, and blames nobody."""
 
 from __future__ import annotations
 
