@@ -51,7 +51,7 @@ _Label = Annotated[str, Meta(pattern="^[A-Za-z0-9._-]+$", max_length=64)]
 @operation("announce")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Announce(ServiceOperation):
-    """For the next 60 s, tell the members these workers and this load instead of the configured ones.
+    """Announce the given worker types and load to the members for 60 s, in place of the configured ones.
 
     It is for a runtime beside the node, such as a hive. It lends nothing.
     """

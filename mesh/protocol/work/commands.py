@@ -90,9 +90,9 @@ class TaskOptions(ServiceOperation):
 @operation("task/submit")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskSubmit(TaskOptions):
-    """Have an agent of `type` work on `input` (JSON), `data` (exact bytes) or `input_files` (a large input). The
-    answer comes when the task is durable, or with `wait_s` when it has ended or that time has passed. A known `key`
-    returns its task, unless that failed or was cancelled. Once-only effects of a key are never granted again."""
+    """Submit a task to an agent of `type`, with `input` (JSON), `data` (exact bytes) or `input_files` (a large one).
+    The node answers once the task is on disk. With `wait_s` it waits that long for the task's end. A repeated `key`
+    returns the same task, unless that failed or was cancelled. A new task of that key repeats no once-only effect."""
 
     input: bytes = b"null"
     data: Data | None = None
@@ -142,7 +142,7 @@ class TaskWaitMany(ServiceOperation):
 @operation("task/list")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskList(ServiceOperation):
-    """The newest `limit` tasks that match, the oldest first. For the page before them, pass `next` as `before`."""
+    """List the last `limit` matching tasks, in order of submission. Pass the answer's `next` as `before` for more."""
 
     state: TaskState | None = None
     type: Type | None = None
