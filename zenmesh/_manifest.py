@@ -27,6 +27,8 @@ import cbor2
 import msgspec
 from msgspec import Meta
 
+from zenmesh._structs import prepare
+
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
 CHUNK = 1 * MIB  # bytes of content in one chunk at most
 HASH_SIZE = 32
@@ -278,3 +280,6 @@ def ends_page(path: bytes, size: int) -> bool:
 
 def _draw(path: bytes) -> int:
     return int.from_bytes(sha256(path).digest()[:4], "big")
+
+
+prepare(Root, Page)

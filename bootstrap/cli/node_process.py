@@ -7,6 +7,7 @@ streams and exit code.
 
 from __future__ import annotations
 
+import faulthandler
 import json
 import os
 import sys
@@ -50,6 +51,7 @@ def become_node(order: Order) -> NoReturn:
 def main(order_text: str) -> int:
     """Run the node, and return the exit code."""
     keep_open()
+    faulthandler.enable(2)  # a crash in compiled code would leave nothing in the log
     order = msgspec.convert(json.loads(order_text), Order, dec_hook=lambda kind, text: kind(text))
     os.umask(0o077)  # only the node's user may read its files
     try:

@@ -34,6 +34,7 @@ from mesh.protocol.agent_io import HISTORY_SHARE, Pool
 from mesh.protocol.work.messages import CONVERSATION_S
 from wire.errors import ZenmeshError
 from zenmesh import files
+from zenmesh._structs import prepare
 
 _LOGGER = logging.getLogger("zenmesh.agents")
 
@@ -238,3 +239,6 @@ def _size_of(path: Path) -> int:
         return files.disk_usage(path)
     except (OSError, ZenmeshError):
         return 1 << 62
+
+
+prepare(EntryInfo)

@@ -17,6 +17,7 @@ import msgspec
 
 from mesh.agents.kept_workspaces import EntryInfo, Key
 from mesh.protocol.agent_io import RunEnded, RunTask
+from zenmesh._structs import prepare
 from zenmesh.files import Baseline
 
 RUNNING, ENDED, LEFT, PLANNING = "running", "ended", "left", "planning"
@@ -92,3 +93,6 @@ def noted(side: Path) -> Running | RunEnded | None:
 def has_note(side: Path) -> bool:
     """Return True if `noted` may find something."""
     return (side / RUNNING).exists() or (side / ENDED).exists()
+
+
+prepare(Running, KeptPaths, RunEnded)

@@ -16,6 +16,7 @@ from mesh.storage.chunks import ChunkStore
 from wire.errors import UsageError, ZenmeshError
 from zenmesh._manifest import shown
 from zenmesh._project import FILE, settings_in
+from zenmesh._structs import prepare
 from zenmesh._test_files import touched_tests
 from zenmesh.files import Tell
 from zenmesh.files.commit_packing import CommitPacker, packed_file
@@ -81,3 +82,6 @@ def change_of(order: RunTask, result: bytes, store: ChunkStore, tell: Tell) -> C
         project_file=any(path.casefold() == FILE for path in paths),
         check=check,
     )
+
+
+prepare(Project)

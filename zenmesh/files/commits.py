@@ -35,6 +35,7 @@ from zenmesh._manifest import (
     read_root,
     shown,
 )
+from zenmesh._structs import prepare
 from zenmesh.files.blobs import Blob
 from zenmesh.files.packer import ListingWriter
 from zenmesh.files.store import Caps, Chunks, Contents, listed
@@ -202,3 +203,6 @@ def write_files(files: Mapping[str, Iterable[bytes]], store: Chunks, sections: I
     for name, pieces in files.items():
         writer.add(Entry(name.encode(), Kind.FILE), pieces)
     return writer.finish()
+
+
+prepare(Work, History, Sent, Commit, Worktree)

@@ -16,6 +16,7 @@ from pathlib import Path
 import msgspec
 
 from zenmesh._manifest import CHUNK, Listing, ManifestError, chunks_of_page, hashes_of
+from zenmesh._structs import prepare
 from zenmesh.files import git, origins
 from zenmesh.files.commits import History, write_files
 from zenmesh.files.errors import DirectoryError
@@ -148,3 +149,6 @@ def _commits(wanted: Iterable[str], without: Iterable[str] = ()) -> bytes:
 
 def _run(top: Path, *arguments: str, stdin: bytes = b"") -> bytes:
     return git.run(top, *arguments, stdin=stdin, variables=_AS_STORED).stdout
+
+
+prepare(_Layer)

@@ -18,6 +18,7 @@ from pathlib import Path
 import msgspec
 
 from zenmesh._manifest import Entry, Kind
+from zenmesh._structs import prepare
 from zenmesh.files.disk import READ, Found, opened, read_pieces, stamp, walk
 from zenmesh.files.errors import explained
 from zenmesh.files.git_writer import PACKS, index_stamp
@@ -114,3 +115,6 @@ def _is_untouched(item: Item, found: Found) -> bool:
         for piece in read_pieces(handle, status.st_size):
             digest.update(piece)
     return digest.digest() == item.digest
+
+
+prepare(Inventory)

@@ -18,6 +18,7 @@ from typing import BinaryIO
 import msgspec
 
 from zenmesh._manifest import CHUNK, Kind
+from zenmesh._structs import prepare
 from zenmesh.files import origins
 from zenmesh.files.blobs import Blob, Edit, Edits
 from zenmesh.files.errors import DirectoryError
@@ -133,3 +134,6 @@ def _pieces(handle: int, start: int, end: int) -> Iterator[bytes]:
 
 def _folder(place: Path) -> Path:
     return origins.state_directory() / "applied" / origins.name_of(place).hex()
+
+
+prepare(_Index)

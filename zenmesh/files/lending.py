@@ -15,6 +15,7 @@ from pathlib import Path
 import msgspec
 
 from zenmesh._manifest import MAX_PATH, Checkout, Entry, Kind, Listing, read_root, shown
+from zenmesh._structs import prepare
 from zenmesh.files.disk import READ, Found, opened, stamp, walk
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained
 from zenmesh.files.git_lending import is_worktree, pack_work
@@ -198,3 +199,6 @@ def _gitignore(directory: int) -> bytes:
     with suppress(OSError), opened(b".gitignore", directory, READ) as handle:
         return os.read(handle, MAX_TEXT + 1)
     return b""
+
+
+prepare(Baseline)

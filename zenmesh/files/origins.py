@@ -17,6 +17,7 @@ from pathlib import Path
 
 import msgspec
 
+from zenmesh._structs import prepare
 from zenmesh.files.rules import Rules
 
 KEPT_S = 90 * 24 * 3600  # longer than any task keeps its files
@@ -115,3 +116,6 @@ def _left_out(top: Path) -> Path:
 
 def _place(root: bytes) -> Path:
     return state_directory() / "sent" / root.hex()[:2] / root.hex()
+
+
+prepare(Origin)

@@ -17,6 +17,7 @@ from pathlib import Path
 import msgspec
 
 from zenmesh._manifest import HASH_SIZE, MIB, Checkout, Entry, Listing, hashes_of
+from zenmesh._structs import prepare
 from zenmesh.files import origins
 from zenmesh.files.disk import REPLACED, Found, parent_of, stamp
 from zenmesh.files.errors import Report
@@ -131,3 +132,6 @@ class _NotingStore:
 
     def get(self, name: bytes) -> bytes:
         return self._store.get(name)
+
+
+prepare(_Section)
