@@ -503,7 +503,7 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
         "Node.reminding": _service("governance.vote_recovery.VoteRecovery"),
         "Node.seeking": _service("discovery.address_query.AddressQuery"),
         "Node.startup": _service("replication.own_log_check.OwnLogCheck"),
-        "Node.surroundings": _service("node.lifecycle_tracker.LifecycleTracker", "_surroundings"),
+        "Node.surroundings": _service("node.lifecycle_tracker.LifecycleTracker", "_inputs"),
         "Node.syncing": _service("replication.anti_entropy.AntiEntropy"),
         "Node.terms": _service("members.terms.Terms"),
         "Node.understudy": _service("failover.backup.BackupQueen"),

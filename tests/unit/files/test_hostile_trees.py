@@ -92,7 +92,7 @@ def test_any_mode_as_an_ordinary_user(unprivileged):
 
 def test_a_sparse_file_is_refused_before_it_is_read(tmp_path):
     os.truncate(write(tmp_path, {"hole": ""}) / "hole", 1 << 33)
-    with pytest.raises(files.DirectoryError, match="at most 1000 are taken"):
+    with pytest.raises(files.DirectoryError, match="at most 1000 are allowed"):
         files.snapshot(tmp_path, store := MemoryChunks(), pytest.fail, files.Caps(size=1000))
     assert not store.chunks
 

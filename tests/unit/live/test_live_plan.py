@@ -67,7 +67,7 @@ def test_other_stories_have_one_lan() -> None:
 def test_a_fault_in_words() -> None:
     faults = plan("degraded", swarms=3).faults + plan("random", swarms=3).faults
     told = [plan(swarms=3).told(fault) for fault in faults]
-    assert told[0].startswith("everyone is ")
+    assert told[0].startswith("everyone has ")
     assert told[-1].startswith("s")
     assert all(text.endswith(" s") for text in told)
 
