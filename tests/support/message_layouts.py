@@ -11,12 +11,13 @@ import sys
 import msgspec
 from msgspec import inspect
 
-from tests.support.governed import sim_of
+from tests.support import governed
 from wire.types import REGISTRY
 
 
 def layouts() -> dict[str, object]:
     """The size limit and the body's layout for each message code. Only struct bodies are described."""
+    sim_of = getattr(governed, "sim_of", None) or governed.town_of  # its name in df3967e
     bodies = {kind: row.body for kind, row in sim_of(1).node("alpha").services.messages.items()}
     return {
         f"{kind.value} {kind.name}": [spec.limit, _layout(inspect.type_info(bodies.get(kind, bytes)))]
