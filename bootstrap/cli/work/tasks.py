@@ -31,6 +31,7 @@ from wire.text import dump_json
 from zenmesh import Client, NotRunning, Task, TaskOptions, UsageError
 from zenmesh._session import given
 from zenmesh._submission import text_bytes
+from zenmesh._target import StrPath
 
 if TYPE_CHECKING:
     from zenmesh.results import TaskEvent
@@ -130,12 +131,13 @@ def submit(
     sent = options["repo"] or options["dir"]
     with ExitStack() as opened, Bar() as bar:
         node = node_of(home, credentials, bar.transfer)
-        if continues is not None and (apply or branch is not None):
-            check_own_files(node.task(continues))
-        if apply and not (sent or (continues and node.task(continues).info.get("sent_files"))):
+        before = _continued(node, continues, options["repo"]) if continues and (apply or branch is not None) else None
+        if before is not None:
+            check_own_files(before)
+        if apply and not (sent or (before and before.info.get("sent_files"))):
             raise UsageError("--apply needs files that the agent can change: add --repo DIR")
         if branch is not None and key is None:  # a known key returns a task that may have made the branch
-            check_branch(branch, options["repo"], None if continues is None else node.task(continues))
+            check_branch(branch, options["repo"], before)
         value, data = _json_input(input_), _exact_input(text, input_file, opened)
         task = node.submit(types, value, data=data, key=key, continues=continues, **options)
         bar.hide()
@@ -145,6 +147,11 @@ def submit(
             return _deliver(task, delivery, bar, str(sent) if sent else None)
     hand_over(task.info, as_json, task_text.show_submitted)
     return 0
+
+
+def _continued(node: Client, id_: str, repo: StrPath | None) -> Task:
+    """Return the task that `--continue` names. "last" means the last turn in `repo`, if that is given."""
+    return node.task(node.conversation(directory=repo)["last_turn"]["id"] if id_ == "last" else id_)
 
 
 def wait(
