@@ -1,12 +1,12 @@
-"""Whether others can connect to this node: it asks a member or a relay to dial back.
+"""Tests whether others can connect to this node: the node asks a member or a relay to dial back.
 
     asker ──ports──► helper         "4150 40001": at most four
-    asker ◄──host─── helper         the address that the asker's connection comes from; empty for no
+    asker ◄──host─── helper         the address that the asker's connection comes from; empty if it refuses
     asker ◄──ports── helper         those at which the asker itself answered
 
-The asker names no host. The helper dials only the address that it observes, only for a peer that it carries for, and
-not often. It says nothing about a port at which another program answers. It hangs up after the Noise handshake, so
-no link is made or replaced.
+The asker names no host. The helper dials only the address that it observes, only for a peer whose links it may carry,
+and at a limited rate. It says nothing about a port at which another program answers. It hangs up after the Noise
+handshake, so no link is made or replaced.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class DialBack:
         rows: dict[PeerId, dict[str, object]] = {}
 
         async def ask_one(peer: PeerId) -> None:
-            with contextlib.suppress(Exception):  # it refuses, or is older and does not know the protocol
+            with contextlib.suppress(Exception):  # the helper refuses, or is too old to support the protocol
                 seen, reached = await self._ask(peer, wanted)
                 host = str(ip_address(seen.partition("%")[0]))
                 rows[peer] = {"peer_id": peer, "seen_at": host, "ports": wanted, "reached": reached}
@@ -89,7 +89,7 @@ class DialBack:
             await say(stream, host)
             await say(stream, " ".join(map(str, sorted(reached))))
             with trio.move_on_after(ANSWER_S), contextlib.suppress(Exception):
-                await stream.read(1)  # a reset would discard the answer: the asker ends the stream
+                await stream.read(1)  # wait for the asker to close: a reset would discard the answer
         finally:
             await reset(stream)
 

@@ -8,7 +8,7 @@ every connection and send nothing.
 Mobile and cloud networks may have only IPv6 and a NAT64 gateway. There an IPv4 address is dialled through the
 gateway's prefix, which a well-known host name reveals (RFC 7050).
 
-A link-local IPv6 address is valid on one link, and its owner's name for that link means nothing here. So it is
+A link-local IPv6 address is valid on one link, and each machine has its own name (zone) for that link. So it is
 announced without a zone, and dialled on every link of this machine.
 """
 
@@ -35,14 +35,14 @@ STAGGER_S = 0.25  # between two attempts: what RFC 8305 recommends
 TURN_S = 2.0  # the longest wait for another attempt's handshake
 PAUSE_S, LONGEST_PAUSE_S = 0.005, 2.0  # between the dials of two peers
 WAKE_UPS = 16  # about this many task switches make one handshake
-MAX_PLACES = 8  # of one name
+MAX_PLACES = 8  # the most addresses that are used for one host name
 _LINK_LOCAL = "/ip6/fe80:"
 _IPV4_ONLY = "ipv4only.arpa"
 _WELL_KNOWN_ADDRESSES = (
     b"\xc0\x00\x00\xaa",
     b"\xc0\x00\x00\xab",
 )  # the A records of that name; NAT64 adds its prefix
-_ANSWERING = re.compile(r"remote_peer_id_from_pubkey=(\w+)")  # in the library's words
+_ANSWERING = re.compile(r"remote_peer_id_from_pubkey=(\w+)")  # matches the error text of py-libp2p
 
 _turn: ContextVar[trio.Lock | None] = ContextVar("turn", default=None)  # shared by the attempts of one dial
 

@@ -73,7 +73,7 @@ class Hook:
         self._config = config
         self._execute = execute
         self._send, self._receive = trio.open_memory_channel[Proposal](config.waiting)
-        self._asked: dict[str, trio.CancelScope] = {}  # by proposal: of the work on it
+        self._asked: dict[str, trio.CancelScope] = {}  # by proposal id: cancels the hook's run
         self.stats: Counter[str] = Counter()
         self.last_failure = ""
 
@@ -106,7 +106,7 @@ class Hook:
                 except HookFailed as error:
                     why = str(error)
             del self._asked[name]
-            if work.cancel_called:  # also where it ended just before
+            if work.cancel_called:  # the proposal was decided, perhaps just after the program exited
                 self.stats["overtaken"] += 1
             elif why:
                 self._failed(proposal, why)

@@ -43,7 +43,7 @@ _INSTEAD = {  # the advice for each cause of a failure to listen
     errno.EADDRNOTAVAIL: "wait until this machine has it",
     errno.EACCES: "give this program the right to use ports below 1024",
 }
-_UNLIMITED = 10**9  # caps that the library enforces by never giving slots back; `ConnectionLimits` caps for real
+_UNLIMITED = 10**9  # disables library limits that never free their slots; `ConnectionLimits` sets the real ones
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ from wire.types import MIB
 
 EVENTS_PER_SOURCE = 512
 BYTES_PER_SOURCE = 8 * MIB
-BYTES_IN_ALL = 64 * MIB  # beyond it, a source may have one event here
+BYTES_IN_ALL = 64 * MIB  # above this total, each source may queue only one event
 
 
 class _Box:

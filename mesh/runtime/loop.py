@@ -1,9 +1,9 @@
 """The node loop: one task that owns the machine and carries out its effects, strictly in order.
 
 Events from the network, the control API, discovery and the clock meet in one bounded inbox. The loop takes what has
-gathered, hands each event to the machine, and interprets the effects. Records of one round are written together with
-a single fsync before any later effect of the round is released: group commit, and the one rule of durability. While
-a slow disk works, the other tasks go on (`mesh.runtime.disk`).
+gathered, hands each event to the machine, and interprets the effects. The records of one round are written with a
+single fsync (group commit) before any later effect of the round is released. Durability rests on this rule. While a
+slow disk works, the other tasks go on (`mesh.runtime.disk`).
 
 After a pause (a laptop slept, a process was stopped, the disk hung) many deadlines are over at once, and what came in
 time is still unread. So the loop reads for a while before it lets the machine check its timeouts.
@@ -60,7 +60,7 @@ from wire.types import Channel
 EVENTS_PER_ROUND = 64
 MAX_COMMANDS = 256
 PAUSE = seconds(clock.PAUSE_S)
-READ_UP = seconds(1)  # after a pause: time enough to read, and for peers that waited for an answer to go on
+READ_UP = seconds(1)  # timers wait this long after a pause, so that unread messages and late answers come first
 
 
 class Network(Protocol):
@@ -224,7 +224,7 @@ class NodeLoop:
             effects += self.machine.handle(event, clock.now())
         self._drained.set()
         now = clock.now()
-        if now - self._last_round > PAUSE and self._timers_from <= self._last_round:  # never twice in a row
+        if now - self._last_round > PAUSE and self._timers_from <= self._last_round:  # never postpone twice in a row
             self._timers_from = now + READ_UP
         self._last_round = now
         deadline = self._deadline()
@@ -305,7 +305,7 @@ class NodeLoop:
     async def _become(self, joined: Joined) -> None:
         assert self._upgrade is not None, "only a joiner joins"
         if self._has_joined:
-            return  # several members said yes within one round
+            return  # several members accepted the join within one round
         self._has_joined = True
         self.machine, effects = self._upgrade(joined)
         known: list[InEvent | None] = [self._addresses, self._relays, *self._links.values()]

@@ -64,10 +64,10 @@ from wire.types import Channel
 
 LANES = (Channel.PRIORITY, Channel.MESH, Channel.SYNC, Channel.BULK, Channel.JOIN)
 DIAL_S = 5.0
-HEAD_START_S = 2.0  # for the direct addresses, before carriers are tried
-YIELD_S = 1.0  # the higher peer id lets the lower one ask first
-FLUSH_S = 0.5  # for queued messages before a link is closed
-LINGER_S = 0.1  # for what was written to be read
+HEAD_START_S = 2.0  # direct addresses are dialled this long before carriers are tried
+YIELD_S = 1.0  # the node with the higher peer id waits this long before it tries carriers
+FLUSH_S = 0.5  # the longest wait for queued messages before a link is closed
+LINGER_S = 0.1  # time for the peer to read the last messages before a link is closed
 REPLACE_S = 3.0  # a second connection replaces a link older than this; on a younger link, two dials crossed
 MOVED_S = 0.5  # the same, if the peer comes from another address than before
 MAX_JOINS = 8  # join conversations at once
@@ -96,7 +96,7 @@ class _Link:
     address: str = ""  # of the other end
     since: float = field(default_factory=trio.current_time)
 
-    lanes: dict[tuple[Channel, bool], Lane] = field(default_factory=dict)  # True: for what carries a block
+    lanes: dict[tuple[Channel, bool], Lane] = field(default_factory=dict)  # by channel and `has_block`
     scopes: list[trio.CancelScope] = field(default_factory=list)  # of the tasks of its lanes
     bucket: Bucket = field(default_factory=Bucket)
     inbound: Counter[Channel] = field(default_factory=Counter)
@@ -194,7 +194,7 @@ class Libp2pNetwork:
     # sending
 
     def send(self, peer: PeerId, channel: Channel, message: bytes) -> None:
-        """Queue a message for a linked peer; without a link it is dropped, and the node knows that already."""
+        """Queue a message for `peer`. Drop it silently if there is no link: the node gets `PeerDown` anyway."""
         link = self._links.get(peer)
         if link is None:
             self.stats["dropped_unlinked"] += 1
@@ -285,7 +285,7 @@ class Libp2pNetwork:
         return peer in self.relays and bool(muxed.is_initiator)
 
     def link_up(self, peer: PeerId, muxed: Any, connection: Any) -> _Link:
-        """Return the link of a new connection: a new link if it is the first, or replaces a carried one."""
+        """Return the link for a new connection. Create it if there is none, or if the connection replaces the old."""
         link = self._links.get(peer)
         address = remote_address(connection, muxed)
         if link is not None:
@@ -352,7 +352,7 @@ class Libp2pNetwork:
         self._nursery.start_soon(self._close, peer, link)
 
     async def _close_politely(self, peer: PeerId, link: _Link) -> None:
-        """Flush the link's lanes, then close it. One without lanes closes at once: a stranger would keep sending."""
+        """Flush the link's lanes, then close it. Close at once if it has none, or a stranger would keep sending."""
         if link.lanes:
             with trio.move_on_after(FLUSH_S):
                 for channel in (Channel.PRIORITY, Channel.JOIN, Channel.MESH):
@@ -395,12 +395,12 @@ class Libp2pNetwork:
             self._nursery.start_soon(self._ask, peer, relayed, wait)
 
     async def _ask(self, peer: PeerId, relayed: list[str], wait: float) -> None:
-        await trio.sleep(wait + YIELD_S * (self.peer_id > peer))  # both ends may ask: one is enough
+        await trio.sleep(wait + YIELD_S * (self.peer_id > peer))  # so that both ends do not dial at once
         await self._try(peer, relayed, math.inf)
         del self._asking[peer]
 
     async def _try(self, peer: PeerId, addresses: list[str], pause: float = STAGGER_S) -> None:
-        """Dial the addresses until one connects. The last direct address's failure is final; a carrier's never is."""
+        """Dial the addresses until one connects. Report a failure as final only after the last direct address."""
         failures = 0
 
         async def attempt(address: str) -> bool:

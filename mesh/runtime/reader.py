@@ -44,9 +44,9 @@ MEMBER_BURST = 1000
 SYNC_MESSAGES_S = 2000  # refill of a member's bucket on SYNC
 SYNC_BURST = 4000
 WORK_MESSAGES_S = 4000  # refill and burst of a member's bucket for leases and tasks
-WORK_UNIT = 8 * KIB  # as MESSAGE_UNIT: both buckets allow the same bytes a second
-MESSAGE_UNIT = 64 * KIB  # a message counts once more for each of these that it fills
-REST_S = 1.0  # a member is throttled per second, not per message
+WORK_UNIT = 8 * KIB  # MESSAGE_UNIT of the work bucket; both buckets then allow the same bytes a second
+MESSAGE_UNIT = 64 * KIB  # a message costs one more token for each full unit of its size
+REST_S = 1.0  # a member is paused only when it is this far over its rate, not after each message
 JOIN_FRAME = 64 * KIB
 READ_CHUNK = 256 * KIB
 
@@ -150,7 +150,7 @@ class Reader:
                 if not self._linked():
                     raise EOFError
         elif self._channel is Channel.BULK:
-            return  # each chunk was requested; the node blames the sender of any other
+            return  # no limit: we requested each chunk, and the node penalizes unrequested ones
         elif self._channel is Channel.SYNC:  # SYNC is bounded by our own requests
             if (debt := bucket.sync.take(cost, now)) >= REST_S:
                 await trio.sleep(debt)

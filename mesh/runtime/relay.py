@@ -4,9 +4,9 @@
     asker ◄──────── "" ──────── carrier ◄──────── "" ──────── target     or, instead of "", why not
     asker ◄═══════ the bytes of an ordinary connection ═════► target
 
-Each text has a one-byte length before it. The ends hand the library one half of a socket pair, and it upgrades
-that as it does what TCP gives it. Writes on the stream of a link are shielded: one that is cancelled leaves half a
-frame on the connection below, which carries more than this stream.
+Each text has a one-byte length before it. Each end gives libp2p one half of a socket pair, which libp2p upgrades like
+a TCP connection. Writes on the stream of a link are shielded: one that is cancelled leaves half a frame on the
+connection below, which carries more than this stream.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from wire.types import MIB
 
 RELAY = TProtocol("/zenmesh/relay/1")
 ANSWER_S = 5.0
-LINGER_S = 1.0  # for the last bytes of the other direction, once one has ended
+LINGER_S = 1.0  # time for the last bytes in one direction, after the other direction has closed
 CHUNK = 4 * MAX_DATA  # whole frames: a remainder of a few bytes would need its own frame
 CARRIED_S = 8 * MIB  # bytes that a carrier passes on in a second, for all together
 CARRIED_BURST = 8 * MIB
@@ -89,7 +89,7 @@ class Relay:
             raise
 
     async def _ask(self, peer: PeerId, target: PeerId) -> Any:
-        """A stream to `peer` that leads to `target`. Raises ConnectionError."""
+        """Open a stream to `peer`, and request a pipe to `target` on it. Raises ConnectionError."""
         stream = None
         try:
             with trio.CancelScope(shield=True):

@@ -30,15 +30,15 @@ ADMISSION = TProtocol("/zenmesh/relay-admission/1")
 CONNECT_S = 8.0
 REPEAT_S = 5.0
 ANSWER_S = 15.0
-FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.25, 30.0  # between two attempts: a tenth of the time that the relay is away
+FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.25, 30.0  # bounds of the pause between attempts: a tenth of the outage so far
 CLOSE_S = 2.0
-_NO = (REFUSED, FULL, OTHER_PEER)  # each counts against the few failures that a relay allows an IP address
+_NO = (REFUSED, FULL, OTHER_PEER)  # retried rarely, because a relay allows an IP address only a few such failures
 
 _LOGGER = logging.getLogger("zenmesh.network")
 
 
 class _Refusal(Exception):
-    """The relay says why it does not serve this node."""
+    """The relay has refused this node. The message is its reason."""
 
 
 @dataclass(slots=True)

@@ -116,12 +116,12 @@ def configure_logging(log_format: str, level: int = logging.INFO) -> None:
     handler.setFormatter(JsonFormatter() if log_format == "json" else TextFormatter())
     logging.basicConfig(level=logging.WARNING, handlers=[handler], force=True)
     LOGGER.setLevel(level)
-    # No format shows these. The logging HOWTO names the switches under "Optimization".
+    # No log format shows threads or processes, so skip them (see "Optimization" in the logging HOWTO).
     logging.logThreads = logging.logProcesses = logging.logMultiprocessing = False
 
 
 def _repeats_a_task(record: TraceRecord) -> bool:
-    """Return True if a borrower's lease only goes between IDLE and BUSY. The records of its task say the same."""
+    """Return True if `record` is a borrowed lease's change between IDLE and BUSY, which task records also show."""
     fields = record.fields
     borrowed = record.kind is TraceKind.LEASE and fields.get("side") == "borrower"
     return borrowed and {fields["was"], fields["state"]} == {"IDLE", "BUSY"}

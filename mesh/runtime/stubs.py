@@ -50,7 +50,7 @@ STUBBED: Mapping[str, str] = {
     "zeroconf": "mDNS of libp2p",
 }
 
-# Made while libp2p is imported, or by every host, and left unused.
+# Stubs that may be instantiated: libp2p creates them on import or for every host, but never uses them.
 INERT = frozenset({"dns.asyncresolver.Resolver", "dns.resolver.Resolver"})
 
 
@@ -68,7 +68,7 @@ class StubUsed(Exception):
 
 
 class _HollowClass(type):
-    """A class that stands for `package.module.Name`: has any attribute, cannot be instantiated unless inert."""
+    """A stub for `package.module.Name`. It has every attribute, and can be instantiated only if it is in `INERT`."""
 
     def __getattr__(cls, name: str) -> _HollowClass:
         return _hollow_class(f"{cls.__module__}.{cls.__qualname__}", name)

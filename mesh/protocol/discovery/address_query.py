@@ -1,4 +1,4 @@
-"""Finds the addresses of unreachable members: SEEK names them, and each newer DISCOVERY is the answer.
+"""Finds the addresses of unreachable members: SEEK lists them, and peers reply with any newer DISCOVERY.
 
 A node that starts, joins or moves tells each new link its own address (`mesh.protocol.discovery.announcing`). While a
 member has no address or cannot be dialled, the node asks one random link each probe period, and each new link at
@@ -8,8 +8,8 @@ SEEK carries the timestamp of the asker's announcement, so a node that only wait
 answer. An idle federation sends no SEEK, and a newcomer with one link learns all addresses from one answer.
 
 In a large federation a node may know addresses only of members that are not its neighbours. So with few links it
-dials any member. With no link it dials any peer in its address book: a home that lost its disk knows only the
-creator, and nobody looks for a node that was replaced meanwhile.
+dials any member. With no link it dials any peer in its address book: after a disk loss its chain names only the
+creator, and nobody dials a node that was replaced meanwhile.
 """
 
 from __future__ import annotations

@@ -220,7 +220,7 @@ class Announcing(Service):
         own = envelope.kid == self._context.me.queen_key.public
         latest_ms = self._context.wall_ms(now) + FUTURE_TOLERANCE_MS
         if own or (known and body.timestamp_ms <= known.body.timestamp_ms <= latest_ms):
-            return  # a stored timestamp in the future came from a wrong clock, and blocks nothing
+            return  # a stored timestamp in the future is from a wrong clock, so any DISCOVERY may replace it
         if body.timestamp_ms > latest_ms:
             raise ProtocolViolation("DISCOVERY from the future", Offence.FUTURE_CLOCK)
         if known is not None:

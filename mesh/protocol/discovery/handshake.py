@@ -2,9 +2,9 @@
 
     PeerUp ── known peer id ──► HELLO both ways ──► established: announcements, anti-entropy, probes
        └───── unknown ──► we dialled: HELLO; they did: wait ≤ 10 s for a HELLO or a join request
-                             HELLO of another protocol version ──► a refusal that says which is spoken here
+                             HELLO of another protocol version ──► a refusal that names the supported version
                              HELLO of another federation ──► a polite refusal, and no more dials
-                             HELLO of ours with a longer chain ──► ask for the blocks: they may admit the stranger
+                             HELLO of our federation, longer chain ──► fetch the blocks: they may admit the stranger
                              HELLO of a member's next term ──► wait for its certificate: see `Admission`
                              still no member ──► refusal
 
@@ -52,7 +52,7 @@ SOFTWARE = "zenmesh/0.1"
 OTHER_FEDERATION = "other-federation"
 NOT_A_MEMBER = "not-a-member"
 OTHER_VERSION = "other-version"
-LEAST_ANSWER = 4 * KIB  # bytes that any answer to a CHAIN_REQUEST counts, however short it is
+LEAST_ANSWER = 4 * KIB  # each answer to a CHAIN_REQUEST costs at least this many bytes of the rate limit
 
 
 class Handshake(Service):
@@ -180,11 +180,11 @@ class Handshake(Service):
         anew = not fresh and now >= link.greeted_at + context.config.stranger_deadline // 2
         context.links.heard(link, hello)
         if anew or (fresh and link.greeted_early):
-            link.greeted = False  # we greeted a joiner before it listened
+            link.greeted = False  # send HELLO again: a joiner ignores one that comes too early
         if hello.height > context.chain.height:
             self.request_chain(link, out)
         elif link.swarm is None and hello.height < context.chain.height and context.chain.belonged(link.peer):
-            self.greet(link, now, out)  # our height makes it fetch the blocks that show why it is no member
+            self.greet(link, now, out)  # the peer sees our height, and fetches the blocks that exclude it
             return
         elif link.swarm is None and self._may_return(hello):
             return  # its certificate is on its way
@@ -239,7 +239,7 @@ class Handshake(Service):
         self._answer(link, request, now, out)
 
     def _answer(self, link: Link, request: ChainRequest, now: Instant, out: Outbox) -> None:
-        """Answer a chain request. Over the rate limit, answer only the last one, later: an answer can be a MiB."""
+        """Answer a chain request. Above the rate limit, answer later and only the last request: answers are large."""
         if self._context.links.get(link.peer) is not link:
             return
         if wait := link.blocks.wait(now):

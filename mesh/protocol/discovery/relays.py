@@ -1,9 +1,9 @@
-"""The relays that a node uses: those of its configuration, and those that members told it.
+"""The relays that a node uses: the configured ones, and those learnt from members.
 
-A node tells each member, in RELAYS, the relays that admit it now. So only relays that work spread, and only on
-encrypted links between members. A new relay never replaces one that works. A learnt relay is forgotten when a
-new token or key works in its place, or when it cannot be used for a day while members are linked without it. Until
-then `status` says why it fails.
+A node sends each member a RELAYS message with the relays that admit it now. So only relays that work spread, and only
+on encrypted links between members. A new relay never replaces one that works. A learnt relay is forgotten when a new
+token or key works in its place, or when it cannot be used for a day while members are linked without it. Until then
+`status` says why it fails.
 
 A relay is no member and has no link. The runtime keeps the connections (`mesh.runtime.relay_client`), and the dialer
 uses each connected relay as a carrier.
@@ -28,7 +28,7 @@ from wire.time import Instant, seconds
 from wire.types import Channel, MessageType
 
 FORGET_AFTER = seconds(24 * 3600)
-NEWS_PAUSE = seconds(1)  # between two changes from members' lists: each costs a disk write and a dial
+NEWS_PAUSE = seconds(1)  # between two updates from members' relay lists: each costs a disk write and a dial
 
 
 def relay_list(relays: Iterable[RelayAddress]) -> RelayList:
@@ -55,7 +55,7 @@ class Relays(Service):
         self._context = context
         self._configured = parse_relays(context.config.relays)
         self._learnt: list[RelayAddress] = []  # the one that worked last comes first
-        self._news: dict[str, list[RelayAddress]] = {}  # by the member that told it
+        self._news: dict[str, list[RelayAddress]] = {}  # new relay lists, by the peer that sent them
         self._used: tuple[RelayAddress, ...] = ()
         self._states: tuple[RelayState, ...] = ()
         self._next_news: Instant = context.started
@@ -99,7 +99,7 @@ class Relays(Service):
     def for_ticket(self, ends_s: int) -> list[RelayAddress]:
         """Return the relays for a ticket, connected ones first. One that is down may be back when the guest joins."""
         usable = tuple(state for state in self._states if state.error != REFUSED)
-        own = {state.relay.peer for state in usable if not state.relay.guest}  # a guest token would end too soon
+        own = {state.relay.peer for state in usable if not state.relay.guest}  # prefer these: guest tokens expire
         best = tuple(state for state in usable if not state.relay.guest or state.relay.peer not in own)
         return [state.relay.for_guest(ends_s) for state in by_relay(best)]
 
@@ -144,7 +144,7 @@ class Relays(Service):
         self._context.timers.set("relay news", max(now, self._next_news), self._take_news)
 
     def _take_news(self, now: Instant, out: Outbox) -> None:
-        """Add new relays. They replace the oldest failing ones, but never all: those may be down only briefly."""
+        """Add the relays that members sent. Evict the oldest failing relays, but not all: they may soon be back."""
         known = [*self._configured, *self._learnt]
         news = list(dict.fromkeys(relay for told in self._news.values() for relay in told if relay not in known))
         self._news, self._next_news = {}, now + NEWS_PAUSE
@@ -162,7 +162,7 @@ class Relays(Service):
         self._use(out)
 
     def _use(self, out: Outbox) -> None:
-        """Send the runtime the relay list if it changed. Skip members: one used as a relay would lose its link."""
+        """Send the runtime the relay list if it changed. Skip members, because a connection to a relay is no link."""
         context = self._context
         known = dict.fromkeys([*self._configured, *self._learnt])
         used = tuple(one for one in known if one.peer != context.me.peer and context.swarm_of(one.peer) is None)

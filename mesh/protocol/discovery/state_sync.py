@@ -51,7 +51,7 @@ class Ahead:
 
 
 def asked(chain: Chain, leaps: StateSyncMode, pass_not: int | None) -> ChainRequest:
-    """Build the request of a node that has `chain`."""
+    """Build the CHAIN_REQUEST for the blocks that follow `chain`."""
     need = leaps if chain.whole or leaps is StateSyncMode.NONE else StateSyncMode.WANTED
     anchor = None if pass_not is None or chain.height >= pass_not else pass_not
     return ChainRequest(from_height=chain.height + 1, leaps=need, pass_not=anchor)
@@ -83,7 +83,7 @@ class StateSync:
         ours = self._context.chain
         ahead = self._ahead.get(peer)
         if ahead is not None and ahead.since != ours.height:
-            del self._ahead[peer]  # our chain has grown otherwise since we asked
+            del self._ahead[peer]  # our chain has grown by other blocks since the copy was made
             self._context.counters["leaps_overtaken"] += 1
             return False, True
         if _does_not_continue(message, ours if ahead is None else ahead.chain):

@@ -1,7 +1,7 @@
 """The backup queen. It replicates all that its queen holds, signs nothing, and takes over when the queen fails.
 
     backup ──more than half accuse the queen (FAILED)──► waits for its turn by rank, and for the queen's log
-    FAILOVER submitted ──ordered──► queen of the next term, TAKING_OVER ──guard over, in step──► PROMOTE ──► ACTIVE
+    FAILOVER submitted ──ordered──► queen of the next term, TAKING_OVER ──guard over, synced───► PROMOTE ──► ACTIVE
 
 The chain alone decides the role. A node is a backup if the chain lists its key and peer id among its swarm's backups,
 and it is queen if the chain says so. A restart at any point therefore resumes from the chain. By the same rule, a

@@ -32,6 +32,6 @@ def collector_of(context: Context, accused: SwarmId, voters: ValidatorSet) -> Sw
 
 
 def first_told(context: Context, accused: SwarmId, voters: ValidatorSet) -> list[Link]:
-    """Return the links to the collector, to the accused and its backups, and to nodes that know no collectors."""
+    """Return the links to the collector, the accused and its backups, and nodes that do not support collectors."""
     named = accused, collector_of(context, accused, voters)
     return [link for link in context.links.members() if link.swarm in named or Feature.COLLECTOR not in link.features]

@@ -17,9 +17,8 @@ A node accuses nobody if the peers that it hears could not confirm a failure tog
 this node is cut off or overloaded (as in Lifeguard). So a starved machine does not accuse all live members. Once it
 hears enough peers again, the others get the full timeout again, because links come back one by one.
 
-In a large federation, a failure that is confirmed is *pursued* only if something depends on it: the queen has a
-backup, or is among the next to be suspended. Only those are accused again. Each suspension starts an epoch, so k
-failures would otherwise cost k² accusations from every voter to every other.
+In a large federation, a failed voter is accused again (*pursued*) only if it has a backup, or is among the next to be
+suspended. Each suspension starts an epoch, so k failures would otherwise cost k² accusations per pair of voters.
 
 Only voters accuse and are accused, because a member without weight blocks nobody. Such a member is suspected by its
 link alone, and its own node relies on the voters' accusations. The detector is off while the creator governs.
@@ -97,7 +96,7 @@ class Detector(Service):
         self._refutations: dict[SwarmId, _Refutation] = {}
         self._early: dict[tuple[bytes, bytes], bytes] = {}  # accusations of later epochs, by accuser and accused
         self._epoch: int | None = None  # the epoch of the cases; None while the detector is off
-        # by swarm: when too few peers were last heard to confirm its failure
+        # by swarm: the last time at which this node reached too few peers to confirm that swarm's failure
         self._cut_off: dict[SwarmId, Instant] = {}
 
     def gossip(self) -> Mapping[MessageType, Gossip]:
@@ -215,7 +214,7 @@ class Detector(Service):
                 self._confirm(swarm, case, voters, now, out)
 
     def _not_pursued(self) -> frozenset[SwarmId]:
-        """Return the failed voters that are not pursued yet. All nodes choose by swarm id, so they agree."""
+        """Return the failed voters that are not accused again for now. All nodes sort by swarm id, so they agree."""
         if not is_large(self._context):
             return frozenset()
         failed = (self._context.chain.member(swarm) for swarm, case in self._cases.items() if case.failed_at)
@@ -388,7 +387,7 @@ class Detector(Service):
         if self._driver.abstaining or now < self._turn(case, case.failed_at, voters, now):
             return
         if is_large(self._context) and not quorate(self._context, now):
-            case.proven_at = None  # the turns start when a suspension can be ordered
+            case.proven_at = None  # restart the voters' turns, because no suspension can be ordered without a quorum
             return
         again = self._context.config.accuse_again
         if case.handed_in_at is None or now >= case.handed_in_at + again:

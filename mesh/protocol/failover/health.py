@@ -90,7 +90,7 @@ class HealthBook:
         self._verdicts = Verdicts(context.chain)
 
     def of(self, member: Member, now: Instant) -> dict[str, object] | None:
-        """Return a member's state, its start by the wall clock, and the accusers; None if it is not tracked."""
+        """Return a member's health, the wall time at which it began, and the accusers; None if it is not tracked."""
         match member.state:
             case MemberState.SUSPENDED | MemberState.QUARANTINED:
                 self._verdicts.read()

@@ -44,7 +44,7 @@ class Probes(Service):
         self._silent_since: dict[SwarmId, Instant] = {}
         self._asked_at: dict[SwarmId, Instant] = {}  # when others were asked to probe it
         self._askers: dict[SwarmId, dict[SwarmId, None]] = {}  # by target: the peers that wait for its answer
-        self._last_heard: dict[SwarmId, Instant] = {}  # of neighbours, for when they have no link
+        self._last_heard: dict[SwarmId, Instant] = {}  # when each neighbour was last heard; used if its link is down
         self._next: Instant = context.started
         self.lag = 0  # this node's own recent lag, in microseconds
 

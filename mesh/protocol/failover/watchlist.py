@@ -36,12 +36,12 @@ from wire.time import SECOND, Instant
 from wire.types import Channel, MessageType
 
 TIMER = "watchlist"
-PARTITION = 2  # this many silent links suggest a partition: each side watches at least so many of the other, or all
+PARTITION = 2  # this many silent links suggest a partition: each side watches at least this many nodes of the other
 SAMPLE = 8
 SWEEP_PERIODS = 2
 CLOCK_JUMP_MS = 1_000
-ALARMS = 4  # in a burst
-ALARM_PERIODS = 30  # between two further alarms
+ALARMS = 4  # the most alarms in one burst
+ALARM_PERIODS = 30  # probe periods between two alarms, once the burst is used up
 
 
 class Watchlist(Service):
@@ -99,7 +99,7 @@ class Watchlist(Service):
             return True
         if link.swarm is None or not (self._fenced or link.quorate is False):
             return False
-        # A queen with backups needs fresh answers of the voters. And a voter without a quorum may have one by now.
+        # A queen with backups needs fresh pongs from the voters. A voter that reported no quorum may have one by now.
         votes = link.queen and context.chain.validators().position(link.swarm) is not None
         return votes and (self._fenced or quorate(context, now))
 

@@ -46,7 +46,7 @@ class KnownAddresses:
         self._count += len(news)
         for number, address in enumerate(news):
             self._known[address] = _Address(trust, self._count - number)
-        if news and trust is Trust.NAMED:  # renew the whole list: its author knows the best order
+        if news and trust is Trust.NAMED:  # reorder all named addresses, because the source lists them best first
             for number, address in enumerate(named):
                 self._known[address].since = self._count - number
         vouched = [self._known[address] for address in named if self._known[address].trust > trust]

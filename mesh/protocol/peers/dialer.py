@@ -44,7 +44,7 @@ class Contact:
     dialled: tuple[str, ...] = ()  # in the present attempt
     failures: int = 0
     next_dial: Instant = 0
-    may_dial: Instant = 0  # together with others that are due
+    may_dial: Instant = 0  # the earliest time at which it may be dialled in a batch with others that are due
     dialing: bool = False
     last_error: str = ""
     refusal: str = ""  # its last reason for refusing us; cleared when it accepts, or has a new address
@@ -232,7 +232,7 @@ class Dialer:
         if soonest is not None and soonest <= now:
             for peer in [peer for peer, contact in self._idle.items() if contact.may_dial <= now]:
                 self._dial(peer, out)
-                if not self._book[peer].addresses:  # only relays were asked, and their failures are never final
+                if not self._book[peer].addresses:  # only relays were tried, and the runtime reports no final failure
                     self._missed(peer, self._book[peer], "no relay leads to it", now)
         if self._dirty and now >= self._next_save:
             self._dirty, self._next_save = False, now + self._config.book_interval

@@ -40,11 +40,11 @@ from wire.types import MIB
 
 CLOCK_SAMPLES = 8
 _GRACE = 4  # after a pong, wait a period and 1/4 for the peer's ping
-_LONGEST_TURN = 3  # the most periods between two of our pings, however often the other side pings
-_REPEATED = (0, 1, 3)  # the miss counts at which the ping is sent again; 0 if we were late ourselves
+_LONGEST_TURN = 3  # the most periods between two of our pings, however often the peer pings us
+_REPEATED = (0, 1, 3)  # a ping is resent after these numbers of misses; the count stays 0 if this node was late
 _PATIENCE = 2  # a link closes after this many times the misses that make a member suspected
 _LATE = 4  # a node that is more than 1/4 period late for a ping was stalled itself
-_SAMPLES = 5  # peers whose last round trips give the timeout: one or two slow ones change nothing
+_SAMPLES = 5  # the timeout comes from the last round trips of this many peers, so one or two slow ones do not matter
 _ROUND_TRIPS = 4  # the timeout is this many round trips
 _LONGEST_TIMEOUT = 10  # periods
 _TOGETHER = 8  # pings due within 1/8 of a period are batched, so that the node wakes less often
@@ -66,15 +66,15 @@ class Link:
     greeted_at: Instant = 0
     greeted_early: bool = False  # we sent HELLO before the peer did, so it may have missed ours
     asked_chain: bool = False
-    sent_off: bool = False  # we have refused it, and close it
+    sent_off: bool = False  # we have refused the peer, and are closing the link
     refused: bool = False  # the other side has refused us
     blocks: RateLimit = field(default_factory=lambda: RateLimit(burst=8 * MIB, rate=4 * MIB))  # bytes of blocks
     sought: Instant | None = None  # when it last sent SEEK
-    told: tuple[int, int] = (0, 0)  # (term, seq) of the newest batch of its own that it sent here
+    told: tuple[int, int] = (0, 0)  # (term, seq) of the newest batch of the peer's own log that it sent us
     early: bool = False  # it sent a batch that our clock says is from the future
     last_heard: Instant = 0
     height: int = 0
-    quorate: bool | None = None  # whether a quorum answers it, as it says
+    quorate: bool | None = None  # whether the peer reports that it reaches a quorum
     ahead_since: Instant = 0  # when it last claimed a longer chain, or sent blocks that we lacked
     served: RateLimit = field(default_factory=lambda: RateLimit(burst=128 * MIB, rate=8 * MIB))  # bytes of sync
     writes: RateLimit = field(default_factory=lambda: RateLimit(burst=64 * MIB, rate=MIB))  # snapshot bytes it causes
@@ -88,10 +88,10 @@ class Link:
     missed: int = 0
     resting: bool = False  # no ping is planned
     woken: Instant = 0  # when it last stopped resting
-    presumed_until: Instant = 0  # after resting, it counts as in reach until then, while its answer travels
+    presumed_until: Instant = 0  # a link that stops resting counts as reachable until then, without a pong
     watched_until: Instant = 0  # it does not rest before this time
     alarmed: bool = False  # we told all others that it does not answer
-    missed_elsewhere: bool = False  # a PROBE_ALARM woke it: it has missed one ping more than we saw
+    missed_elsewhere: bool = False  # a PROBE_ALARM reported a missed ping, which counts in addition to ours
     rtt: int | None = None  # microseconds
     clock_offsets_ms: list[int] = field(default_factory=list)
     unanswered: tuple[int, Instant] = (0, 0)  # nonce and time of the first ping since the last answer
@@ -133,7 +133,7 @@ class Links:
         self._queens: dict[SwarmId, Link] = {}  # the established links to queens
         self._pings: list[tuple[Instant, int, Link]] = []  # a heap with one valid entry for each probed link
         self._numbers = 0
-        self._round_trips: dict[PeerId, int] = {}  # the latest last
+        self._round_trips: dict[PeerId, int] = {}  # by peer, ordered from the oldest measurement to the newest
         self.timeout: int = config.profile.probe  # after which a ping counts as missed
 
     def __len__(self) -> int:
@@ -142,7 +142,7 @@ class Links:
     def up(self, peer: PeerId, address: str, inbound: bool, now: Instant) -> Link:
         self.down(peer)
         link = Link(peer=peer, address=address, inbound=inbound, since=now, last_heard=now, last_ping=now)
-        period = self.ping_period()  # HELLO shows what a pong would, so the first turn is the one after
+        period = self.ping_period()  # HELLO carries the same data as a pong, so the first ping waits a period
         link.next_ping = now + period + (period // _GRACE if inbound else 0)  # the side that dialled pings first
         self._links[peer] = self._waiting[peer] = link
         self._set_timer()
@@ -278,7 +278,7 @@ class Links:
         return link.last_heard > link.last_ping and now - link.last_ping > _LONGEST_TURN * self.ping_period()
 
     def _patience(self, link: Link) -> int:
-        """Return how many misses in a row close a link: fewer if its carrier is silent too, as another may work."""
+        """Return how many misses in a row close a link. Fewer suffice if the carrier is silent: another may work."""
         suspected = self._config.profile.missed_probes
         carrier = carrier_of(link.address) if link.missed >= suspected else None
         below = None if carrier is None else self._links.get(carrier)

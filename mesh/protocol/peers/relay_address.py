@@ -3,7 +3,7 @@
     /dns4/relay.example.org/tcp/4151/p2p/12D3KooW…/token/SECRET
 
 The peer id pins the relay: the token is sent only on a connection whose other end has proven that id. A ticket gets
-a guest token instead of the real one. The relay can check it, and it ends with the ticket.
+a guest token instead of the real one. The relay can check it, and it expires with the ticket.
 """
 
 from __future__ import annotations

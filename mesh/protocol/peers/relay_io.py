@@ -1,4 +1,4 @@
-"""Orders and notices between a node and the runtime that keeps its connections to relays."""
+"""The orders and notices that a node exchanges with the runtime about connections to relays."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class RelaysChanged(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def by_relay(states: tuple[RelayState, ...]) -> list[RelayState]:
-    """One state for each relay: that of the address that works, or else of the first."""
+    """Return one state for each relay: that of its working address, or else of its first address."""
     best = {state.relay.peer: state for state in states if state.connected}
     for state in states:
         best.setdefault(state.relay.peer, state)

@@ -7,7 +7,7 @@ The carrier is a member, or a relay (`mesh.protocol.discovery.relays`), which do
 
 Both ends run the usual handshake in the pipe. So the layers above treat a carried link like any
 other, and the carrier sees only encrypted bytes. The dialling node asks for a pipe while it dials
-(`mesh.protocol.peers.dialer`); the other end takes it as it takes a connection. The address of a carried link names
+(`mesh.protocol.peers.dialer`); the other end accepts it like a connection. The address of a carried link names
 its carrier, as libp2p writes it.
 """
 

@@ -1,7 +1,7 @@
 """Confines the failure of a stream to that stream.
 
 In py-libp2p an exception that escapes the handling of a stream (a protocol name that is not UTF-8 is enough) cancels
-the whole host; one of the stream's own ends the connection's accept loop silently. Here every stream is handled
+the whole host; a stream error silently stops the connection's accept loop. Here every stream is handled
 behind one `except`, and a peer that opens more streams than it could need is disconnected.
 """
 
@@ -21,7 +21,7 @@ _LOGGER = logging.getLogger("zenmesh.network")
 
 
 def guard_streams(host: Any, offences: Counter[str]) -> None:
-    """Put the guard before the host's stream handler; failures are counted in `offences`."""
+    """Wrap the host's stream handler to limit streams and catch their errors. Count both in `offences`."""
     network = host.get_network()
     handle = network.common_stream_handler
     live: Counter[Any] = Counter()

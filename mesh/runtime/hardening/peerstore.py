@@ -1,9 +1,8 @@
 """A peer store that knows no addresses, so that the library cannot dial on its own.
 
-py-libp2p believes what a peer says of its addresses (identify, signed peer records), and whoever opens a stream to a
-peer whose connection has just broken makes it dial all of them: addresses of the peer's choice, past the addresses
-that its operator announces, past backoff and bans. Here the node's own book alone knows addresses, and hands them to
-each dial.
+py-libp2p believes what a peer says of its addresses (identify, signed peer records), and dials all of them when a
+stream is opened just after the connection broke. So a peer could choose what we dial, and bypass its announced
+addresses, backoff and bans. Here only the node's address book has addresses, and passes them to each dial.
 """
 
 from __future__ import annotations

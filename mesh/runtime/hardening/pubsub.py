@@ -7,7 +7,8 @@ library also lets every connected peer subscribe; here a peer's stream is read, 
 it is trusted.
 
 The library also puts a signed record of the sender's addresses into each RPC, and checks that signature up to twice.
-That is no part of GossipSub, and addresses come from elsewhere. Here none is read, and only subscriptions have one.
+That is no part of GossipSub, and addresses come from elsewhere. Here such records are ignored, and sent only with
+subscriptions.
 """
 
 from __future__ import annotations
@@ -38,11 +39,11 @@ from wire.ids import PeerId
 MESHSUB = TProtocol("/meshsub/1.1.0")
 QUEUE = 4096  # messages waiting, per subscription and per peer
 MAX_RPC = 1024 * 1024  # bytes
-MESSAGES_S = 300  # of one forwarder: refill of its bucket. A hundred members send 220 a second together
+MESSAGES_S = 300  # the rate limit of one forwarder, per second. A hundred members send 220 a second together
 BURST = 300
 MAX_CONTROL = 100  # subscriptions and control entries in one RPC
 IDS_PER_ENTRY = 100  # so many message ids count as one more entry
-REST_S = 1.0  # a forwarder is throttled per second, not per message
+REST_S = 1.0  # a forwarder is paused only when it is this far over its rate, not after each message
 MAX_PACES = 1024
 LAZY = 2  # peers that get IHAVE at each heartbeat. The library takes a quarter of all; anti-entropy repairs the rest
 
@@ -110,7 +111,7 @@ class MeshPubsub(Pubsub):
         for subscription in rpc.subscriptions:
             self.handle_subscription(forwarder, subscription)
         wanted = [name for iwant in rpc.control.iwant for name in iwant.messageIDs]
-        if len(set(wanted)) < len(wanted):  # the answer would hold a copy of the message for each
+        if len(set(wanted)) < len(wanted):  # the answer would have one copy of the message for each repeated id
             rpc.control.ClearField("iwant")
         await self.router.handle_rpc(rpc, forwarder)
 

@@ -42,7 +42,7 @@ _PATIENCE = {  # each system supports only some of these options
     "TCP_USER_TIMEOUT": USER_TIMEOUT_MS,
 }
 SEGMENT = 1_220  # bytes of data that fit into the 1,280 of the smallest path that IPv6 allows
-LINGER_S = 1.0  # for the library to finish with a closed connection
+LINGER_S = 1.0  # time for the library to clean up a closed connection
 
 
 class _Stream(TrioTCPStream):
@@ -132,7 +132,7 @@ class MeshTCP(TCP):
 
     async def _dial_resolved(self, maddr: Any, source: tuple[str, int] | None = None) -> RawConnection:
         address = str(maddr)
-        if address.startswith("/ip6zone/"):  # which the library leaves out
+        if address.startswith("/ip6zone/"):  # the library does not support zones
             _, _, zone, _, host, _, port, *_ = address.split("/")
             plain = await trio.open_tcp_stream(f"{host}%{zone}", int(port))
         else:

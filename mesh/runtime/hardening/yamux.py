@@ -9,13 +9,13 @@ than a Noise message: the library's are, by 17 bytes, and each takes two. The li
 read. Here one is sent when half of the window was read, as in Go: a consensus message has a few hundred bytes, and
 the updates cost more than the message.
 
-On a slow line everything waits for what was written before it. So control frames and those of streams that `hurry`
-wait for one other frame at most, and the frames of the others get smaller until one takes no longer than `FRAME_S`.
-The library gives a writer up when its window stays closed for five seconds: that is too short on a shared line, so
-here it waits `WINDOW_S`.
+On a slow line everything waits for what was written before it. So control frames and frames of urgent streams
+(`hurry`) wait for at most one other frame. Other frames shrink until each takes at most `FRAME_S`. The library gives
+a writer up when its window stays closed for five seconds: that is too short on a shared line, so here it waits
+`WINDOW_S`.
 
-The library says GO_AWAY before it closes a connection. Where the line is dead and its buffer full, that waited until
-the kernel gave up, and until then nobody dialled anew. Here the line is closed after `GO_AWAY_S`.
+The library sends GO_AWAY before it closes a connection. On a dead connection with a full buffer, that write blocks
+until the kernel times out, which delays the next dial. Here the socket is closed after `GO_AWAY_S`.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ def _init_with_turns(self: Any, *args: Any, **named: Any) -> None:
     _init(self, *args, **named)
     self.streams_lock, self._write_lock = EagerLock(), EagerLock()
     self._zenmesh_urgent = set()
-    self._zenmesh_turn = EagerLock()  # only its holder, among the normal streams, may wait for the connection
+    self._zenmesh_turn = EagerLock()  # normal streams take this first, so only one of them waits for the write lock
     self._zenmesh_data = MAX_DATA  # bytes that a frame may have
 
 
@@ -121,7 +121,7 @@ async def _write_later(self: Any, data: bytes) -> None:
     try:
         await _write_frame(self, data)
     except Exception:
-        pass  # the connection is going down, and its read loop says so
+        pass  # the connection is closing, and its read loop reports that
     finally:
         self._zenmesh_replies -= 1
 

@@ -5,7 +5,7 @@ and, for that name, one TXT record in the additional section with a `dnsaddr=<mu
 address (libp2p specs, discovery/mdns.md; RFC 6762, RFC 6763 §6). Our own `zm.…=` strings follow; others skip them.
 Then come the SRV record of that name and the addresses of its host: DNS-SD browsers, one of which py-libp2p uses,
 count a service as resolved only with these. Here the TXT strings alone make a peer known.
-Implementations differ, so reading is generous about where things are and strict about what they say:
+Implementations differ, so the parser accepts records in any section, but checks their content strictly:
 
 * js-libp2p sends PTR and one TXT record per address, all in the answer section;
 * rust-libp2p puts TXT into the additional section with the cache-flush bit, and may quote the string;
@@ -68,14 +68,14 @@ class Advertisement:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Query:
-    """A question that concerns us. `known` are the instances that the asker need not be told."""
+    """A query that concerns this node. `known` are the instances that the asker already has."""
 
     id: int
     services: bool  # asks for libp2p peers
     types: bool  # asks which kinds of service exist
     unicast: bool
     known: frozenset[str] = frozenset()
-    names: frozenset[str] = frozenset()  # instances and hosts that are asked after by name
+    names: frozenset[str] = frozenset()  # instances and hosts that are queried by name
     questions: tuple[Question, ...] = field(default=(), compare=False)
 
 
@@ -240,12 +240,12 @@ def _key(name: Name) -> str:
 
 
 def key_of(label: str) -> str:
-    """The form in which the instance `label` appears in parsed packets."""
+    """Return the name of the instance `label` as it appears in parsed packets."""
     return _key(instance_name(label))
 
 
 def host_of(label: str) -> str:
-    """The form in which the host of the instance `label` appears in parsed queries."""
+    """Return the host name of the instance `label` as it appears in parsed queries."""
     return _key(_host_name(label))
 
 

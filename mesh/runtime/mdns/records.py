@@ -19,7 +19,7 @@ FOREIGN: Name = ()  # stands for any name that cannot be ours
 
 MAX_LABELS = 8
 MAX_LABEL = 63  # bytes
-TOP_BIT = 0x8000  # of a class: unicast answer wanted (question, RFC 6762 §5.4), cache flush (record, §10.2)
+TOP_BIT = 0x8000  # in the class field: unicast answer wanted (question, RFC 6762 §5.4), cache flush (record, §10.2)
 IN, ANY_CLASS = 1, 255
 
 _HEADER = struct.Struct("!6H")

@@ -140,7 +140,7 @@ class Mdns:
         return min([self._next_poll, self._pace.next_at, self._strangers.next_at(), self._table.worn_at(), *pending])
 
     def _poll(self, now: float, nursery: trio.Nursery) -> None:
-        """Follow the interfaces and our own advertisement; a change of either is announced."""
+        """Check the interfaces and our own advertisement for changes, and announce this node again after one."""
         self._next_poll = now + POLL_S
         self._table.expire(now)
         for event in self._table.reminders(now):

@@ -29,10 +29,10 @@ HOPS = 255  # RFC 6762 §11
 
 # Constants that the socket module of Python 3.11 does not name (netinet/in.h; linux/in.h, linux/in6.h).
 _IP_PKTINFO = 26 if sys.platform == "darwin" else 8
-_IP_MULTICAST_ALL = 49  # Linux alone hands a socket the packets of groups that others have joined
+_IP_MULTICAST_ALL = 49  # only Linux gives a socket the packets of groups that other sockets have joined
 _IPV6_MULTICAST_ALL = 29
 
-_MREQN = struct.Struct("=4s4si")  # group, address and index of the interface: macOS reads the one, Linux the other
+_MREQN = struct.Struct("=4s4si")  # group, interface address (macOS uses it), interface index (Linux uses it)
 _MREQ6 = struct.Struct("=16si")  # group, interface index
 _PKTINFO4 = struct.Struct("=i4s4s")  # interface index, local address, destination in the header
 _PKTINFO6 = struct.Struct("=16si")  # destination (source when sending), interface index

@@ -46,7 +46,7 @@ class _Entry:
     told_at: float
     told: PeerFound | None = None
     life_s: float = 0.0
-    asked_after: bool = False  # since it was last heard
+    asked_after: bool = False  # it was queried since its last answer
     heard: dict[tuple[int, int], tuple[tuple[str, ...], float]] = field(default_factory=dict)
 
     def expires(self) -> float:
@@ -87,7 +87,7 @@ class PeerTable:
                 return None
             self._make_room(source.address)
             entry = self._entries[announcement.instance] = _Entry(announcement.peer, source.address, now)
-        self._entries[announcement.instance] = self._entries.pop(announcement.instance)  # the last one heard
+        self._entries[announcement.instance] = self._entries.pop(announcement.instance)  # move it to the end
         entry.life_s, entry.asked_after = min(announcement.ttl_s, MAX_LIFE_S), False
         entry.heard[source.index, source.version] = (addresses, now + entry.life_s)
         found = PeerFound(

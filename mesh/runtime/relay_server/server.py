@@ -33,8 +33,8 @@ from mesh.runtime.words import hear, say
 from wire.ids import PeerId
 from wire.types import GIB, MIB
 
-SILENCE_S = 30.0  # of a node, which repeats its token every five
-LINGER_S = 1.0  # for a refusal to be read
+SILENCE_S = 30.0  # a node that is silent this long is disconnected; it repeats its token every 5 s
+LINGER_S = 1.0  # time for the node to read a refusal
 SHOW_PAUSE_S = 0.05  # between two tokens of one node
 DAY_S = 24 * 3600
 COUNTERS = (
@@ -145,7 +145,7 @@ class RelayServer:
         self.stats["admissions"] += 1
         self._listener.admit(stream.get_remote_address())
         self._nodes[peer] = stream
-        await self._hang_up(peer, lambda muxed: muxed is not stream.muxed_conn)  # the node abandoned those
+        await self._hang_up(peer, lambda muxed: muxed is not stream.muxed_conn)  # close its older connections
         return ""
 
     def _leave(self, peer: PeerId, stream: Any) -> None:
