@@ -1,9 +1,10 @@
-"""The memory of three real nodes under a steady load of tasks, writes and moves.
+"""The memory and the disk of three real nodes under a steady load of tasks, turns, plans, writes and moves.
 
-    ZENMESH_LONG_RUN_S=3600 python -m benchmarks long_run
+    ZENMESH_LONG_RUN_S=3600 ZENMESH_LONG_RUN_ROUND_S=15 python -m benchmarks long_run
 
-A round starts every five seconds, or later if the last one is not over. Growth counts from before the first round, so
-it includes every cache that fills. Writes reuse their keys: the data that the nodes must hold stays the same.
+A round starts every 5 s by default, or later if the last one is not over. Growth counts from before the first
+round, so it includes every cache that fills. Writes reuse their keys: the data that the nodes must hold stays the
+same. A turn edits a repository in the closed sandbox, and asks a scripted model through the gateway.
 """
 
 from __future__ import annotations
@@ -14,46 +15,59 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
 from pathlib import Path
+from unittest import mock
+
+import psutil
 
 import zenmesh
 from benchmarks.lending import ECHO
 from benchmarks.moves import AGENT, move
 from benchmarks.report import Figure
+from benchmarks.repositories import make_repository
+from tests.support.coding import KEY, lend
 from tests.support.processes import Federation, Home
+from tests.support.scripted_model import ScriptedModel
 
 DURATION_S = float(os.environ.get("ZENMESH_LONG_RUN_S", "120"))
-ROUND_S = 5.0
-BATCH, SINGLES, WRITES = 90, 10, 30  # in each round, beside one move
+ROUND_S = float(os.environ.get("ZENMESH_LONG_RUN_ROUND_S", "5"))
+BATCH, SINGLES, STEPS, WRITES = 90, 10, 3, 30  # in each round, beside one move and one turn
+FILES, TURNS = 200, 4  # of the repository, and of a conversation
 MOVED_BYTES = 100_000
 MAX_GROWTH = 10_000_000
 REPORTS = 12
+SHOWN_FROM = 50_000  # bytes
 PATIENCE_S = 120.0
 ROLES = ("the borrower", "one lender", "the other lender")
+TURN = """
+curl -sf -o /dev/null -d '{}' "$OPENAI_BASE_URL/responses" || exit
+head -c 10000 /dev/urandom | base64 | tee part0/written >> "$ZENMESH_STATE/history"
+"""
 
 
 def run(duration_s: float = DURATION_S) -> Iterator[Figure]:
     """All figures of this module."""
-    yield Figure(name=f"tasks, writes, moves every {ROUND_S:g} s", value=f"{BATCH + SINGLES}, {WRITES}, 1")
-    with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
-        homes = _form(federation)
-        done: Counter[str] = Counter()
-        first = last = _resident(homes)
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        ScriptedModel(KEY) as model,
+        Federation(Path(directory)) as federation,
+        mock.patch.dict(os.environ, XDG_STATE_HOME=f"{directory}/state"),
+    ):
+        load = _Load(_form(federation, model), make_repository(Path(directory, "repo"), FILES))
+        first = last = _resident(load.homes)
         began = time.monotonic()
         for report in range(1, REPORTS + 1):
             while (start := time.monotonic()) < began + duration_s * report / REPORTS:
-                yield from _round(homes, done)
+                yield from load.round()
                 time.sleep(max(0, start + ROUND_S - time.monotonic()))
-            last = _resident(homes)
-            yield Figure(
-                name=f"after {time.monotonic() - began:.0f} s and {done['tasks']:,} tasks",
-                value=", ".join(f"{size / 1e6:.1f}" for size in last) + " MB",
-            )
-    yield Figure(
-        name=f"tasks, writes, moves in {duration_s:.0f} s",
-        value=f"{done['tasks']:,}, {done['writes']:,}, {done['moves']:,}",
-        broken="OVER A TENTH OF THE ROUNDS FAILED" if 10 * done["failures"] > done["rounds"] else "",
-    )
+            last = _resident(load.homes)
+            yield Figure(name=f"after {time.monotonic() - began:.0f} s", value=load.counts)
+            yield from _sizes(load.homes, last)
+        load.homes[1].stop()  # a kill would leave its gateway and sandbox running
+    if 10 * load.done["failures"] > load.done["rounds"]:
+        yield Figure(name="rounds that failed", value=f"{load.done['failures']}", broken="OVER A TENTH")
     for role, before, after in zip(ROLES, first, last, strict=True):
         yield Figure(
             name=f"anonymous memory of {role}",
@@ -64,52 +78,114 @@ def run(duration_s: float = DURATION_S) -> Iterator[Figure]:
         )
 
 
-def _form(federation: Federation) -> list[Home]:
+def _form(federation: Federation, model: ScriptedModel) -> list[Home]:
     worker = {"type": "worker", "mode": "lines", "command": [sys.executable, "-c", AGENT, "0.01", str(MOVED_BYTES)]}
     homes = federation.form("alpha", "beta", "gamma", agents=dict.fromkeys(("beta", "gamma"), worker))
     for lender in homes[1:]:
         lender.lend(type="echo", mode="lines", command=[sys.executable, "-c", ECHO, "0"]).cli("reload")
-    homes[0].wait_until(lambda _: len(homes[0].call("agents")["offers"]) == 4, "agents are offered", PATIENCE_S)
+    lend(homes[1], model, "coder", "--to", "alpha", "--tokens-per-day", "0", "--runs-code", "--", "sh")
+    homes[0].wait_until(lambda _: len(homes[0].call("agents")["offers"]) == 5, "agents are offered", PATIENCE_S)
     return homes
 
 
 def _resident(homes: list[Home]) -> list[int]:
-    """The anonymous memory of each node. Pages of its libraries do not count: the kernel drops unused ones, and that
-    would hide growth. Fails if a node has ended."""
-    pids = [home.wait_until(bool, "an answer", PATIENCE_S)["pid"] for home in homes]
-    return [1024 * int(Path(f"/proc/{pid}/status").read_text().partition("RssAnon:")[2].split()[0]) for pid in pids]
+    """The anonymous memory of each node. Fails if a node has ended."""
+    return [_anonymous(home.wait_until(bool, "an answer", PATIENCE_S)["pid"]) for home in homes]
 
 
-def _round(homes: list[Home], done: Counter[str]) -> Iterator[Figure]:
-    """Count what was done. On a busy machine a step may time out: report that, and go on."""
-    done["rounds"] += 1
-    for name, step in (("tasks", _tasks), ("writes", _writes), ("moves", _moves)):
-        try:
-            done[name] += step(homes)
-        except (AssertionError, OSError, zenmesh.ZenmeshError) as error:
-            done["failures"] += 1
-            yield Figure(name=f"{name} of round {done['rounds']} failed", value=repr(error)[:200])
-            return
+def _anonymous(pid: int) -> int:
+    """Pages of libraries do not count: the kernel drops unused ones, and that would hide growth."""
+    return 1024 * int(Path(f"/proc/{pid}/status").read_text().partition("RssAnon:")[2].split()[0])
 
 
-def _tasks(homes: list[Home]) -> int:
-    with zenmesh.connect(homes[0].directory) as node:
+def _sizes(homes: list[Home], resident: list[int]) -> Iterator[Figure]:
+    """One row for each kind, with a column for each node."""
+    nodes = [psutil.Process(home.status()["pid"]) for home in homes]
+    rows = {"memory": resident, "memory of the gateway": [sum(map(_anonymous, _gateways(node))) for node in nodes]}
+    disks = [_disk(home) for home in homes]
+    rows |= {kind: [disk[kind] for disk in disks] for kind in sorted(set().union(*disks))}
+    for kind, sizes in rows.items():
+        if max(sizes) >= SHOWN_FROM:
+            yield Figure(name=f"  {kind}", value=", ".join(f"{size / 1e6:.1f}" for size in sizes) + " MB")
+    yield Figure(name="  open files", value=", ".join(str(node.num_fds()) for node in nodes))
+    yield Figure(name="  threads", value=", ".join(str(node.num_threads()) for node in nodes))
+
+
+def _gateways(node: psutil.Process) -> list[int]:
+    children = (child.as_dict(["pid", "cmdline"]) for child in node.children() if child.is_running())
+    return [child["pid"] for child in children if "mesh.agents.gateway" in " ".join(child["cmdline"] or ())]
+
+
+def _disk(home: Home) -> Counter[str]:
+    """The bytes that a home takes on the disk, by kind. A file with several names counts once."""
+    sizes, seen = Counter({"the node's log": home.log_path.stat().st_size}), set()
+    for directory, inner, files in os.walk(home.directory):
+        for path in (Path(directory, name) for name in (*inner, *files)):
+            with suppress(FileNotFoundError):
+                if (status := path.lstat()).st_ino not in seen:
+                    seen.add(status.st_ino)
+                    top, *below = path.relative_to(home.directory).parts
+                    kind = f"{top}/{below[0]}" if top == "agents" and below else top.partition("-")[0]
+                    sizes[kind] += 512 * status.st_blocks
+    return sizes
+
+
+@dataclass(slots=True)
+class _Load:
+    homes: list[Home]
+    repo: Path
+    done: Counter[str] = field(default_factory=Counter)
+    last_turn: str | None = None
+
+    @property
+    def counts(self) -> str:
+        """The work so far, as text."""
+        return ", ".join(f"{count:,} {name}" for name, count in self.done.items())
+
+    def round(self) -> Iterator[Figure]:
+        """Count what was done. On a busy machine a step may time out: report that, and go on."""
+        self.done["rounds"] += 1
+        for step in (self._tasks, self._turns, self._plans, self._writes, self._moves):
+            name = step.__name__.lstrip("_")
+            try:
+                with zenmesh.connect(self.homes[0].directory) as node:
+                    self.done[name] += step(node)
+            except (AssertionError, OSError, zenmesh.ZenmeshError) as error:
+                self.done["failures"] += 1
+                yield Figure(name=f"{name} of round {self.done['rounds']} failed", value=repr(error)[:200])
+                return
+
+    def _tasks(self, node: zenmesh.Client) -> int:
         results = [*node.map("echo", range(BATCH)), *(node.submit("echo", n).result() for n in range(SINGLES))]
-    if results != [*range(BATCH), *range(SINGLES)]:
-        raise RuntimeError(f"wrong results: {results}")
-    return len(results)
+        if results != [*range(BATCH), *range(SINGLES)]:
+            raise RuntimeError(f"wrong results: {results}")
+        return len(results)
 
+    def _turns(self, node: zenmesh.Client) -> int:
+        (self.repo / "README").write_text(os.urandom(1000).hex())
+        continues, self.last_turn = self.last_turn if self.done["turns"] % TURNS else None, None
+        turn = node.submit("coder", text=TURN, repo=self.repo, continues=continues)
+        turn.result()
+        assert turn.apply(), "the turn changed nothing"
+        self.last_turn = turn.id
+        return 1
 
-def _writes(homes: list[Home]) -> int:
-    for number in range(WRITES):
-        homes[number % len(homes)].put(f"note/{number}", os.urandom(100).hex())
-    return WRITES
+    def _plans(self, node: zenmesh.Client) -> int:
+        file = self.repo.with_name(f"plan-{self.done['rounds']}.toml")
+        file.write_text("".join(f'[steps.s{n}]\ntype = "echo"\ntext = "{n}"\n' for n in range(STEPS)))
+        assert node.run_plan(file).wait()["counts"] == {"DONE": STEPS}
+        file.unlink()
+        return 1
 
+    def _writes(self, _node: zenmesh.Client) -> int:
+        for number in range(WRITES):
+            self.homes[number % len(self.homes)].put(f"note/{number}", os.urandom(100).hex())
+        return WRITES
 
-def _moves(homes: list[Home]) -> int:
-    borrower, *lenders = homes
-    for state in ("QUEUED", "RUNNING"):  # the task of a move that failed would hold its agent for ever
-        for task in borrower.call("task/list", {"type": "worker", "state": state})["tasks"]:
-            borrower.call("task/cancel", {"task": task["id"]})
-    move(borrower, lenders)
-    return 1
+    def _moves(self, _node: zenmesh.Client) -> int:
+        borrower, *lenders = self.homes
+        for state in ("QUEUED", "RUNNING"):  # the task of a move that failed would hold its agent for ever
+            for task in borrower.call("task/list", {"type": "worker", "state": state})["tasks"]:
+                borrower.call("task/cancel", {"task": task["id"]})
+        move(borrower, lenders)
+        return 1
