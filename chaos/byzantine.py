@@ -238,7 +238,7 @@ def _old_view(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng)
 
 
 def _unbound_view(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
-    """As leader, start a view without the lock that binds it, and propose a different block."""
+    """As leader, start a view without its forced (locked) block, and propose a different block."""
     raw = unpack_message(message)[1]
     if kind is MessageType.PRE_PREPARE:
         core = cbor.decode_as(cbor.decode_as(raw, PrePrepare, _LIMIT).core, Core)

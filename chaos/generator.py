@@ -251,7 +251,7 @@ def conversations(rng: Rng, hosts: list[str], coders: Sequence[str], faults_s: i
     ]
     for number in range(1 + rng.randbelow(MOST_CONVERSATIONS)):
         host, name, at = rng.choice(hosts), f"talk{number}", rng.randbelow(10_000)
-        others = tuple(coder for coder in coders if coder != host)  # it would prefer its own agents
+        others = tuple(coder for coder in coders if coder != host)  # a host would prefer its own agents
         while at < faults_s * 1_000:
             takes = 100 + rng.randbelow(25_000 if rng.random() < LONG else 4_000)
             actions.append(Turn(at_ms=at, host=host, targets=others, conversation=name, takes_ms=takes))

@@ -81,7 +81,7 @@ class Gossip:
         host, linked = subscriber.host, self._links.linked
         for name, neighbour in subscriber.mesh.items():
             other = self._subscribers.get(name)
-            has = other is not None and letter.number in other.seen  # it would have sent IDONTWANT
+            has = other is not None and letter.number in other.seen  # a real peer would have sent IDONTWANT
             if name != source and not has and linked(host, neighbour):
                 self._pass(host, neighbour, letter)
 

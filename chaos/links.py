@@ -201,7 +201,7 @@ class Links:
     ) -> None:
         world, way = self._world, connection.ways[host.name]
         if other.byzantine and code_of(message) == MessageType.HEARD:
-            return  # a Byzantine host ignores reminders
+            return  # a Byzantine host ignores HEARD, which reports its own votes to it
         for forged in world.rules.spoken(host, message, other.name):
             message = forged
             urgent = channel is Channel.PRIORITY
@@ -314,7 +314,7 @@ class Links:
         for link in below:
             link.above = [*(carried for carried in link.above if carried.standing), connection]
         self.of(host)[target.peer] = connection
-        # the target kept a stale connection
+        # True if the target still holds a stale connection to this host
         attached = self.of(target).setdefault(host.peer, connection) is not connection
         if host.process is not None:
             host.process.feed(PeerUp(peer=target.peer, address=address, inbound=False))

@@ -55,7 +55,7 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     agents: tuple[str, ...] = ()  # hosts that lend agents to all
     costly: tuple[str, ...] = ()  # hosts whose agents cost COST; the others are free
     coders: tuple[str, ...] = ()  # hosts that lend coding agents to all
-    private: tuple[str, ...] = ()  # hosts whose coding agents know a project, so their histories reach no borrower
+    private: tuple[str, ...] = ()  # hosts whose coding agents see a project, so borrowers get no histories
     owners: tuple[str, ...] = ()  # hosts that lend agents on their own projects, and review the changes
     closed: tuple[str, ...] = ()  # hosts that cannot be dialled; a third host relays between two of them
     memo: bool = True  # verify each signature once per run; if False, every node verifies it

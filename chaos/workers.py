@@ -66,7 +66,7 @@ _QUICK = 0.98  # the share of batch tasks that are short; the others delay the q
 _RESTART = SECOND
 _DISK = 2_000  # the duration of a disk operation
 _COPY = SECOND // 50
-_GIT = SECOND // 4  # the time to create a branch, and again the time until the node is told
+_GIT = SECOND // 4  # the time to create a branch; reporting it to the node takes as long again
 _STEP = SECOND  # the duration of one step of a coding agent
 _RECOVERY = SECOND // 2  # the time to recover a coding agent's work after a start
 
@@ -78,8 +78,8 @@ class Run:
     host: str
     order: RunTask
     takes: int = 0
-    effects: Sequence[str] = ()  # the keys of the effects that it still has to request, at half of its work
-    breaks: bool = False  # its process crashes at half of its work
+    effects: Sequence[str] = ()  # the keys of the effects that it will request halfway through its work
+    breaks: bool = False  # its process crashes halfway through its work
     done: int = 0  # the work done at the time `began`
     began: int = 0
     ended: int | None = None

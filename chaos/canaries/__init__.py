@@ -121,7 +121,7 @@ OUTLIVED: tuple[AnyAction, ...] = (  # a long turn resumes at s3, and then its f
     Start(at_ms=8_000, host="s3"),
     Start(at_ms=45_000, host="s2"),
 )
-REVIEWED: tuple[AnyAction, ...] = (  # a change is sent back once; the owner's node is killed as git branches
+REVIEWED: tuple[AnyAction, ...] = (  # a change is sent back; the owner's node is killed during `git branch`
     Step(at_ms=4_000, host="s1", name="api", other="s2"),
     Step(at_ms=4_500, host="s1", name="client", other="s2", after=("api",)),
     Judge(at_ms=7_000, host="s2", verdict=Verdict.SEND_BACK),

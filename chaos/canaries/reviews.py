@@ -29,7 +29,7 @@ class SentBackCounts(Rules):
 
 
 class BranchBeforeRecord(Rules):
-    """An owner's node asks git for the branch, and writes the acceptance down only afterwards."""
+    """An owner's node creates the git branch before it has persisted the acceptance."""
 
     def booted(self, process: Running) -> None:
         def save(reviews: Reviews, review: Review, out: Outbox) -> None:

@@ -144,7 +144,7 @@ class Acknowledged(Checker):
             self._last[place] = request, operation
 
     def _cut_off(self, world: World, owner: Host, key: str) -> bool:
-        """Return True if the write came after the end of its term's log: the queen was replaced before it spread."""
+        """Return True if the write lies beyond the close of its term: the queen was replaced before it spread."""
         term, seq = self._written.get((owner.name, key), (0, 0))
         close = world.ledger.chain.close_of(owner.home.swarm, term)
         return close is not None and seq > close[0]

@@ -24,7 +24,7 @@ _NEEDED = (".log", ".snap")  # the suffixes of the files that a node's state dep
 class DurableReads(Checker):
     """Records each author's signed batches, and the new batches signed while the log may be incomplete.
 
-    The store's doubt is cleared in the same step as the first new batch, so the check runs after that step.
+    The node may confirm its log and sign the first new batch in one step, so the check runs after the step.
     """
 
     name = "footing"

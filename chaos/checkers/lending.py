@@ -82,7 +82,7 @@ def lenders_of(world: World, host: Host, core: Sequence[Host], task: Task | None
         if hostile or not task.has_history:
             lenders = [one for one in lenders if one.peer == task.keeper]
     if task is not None and task.checkpoint and task.checkpoint.coding_agent == FORGED:
-        return []  # a hostile lender's checkpoint can name an agent that nobody has; the task says so, and waits
+        return []  # a hostile lender's checkpoint names an agent that nobody has, so the task must wait
     return [one for one in lenders if (borrows or one is host) and not _waits_for_absent(one, core)]
 
 

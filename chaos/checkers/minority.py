@@ -31,7 +31,7 @@ class MinorityRefuses(Checker):
 
     def __init__(self) -> None:
         self._heard: PerProcess[dict[PeerId, int]] = PerProcess(dict)
-        self._alone: PerProcess[dict[int, str]] = PerProcess(dict)  # requests made and still without a quorum
+        self._alone: PerProcess[dict[int, str]] = PerProcess(dict)  # requests that have had no quorum so far
         self._any = False  # True once `_alone` got an entry; most runs have none
 
     def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:

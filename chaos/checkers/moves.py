@@ -64,7 +64,7 @@ class Moved(Checker):
     def _begins(self, world: World, process: Running, run: str, order: RunTask | ThawRun) -> Iterator[str]:
         borrower = world.host_of(PeerId(run.partition("@")[2]))
         if borrower is None or not honest(borrower):
-            return  # it may have forgotten where its task is, and ask for it in two places
+            return  # a faulty borrower may forget where its task runs, and start it at two lenders
         for host in world.hosts.values():
             if host.process not in (None, process) and host.process.workers.at_work(run):
                 yield f"it works on {run}, and so does {host.name}"

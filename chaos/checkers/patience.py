@@ -47,7 +47,7 @@ class Patience:
         return _views(core, failed, sum(voter.swarm not in able for voter in voters))
 
     def more(self, world: World, core: Sequence[Host], gone: int) -> int:
-        """Return `longest` minus the time that views may take if the only fault is that `gone` voters stopped."""
+        """Return the extra time that earlier failed views may cost, beyond the views of `gone` stopped voters."""
         return max(0, self.longest(world, core) - _views(core, 0, gone))
 
 

@@ -53,7 +53,7 @@ class VoteFirst(Checker):
 
     def __init__(self) -> None:
         self._kept: PerProcess[_Kept] = PerProcess(_Kept)
-        # NEW_VIEWs already sent: any node may relay them, even an author that lost its own
+        # NEW_VIEWs that were already sent. Any node may relay them, even an author whose disk has lost them.
         self._public: dict[bytes, None] = {}
 
     def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
