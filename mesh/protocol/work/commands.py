@@ -69,18 +69,18 @@ class TaskOptions(ServiceOperation):
     subtask_depth: Annotated[int, Meta(ge=0, le=MAX_DEPTH)] = 0  # levels of subtasks that it may submit
     max_usd: Annotated[float, Meta(ge=0.0001, le=1e6)] | None = None  # what its model may cost
     history: bool = False  # `files` has the history of the repository
-    setup: Command | None = None  # None in a later turn: as before
+    setup: Command | None = None  # None in a later turn: keep the previous turn's
     setup_files: Patterns | None = None
     check: Command | None = None
     check_rounds: Rounds | None = None
-    model: Choice | None = None  # among those on offer. None in a later turn: as before
-    effort: Choice | None = None  # likewise
+    model: Choice | None = None  # one that a lender offers. None in a later turn: keep the previous turn's
+    effort: Choice | None = None  # chosen and inherited like `model`
     plan: bool = False  # the agent changes nothing until its plan is approved
     attachments: Roots = ()
     origin: Id | None = None  # a hash of the directory's path, by which `conversation/list` finds it
     repository: Key | None = None  # the name of that directory. Neither leaves this node
     after: Annotated[tuple[Id, ...], Meta(max_length=MAX_AFTER)] = ()  # it waits until these are done
-    merge: bool = False  # it needs an agent only if the changes of those are in conflict
+    merge: bool = False  # merge the changes of `after`; an agent runs only if they conflict
     name: Type | None = None  # what later tasks and messages call it
     best_of: Annotated[int, Meta(ge=1, le=MAX_BEST_OF)] = 1  # attempts; the smallest passing result wins
     other_types: Annotated[tuple[Type, ...], Meta(max_length=MAX_BEST_OF)] = ()  # used in turn with `type`
@@ -190,7 +190,7 @@ class TaskEvents(ServiceOperation):
     wait_s: Wait = 0
     typed: bool = False
     attached: bool = False
-    attached_s: Presence = 0  # with `attached`: at least so long from now, for a client that cannot ask meanwhile
+    attached_s: Presence = 0  # with `attached`: stay attached at least this long, even without further requests
 
     def patience_s(self) -> float:
         return float(self.wait_s)

@@ -47,7 +47,7 @@ class Candidate(Struct, array_like=True, kw_only=True):
     def rank(self) -> tuple[int, ...]:
         """The sort key; the lowest wins. Added test lines do not count, but changing only tests ranks lower."""
         size = self.size or Size()
-        needs_own_tests = self.verdict is Verdict.OWN_TESTS if self.check else size.test_files > 0  # perhaps
+        needs_own_tests = self.verdict is Verdict.OWN_TESTS if self.check else size.test_files > 0  # or a guess
         doubts = needs_own_tests, size.deleted_tests > 0, size.files == size.test_files
         return *doubts, size.added + size.removed - size.added_to_tests, size.files, self.usage.micro_usd
 
@@ -73,7 +73,7 @@ class Comparison(Struct, array_like=True, kw_only=True):
 
     @property
     def could_not_check(self) -> bool:
-        """True if there are results, and the check ran on none. Then the sandbox probably lacks something."""
+        """Return True if the check could run on none of the results, probably because the sandbox lacks a tool."""
         verdicts = {one.verdict for one in self.candidates} - {Verdict.UNCHANGED, Verdict.NO_RESULT}
         return verdicts == {Verdict.NOT_RUN}
 

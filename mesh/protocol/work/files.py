@@ -43,5 +43,5 @@ class Files(Protocol):
         ...
 
     def keep_found(self, owner: str, find: Callable[[Instant], Iterable[bytes]]) -> None:
-        """Ask `find` at each sweep what `owner` needs. If it raises StoreError, that sweep drops nothing."""
+        """Register `find`, which lists the directories that `owner` needs. If it raises StoreError, all are kept."""
         ...

@@ -129,7 +129,7 @@ class LeaseRequest(Struct, frozen=True, array_like=True):
 
 
 class Lease(Struct, frozen=True, array_like=True):
-    """One agent for one borrower. The fence is (epoch, counter): a lower one than the last seen is refused."""
+    """A lease of one agent to one borrower. (epoch, counter) is a fencing token: lower values are refused."""
 
     id: Bytes16
     agent: Name
@@ -345,7 +345,7 @@ class TaskResult(Struct, frozen=True, array_like=True):
     others_wait: bool = False  # others want this agent, so a lease that was made for one task ends now
     usage: Usage = NO_USAGE  # of the whole run
     exit_status: Annotated[int, Meta(ge=-255, le=255)] | None = None
-    output: Value | None = None  # exact bytes, where `value` does not give them
+    output: Value | None = None  # the exact output, if it cannot be derived from `value`
     output_files: Bytes32 | None = None  # root of a directory with the single file `output`
     retry_after_s: Delay = 0
     trouble: bool = False  # with `lost`: the cause is the lender's, and does not count against the task

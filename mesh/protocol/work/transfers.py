@@ -233,7 +233,7 @@ class Transfers(Service):
     def _on_chunk(self, link: Link, chunk: Chunk, now: Instant, out: Outbox) -> None:
         source = self._sources.get(link.peer)
         if source is None or not source.owed:
-            if now < link.since + PATIENCE:  # a peer that slept may answer a request from before our restart
+            if now < link.since + PATIENCE:  # may be a late answer to a request from before our restart
                 self._context.counters["late_chunks"] += 1
                 return
             raise ProtocolViolation("a chunk that nobody asked for")
@@ -363,7 +363,7 @@ class Transfers(Service):
     def _on_read(self, read: ChunkRead, now: Instant, out: Outbox) -> None:
         client = self._clients[read.peer]
         if (read.root, read.name) not in client.reading:
-            return  # asked for on a link that broke since: the next one may be with another process
+            return  # the requesting link has broken, and the peer may have restarted since
         del client.reading[read.root, read.name]
         data = read.data if read.root in client.offered else None
         if data is not None:

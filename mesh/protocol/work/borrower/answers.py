@@ -75,7 +75,7 @@ class Answers:
         return whole
 
     def fetch(self, task: Task, now: Instant, peek: bool = False) -> Task:
-        """Like `whole`, but mark the result as fetched, unless this is a `peek`."""
+        """Return the task with its output loaded, and mark its result as fetched unless `peek` is set."""
         if task.ended and not peek:
             self._store.mark_fetched(task, now)
         return self.whole(task)

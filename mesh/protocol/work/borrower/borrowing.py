@@ -1,7 +1,7 @@
 """Uses, renews and ends the leases that this node holds, for its own agents and for those of other nodes.
 
-A lease ends unless it is renewed. The borrower counts from sending the last renewal that was answered, and gives
-the agent up 2 s before the lender does. After this node was suspended, it asks the lender before it gives up.
+A lease expires unless it is renewed. The borrower's timeout starts when it sent the last answered renewal, and
+expires 2 s before the lender's. After this node was suspended, it asks the lender before it drops a lease.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from wire.types import MessageType
 
 RENEW_EVERY = seconds(10)
 LEASE_LOST = LEASE_TTL * 99 // 100 - 2 * SECOND  # measured from the sending of the last answered renewal
-REUSE = seconds(60)  # the oldest lease that is used again; its next task loses this much of its time
+REUSE = seconds(60)  # older leases are not reused, because their age shortens the next task's time
 LINGER = seconds(0.025)  # keep a lease this long after its task, if tasks arrive this close together
 SLEPT = RENEW_EVERY + seconds(3)  # a gap this long between renewals means that this node was suspended
 
@@ -149,7 +149,7 @@ class Borrowing(Service):
     def loan(self, lease: bytes | None) -> BorrowedLease | None:
         return None if lease is None else self._leases.get(lease)
 
-    # for tasks
+    # methods that `Tasks` calls
 
     def idle(self, want: Requirements) -> BorrowedLease | None:
         """Return a matching lease whose agent is idle: a held lease, or the spare lease."""
@@ -158,7 +158,7 @@ class Borrowing(Service):
         return next((loan for loan in (*held, *spare) if self.fits(loan, want)), None)
 
     def fits(self, loan: BorrowedLease, want: Requirements, *, asked: bool = False) -> bool:
-        """Return True if this agent may get the task. `asked`: the lender granted it for this task."""
+        """Return True if the lease may run a task with these requirements. `asked`: it was granted for this task."""
         if loan.type != want.type or want.lease not in (None, loan.lease.id) or not self._direct.reaches(loan.lender):
             return False
         if not self._offers.allows(want, loan.lender, loan.lease.cost_milli):
@@ -166,7 +166,7 @@ class Borrowing(Service):
         if asked or want.lease is not None:
             return True
         if want.conversation and (loan.held is None or want.avoid):
-            return False  # only the answer to a request tells where a conversation has gone
+            return False  # request a new lease: only the lender's answer shows if the conversation has moved
         candidates = self._offers.candidates(want)
         if loan.lender not in candidates:
             offer = self._offers.of(loan.lender, loan.type)
@@ -190,7 +190,7 @@ class Borrowing(Service):
         loan.step(BorrowedState.BUSY, out, task=task_of(run))
 
     def adopt(self, lease: bytes, lender: PeerId, type_: str, run: str, now: Instant, out: Outbox) -> None:
-        """Ask `lender` about a run that should be there: after a restart, a broken link or a move."""
+        """Track a run at `lender`, and ask for its state. Used after a restart, a broken link or a move."""
         loan = self._leases.get(lease)
         if loan is None:
             unknown = Lease(id=lease, agent="-", epoch=0, counter=0, cost_milli=0, duration_s=1)
@@ -219,7 +219,7 @@ class Borrowing(Service):
             self._await_link(lender, now)
 
     def done(self, loan: BorrowedLease, reuse: bool, now: Instant, out: Outbox, run: str = "") -> bool:
-        """End a run, by default the oldest. Return True if the agent may have another without a new request."""
+        """Remove a run, by default the oldest, from its lease. Return True if the lease may take another task."""
         loan.drop(run or loan.run)
         if not loan.run:
             loan.step(BorrowedState.IDLE, out)
@@ -277,7 +277,7 @@ class Borrowing(Service):
     # renewing a lease
 
     def just_woke(self, now: Instant) -> bool:
-        """Return True for one lease period after this node was suspended. An overdue renewal shows a suspension."""
+        """Return True if this node was suspended within the last lease period, as an overdue renewal shows."""
         if any(now - loan.asked > SLEPT for loan in self._leases.values()):
             self._woke = now
             for loan in self._leases.values():
@@ -306,7 +306,7 @@ class Borrowing(Service):
     def _on_lease_state(self, peer: PeerId, state: LeaseState, now: Instant, out: Outbox) -> None:
         loan = self._leases[state.lease]
         if state.moved_to not in ("", peer) and not state.alive and loan.run:
-            if not loan.ahead:  # else TASK_MOVED says which run it is
+            if not loan.ahead:  # with several runs, only TASK_MOVED shows which one moved
                 out.notify(LeaseMoved(loan, PeerId(state.moved_to)))
         elif state.alive:
             loan.renewed = max(loan.renewed, loan.asked)

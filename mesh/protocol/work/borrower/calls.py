@@ -45,7 +45,7 @@ from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import KIB, MIB, MessageType
 
-MAX_CALLS = 64  # at once, so that local requests keep their room; a lender repeats the others
+MAX_CALLS = 64  # concurrent calls, limited to leave room for local requests; lenders resend dropped calls
 MAX_CALLS_OF_A_RUN = 16
 ANSWER_BYTES = 8 * MIB  # bytes of recent answers that are kept for repeated calls
 

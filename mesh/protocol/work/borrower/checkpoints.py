@@ -35,7 +35,7 @@ class Checkpoints:
         files.keep_found("checkpoints", lambda now: [root for roots in self._fetching.values() for root in roots])
 
     def of_running(self, peer: PeerId, run: str, checkpoint: Checkpoint, now: Instant, out: Outbox) -> None:
-        """Take a checkpoint of a running turn. If its transfer fails, the lender offers it again."""
+        """Fetch and save a checkpoint of a running turn. If its transfer fails, the lender offers it again."""
         number = min(checkpoint.number, LAST - 1)
 
         def keep(task: Task) -> None:
@@ -44,7 +44,7 @@ class Checkpoints:
         self._take(peer, run, number, checkpoint.roots, keep, None, now, out)
 
     def of_ended(self, peer: PeerId, result: TaskResult, acknowledge: Call, now: Instant, out: Outbox) -> None:
-        """Take the last checkpoint of a task that was cancelled, or passed its deadline, while it ran."""
+        """Fetch and save the last checkpoint of a task that was cancelled, or passed its deadline, while it ran."""
         roots = [] if result.checkpoint is None else result.checkpoint.roots
         self._take(peer, result.run, LAST, roots, lambda task: task.keep_work(result), acknowledge, now, out)
 
@@ -64,7 +64,7 @@ class Checkpoints:
                 self._files.fetch(left[0], peer, partial(fetch, left[1:]), then, late)
                 return
             del self._fetching[run, number == LAST]
-            with suppress(StoreError):  # without an answer, the lender repeats it on the next link
+            with suppress(StoreError):  # no acknowledgement is sent, so the lender resends on the next link
                 if not error and (task := self._taker(peer, run, number)) is not None:
                     keep(task)
                     self._tasks.checkpoint_came(task, then, late)
@@ -79,6 +79,6 @@ class Checkpoints:
             fetch(roots, "", now, out)
 
     def _taker(self, peer: PeerId, run: str, number: int) -> Task | None:
-        """Return the task if it accepts this checkpoint. Look it up again: it may be archived during a transfer."""
+        """Return the task if it accepts this checkpoint. Reloads it, because it may be archived during a transfer."""
         found = self._store.get(task_of(run))
         return self._store.whole(found) if found is not None and found.takes(peer, run, number) else None

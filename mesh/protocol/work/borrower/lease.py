@@ -78,7 +78,7 @@ class BorrowedLease:
     in_series: bool = False  # it was requested right after another task had ended
     state: BorrowedState | None = None
     ahead: list[str] = field(default_factory=list)  # runs that wait behind `run` at the lender
-    returnable: set[str] = field(default_factory=set)  # runs that were ahead: the lender may give them back
+    returnable: set[str] = field(default_factory=set)  # runs sent to the backlog: they may return unstarted
     spent: bool = False  # it gets no more tasks
 
     @property

@@ -14,7 +14,7 @@ from mesh.protocol.work.borrower.task import Line
 from mesh.protocol.work.messages import MAX_REMARKS, TaskOutput
 
 MAX_CHARACTERS = 256_000  # of the newest lines
-LINE_COST = 32  # characters that each line counts more, which bounds their number
+LINE_COST = 32  # added to the length of each line, so that MAX_CHARACTERS also limits the number of lines
 MAX_STREAMS = 64
 NOTICE = "notice"  # the kind of a line that this node wrote
 
@@ -99,7 +99,7 @@ class Live:
     def _add(self, line: Line) -> None:
         if line.kind in TALK and not self._follow_dialogue(line):
             return
-        if line.kind == "restart":  # the new attempt may give its calls the same names
+        if line.kind == "restart":  # the new attempt may reuse the ids of earlier tool calls
             self._newest.clear()
             self.question = None
         elif about := subject(line.kind, line.text):

@@ -1,7 +1,7 @@
 """Tracks the offers and the recent failures of lenders, and chooses the lender for a task.
 
-A lender that fails three tasks in a row is passed over while another lender finishes its tasks. After a pause it gets
-tasks again, and each further failure doubles the pause. Where tasks fail everywhere, nobody is passed over.
+A lender that fails three tasks in a row is skipped while another lender finishes its tasks. After a pause it gets
+tasks again, and each further failure doubles the pause. If all lenders fail tasks, none is skipped.
 A task counts once against a lender, and against none if it also fails at a lender that works well.
 """
 
@@ -130,7 +130,7 @@ class ReceivedOffers:
         return self._offers.get(peer, {}).get(type_)
 
     def denies(self, peer: PeerId, type_: str) -> bool:
-        """Return True if this lender refused another agent although it may have a free one."""
+        """Return True if this lender refused a request for this type for another reason than busy agents."""
         return (peer, type_) in self._denied
 
     def allows(self, want: Requirements, peer: PeerId, cost_milli: int) -> bool:
@@ -198,7 +198,7 @@ class ReceivedOffers:
         return [row for row in found if not row[1].works_on] or found
 
     def candidates(self, want: Requirements) -> dict[PeerId, Offer]:
-        """Return the matching pools that take work. Skip failing ones if a better one remains."""
+        """Return the matching pools that are not paused or empty. Skip failing ones if a better one remains."""
         found = {peer: offer for peer, offer in self.matching(want) if offer.total and not offer.paused}
         found = {peer: offer for peer, offer in found.items() if peer not in want.failed} or found
         found = {peer: offer for peer, offer in found.items() if peer == want.prefers} or found
@@ -228,7 +228,7 @@ class ReceivedOffers:
         busy = 1000 - 1000 * offer.free // max(1, offer.total)
         return offer.cost_milli, busy, 0 if link is None else link.rtt or 0
 
-    # sentences for people
+    # messages for the user
 
     def why_waiting(self, want: Requirements) -> str:
         """Say why no agent is available."""
@@ -273,7 +273,7 @@ class ReceivedOffers:
         return sorted({offer.type for peer, offer in self if self._is_named(want, peer)})
 
     def are_complete(self, now: Instant) -> bool:
-        """Return True once every member has had time to send its offers since this node started, or is away."""
+        """Return True once all members have had time to send their offers, or the contact window has passed."""
         context = self._context
         if now - context.started >= context.config.profile.contact_window:
             return True
@@ -303,7 +303,7 @@ class ReceivedOffers:
         return Failure(kind=FailureKind.REJECTED, message=self.why_unmet(want) or self._too_old(want) or message)
 
     def warning(self, task: Task, lenders: Iterable[PeerId]) -> str:
-        """Name the lenders that would take the task, but are too old for a part of it."""
+        """Return a warning that names the `lenders` whose version lacks a feature that the task uses."""
         lacks = {}
         if task.swarms or task.budget_milli is not None:
             lacks[Feature.PERMITS] = "honour --to and --budget when it moves an agent"

@@ -60,7 +60,7 @@ class Queue:
 
 
 def _rank(group: Group) -> tuple[int, bool, int]:
-    """Return a group's sort key. A task that just crashed its agent is last in its priority: it may do so again."""
+    """Return a group's sort key. A task that crashed its agent is last in its priority, since it may recur."""
     task = group.tasks[0]
     urgency, number = task.rank
     return urgency, bool(group.want.failed and task.lost), number

@@ -101,7 +101,7 @@ class Reports(Service):
         return (task, attempt) if task is not None and attempt is not None and attempt.lender == peer else None
 
     def _is_current(self, run: str) -> bool:
-        """Return True if this is the current run of an active task. The notice of its move may be in transit."""
+        """Return True if this is the current run of an active task, at any lender: TASK_MOVED may be in transit."""
         task = self._store.active(task_of(run))
         return task is not None and task.run == run and task.on is not None
 
@@ -140,7 +140,7 @@ class Reports(Service):
     def _limit_tokens(self, task: Task, now: Instant, out: Outbox) -> None:
         """Fail tasks whose total with their subtasks has reached a limit. A lender can limit only a single run."""
         for one in (task, *self._store.ancestors(task)):
-            if one.subtask_tokens and one.used_up and not one.comparison:  # each attempt has its own part
+            if one.subtask_tokens and one.used_up and not one.comparison:  # best-of attempts have their own limits
                 why = f"it has used its {one.used_up}, together with its subtasks"
                 self._tasks.terminate(one, TaskState.FAILED, why, now, out)
 
@@ -184,7 +184,7 @@ class Reports(Service):
             self._acknowledge(peer, result, now, out)
         elif task.ended:
             self._checkpoints.of_ended(peer, result, partial(self._acknowledge, peer, result), now, out)
-        elif not (live := self._store.live(task)).fetching:  # else the lender repeats it
+        elif not (live := self._store.live(task)).fetching:  # else this is a duplicate of the result being fetched
             wanted = task.want_files or task.repo
             result = _readable(result if wanted else replace(result, files=None))
             made = () if result.lost else (result.files, result.output_files)
@@ -243,7 +243,7 @@ class Reports(Service):
         self._store.commit_soon(now, partial(self._acknowledge, PeerId(attempt.lender), result))
 
     def _check_lease(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
-        """Give up the attempt if its lease has ended. `Tasks` ignores that loss while a result's files arrive."""
+        """Give up the attempt if its lease has ended, because `Tasks` ignores a lost lease during a fetch."""
         if task.state is TaskState.RUNNING and self._tasks.borrowing.loan(task.on) is None:
             self._tasks.give_up(task, why, now, out)
 
@@ -299,7 +299,7 @@ class Reports(Service):
             self._move_conversation(task, peer, now)
 
     def _expect_checkpoint(self, task: Task, peer: PeerId, moved: TaskMoved, now: Instant) -> None:
-        """Handle a run that moved before its cancel reached it: its work comes from the new lender."""
+        """Record the new lender of a run that moved before its cancel arrived, so that its checkpoint is accepted."""
         context, task.epoch = self._context, moved.epoch
         if task.admits(context.swarm_of(peer)):
             task.arrive(peer, context.name_of_peer(peer), moved.agent, task.ended_ms)
@@ -307,7 +307,7 @@ class Reports(Service):
             self._store.save(task, now)
 
     def _move_conversation(self, turn: Task, to: PeerId, now: Instant) -> None:
-        """Record a conversation's move in `turn`, and in a newer queued or failed turn: the next starts from that."""
+        """Set the conversation's new lender in `turn`, and in its newest turn unless that is running or done."""
         was = turn.keeper
         self._tasks.relocate(turn, to, now)
         for newest in filter(
@@ -318,7 +318,7 @@ class Reports(Service):
 
 
 def _without(missing: list[bytes], result: TaskResult) -> TaskResult:
-    """Leave out the parts of a checkpoint that did not come. The lender still has the history."""
+    """Return the result without its checkpoint's history, which the lender keeps, and without `missing` changes."""
     saved = result.checkpoint
     assert saved is not None, "only a checkpoint has other directories"
     changes = None if saved.changes in missing else saved.changes

@@ -87,14 +87,14 @@ class LeaseRequests(Service):
         return True
 
     def wait(self, want: Requirements, now: Instant, out: Outbox) -> None:
-        """Ask some lenders although no agent seems free, so that they send offers as soon as one is."""
+        """Send requests to some busy lenders, so that they send new offers as soon as an agent is free."""
         lenders = [PeerId(want.keeper)] if want.keeper else list(self._offers.candidates(want))[:TOLD_AT_MOST]
         for peer in filter(self._direct.reaches, lenders if want.lease is None else ()):
             if self._tell_priority(peer, want):
                 self._request_one(peer, want, now, out)
 
     def _tell_priority(self, peer: PeerId, want: Requirements) -> bool:
-        """Record that the lender knows of this wait. Return True if the wait is new to it, or is more urgent now."""
+        """Record the priority with which we wait at this lender. Return True if it is new or higher than before."""
         told = self._waits_at.get((peer, want.type, want.conversation), -1)
         self._waits_at[peer, want.type, want.conversation] = max(told, want.priority)
         return want.priority > told
@@ -162,11 +162,11 @@ class LeaseRequests(Service):
     def granted(self, grant: LeaseGrant) -> Request:
         """Close the request that this grant answers, and return it."""
         request = self._answered(grant.correlation)
-        if request.want.conversation:  # its next turn may ask at once
+        if request.want.conversation:  # so that the next turn can send its request at once
             self._waits_at.pop((request.peer, request.want.type, request.want.conversation), None)
         return request
 
     @property
     def were_at_limit(self) -> bool:
-        """True if the last answer made room for a request that `ask` may have held back."""
+        """Return True if the last answer freed a slot under MAX_REQUESTS, so that `ask` may succeed again."""
         return len(self._requests) >= MAX_REQUESTS - 1

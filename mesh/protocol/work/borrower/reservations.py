@@ -77,7 +77,7 @@ class Reservations(Service):
             self._ask_next(order, now, out)
 
     def _declined(self, notice: Declined, now: Instant, out: Outbox) -> None:
-        """Ask the next lender for an order. An allocation is requested again when its lender sends offers."""
+        """Ask the next lender after a refused `zenmesh request`. Allocations are retried when new offers arrive."""
         if notice.request.command is not None:
             order = self._orders.pop(notice.request.command)
             order.refusals.append(f"{self._context.name_of_peer(notice.request.peer)}: {notice.why}")

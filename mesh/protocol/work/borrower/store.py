@@ -89,7 +89,7 @@ class TaskStore(Service):
         self._by_key: dict[str, Task] = {}  # the newest task of each key
         self._effects: dict[tuple[str, str], Effect] = {}
         self._live: dict[str, Live] = {}
-        self._counted: dict[str, tuple[TaskState, int]] = {}  # state and bytes of tasks that `_totals` lacks
+        self._counted: dict[str, tuple[TaskState, int]] = {}  # state and size of each task that is not in `_totals`
         self._states: Counter[TaskState] = Counter()
         self._bytes = 0
         # on the way to the journal
@@ -180,7 +180,7 @@ class TaskStore(Service):
         return self._states[TaskState.QUEUED] + (len(self._unarchived) if self._error else 0), self._bytes
 
     def crowded(self, *, batch: bool) -> str:
-        """Say why the archive has no room for a new task, if so. A batch stops before results are at risk."""
+        """Say why the archive is too full for a new task, if so. Batches are refused earlier, at NEARLY_FULL."""
         limit, sizes = self._context.config.archive_bytes, self._totals.sizes
         percent = 100 * (sizes[Retention.UNFETCHED] + sizes[Retention.BATCH]) // limit
         if sizes[Retention.BATCH] < limit and not (batch and percent >= NEARLY_FULL):
@@ -375,7 +375,7 @@ class TaskStore(Service):
     def _write(self, now: Instant, out: Outbox) -> None:
         self._write_at = None
         if self._writing is not None:
-            return  # its answer plans the next write
+            return  # the next write is scheduled when this one completes
         self.commit(now, out)
         context, wall_ms = self._context, self._context.wall_ms(now)
         self._writing = WriteArchive(

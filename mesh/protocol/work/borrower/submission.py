@@ -88,7 +88,7 @@ class Submission(Service):
     def next_turn(self, last: Task, remarks: Sequence[Remark], plan: bool, now: Instant, out: Outbox) -> Task:
         """Queue a turn whose prompt is the first remark, with the files and limits of `last`. Raises Refused.
 
-        No client merges the borrower's edits here. So the turn gets the files and the changes of `last`.
+        The turn also gets the changes of `last`, because no client is involved that could merge the user's edits.
         """
         origin, short = self._tasks.origin(last), last.id[:8]
         saved = origin.result_files is None or (origin.checkpoint and origin.checkpoint.changes)
@@ -127,7 +127,7 @@ class Submission(Service):
             task = self._draft(step.options, None, now)
             task.name, task.in_plan, task.merges = step.name, plan, step.merge
             task.after = tuple(tasks[need].id for need in step.needs)
-            task.blocked = bool(task.after) or max_micro_usd is not None  # it gets its part of the budget first
+            task.blocked = bool(task.after) or max_micro_usd is not None  # blocked until its budget share is set
             task.batch = not task.repo and task.type not in coding
             task.max_micro_usd = _lower(task.max_micro_usd, max_micro_usd)
             data = step.text.encode()
@@ -290,7 +290,7 @@ class Submission(Service):
         self._check_room(tasks)
         matching = self._offers.matching(want)
         if any(offer.works_on for _, offer in matching) and not (first.batch or first.parent):
-            first.conversation = first.conversation or first.id  # a chat follows it while it waits for the agent
+            first.conversation = first.conversation or first.id  # so that a chat can follow the queued task
         warning = self._offers.warning(first, (peer for peer, _ in matching))
         for task in tasks:
             task.warning = task.warning or warning

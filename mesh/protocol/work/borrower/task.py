@@ -30,7 +30,7 @@ TASKS = Transitions[TaskState](
     TraceKind.TASK,
     {
         None: (TaskState.QUEUED,),
-        TaskState.QUEUED: (TaskState.RUNNING, *ENDED),  # DONE: an abandoned attempt answers after all
+        TaskState.QUEUED: (TaskState.RUNNING, *ENDED),  # DONE: an abandoned attempt sent a late result
         TaskState.RUNNING: (TaskState.RUNNING, TaskState.QUEUED, *ENDED),  # RUNNING: its agent has moved
     },
 )
@@ -97,7 +97,7 @@ class Task(Struct, array_like=True, kw_only=True):
     deadline_ms: Natural | None = None
     state: TaskState = TaskState.QUEUED
     attempt: Natural = 0
-    run: str = ""  # the name of the last attempt; no other has it, even if this node forgot one in a crash
+    run: str = ""  # the name of the last attempt; unique even if a crash lost the record of an earlier attempt
     lost: Natural = 0  # the summed weights of the latest consecutive attempts without an answer
     lender: str = ""  # the peer that works on it, or did last
     at: str = ""  # the name of its swarm
@@ -195,9 +195,9 @@ class Task(Struct, array_like=True, kw_only=True):
     works_on: bool = False  # its agent works on the lender's project, so the task stays with this lender
     review: Review | None = None
     diff: str = ""
-    sent_back: Natural = 0  # the number of turns in a row, up to this one, that were made of the owner's comments
+    sent_back: Natural = 0  # the number of consecutive turns, up to this one, that the owner's comments started
     before_acceptance: bool = False  # it does not wait for the reviews of `after`
-    awaits: str = ""  # the review or later turn that holds it back, for people
+    awaits: str = ""  # the review or later turn that it waits for, as text for the user
 
     @property
     def is_open(self) -> bool:
@@ -286,7 +286,7 @@ class Task(Struct, array_like=True, kw_only=True):
         return is_last and self.state is not TaskState.DONE
 
     def keep_checkpoint(self, new: Checkpoint, number: int, *, lender_has_history: bool = False) -> None:
-        """Take a checkpoint whose directories are here. Fill its missing parts from the previous one."""
+        """Store a checkpoint whose directories have arrived. Fill its missing parts from the previous checkpoint."""
         old = self.checkpoint if self.checkpoint and self.checkpoint.coding_agent == new.coding_agent else new
         state = new.state or (None if lender_has_history else old.state)
         self.checkpoint = replace(new, changes=new.changes or old.changes, state=state)
@@ -303,7 +303,7 @@ class Task(Struct, array_like=True, kw_only=True):
         self.attempts[-1].checkpoint = LAST
         if result.checkpoint is not None:
             self.keep_checkpoint(result.checkpoint, LAST, lender_has_history=result.conversation_s > 0)
-        elif result.value is not None and not result.error:  # an old lender: only it has the history of this turn
+        elif result.value is not None and not result.error:  # an old lender sends no checkpoint, so ours is stale
             self.checkpoint = None
         if result.conversation_s and (result.checkpoint is not None or self.ended):
             self.conversation, self.keeper = self.conversation or self.id, attempt.lender
@@ -369,7 +369,7 @@ class Task(Struct, array_like=True, kw_only=True):
             task=self.id,
             key=self.key,
             input=self.input,
-            duration_s=left_s,  # rounded up: the borrower ends it first
+            duration_s=left_s,  # rounded up, so that the borrower's deadline expires first
             files=self.files,
             want_files=self.want_files,
             raw=self.raw,

@@ -112,14 +112,14 @@ class Tasks(Service):
         self._plan_look(now)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Ask a lender that is back about its runs, before they start anew."""
+        """Resume the abandoned runs at a lender that has reconnected, before their tasks restart elsewhere."""
         for task in list(self._cut_off.values()):
             loan = self.borrowing.loan(task.on)
             if loan is not None and loan.lender != task.lender:
                 continue  # it was sent ahead, and the lease has moved with another run
             if task.lender == link.peer:
                 self._resume(task, now, out)
-            elif self._context.links.established == 1:  # this node was offline: more links follow
+            elif self._context.links.established == 1:  # this node was offline, so wait for its other links
                 self._enqueue(task, now, self._context.config.profile.contact_window)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
@@ -158,7 +158,7 @@ class Tasks(Service):
         return turn
 
     def checkpoint_came(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Save a checkpoint that came late. A task that waits starts from it, perhaps at another lender."""
+        """Save a late checkpoint. A queued task or next turn starts from it, perhaps at another lender."""
         self._store.save(task, now)
         self.changed(task, now, out)
         if self.queue.group_of(task) is not None:
@@ -192,7 +192,7 @@ class Tasks(Service):
             out.notify(TaskCompares(task))
 
     def unblock(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Queue a task that has got the outcomes of its earlier tasks. Call `may_begin` after the last one."""
+        """Queue a task whose dependencies are done. Call `may_begin` after unblocking the last such task."""
         if task.comparison:
             out.notify(TaskCompares(task))
         self._enqueue(task, now)
@@ -246,7 +246,7 @@ class Tasks(Service):
             self._context.timers.set("tasks", now + LOOK_AGAIN, self._look)
 
     def _look(self, now: Instant, out: Outbox) -> None:
-        """Fail the tasks that can never start. Ask again for the others, since a message may have been lost."""
+        """Fail queued tasks that can never start. Request agents again for the rest, in case a message was lost."""
         for group in self.queue.groups():
             group.absent = group.absent + LOOK_AGAIN if self._lender_is_away(group.want) else 0
             if group.tasks and (why := self._why_elsewhere(group)):
@@ -268,7 +268,7 @@ class Tasks(Service):
         return bool(self._offers.matching(want._replace(coding_agent="")))
 
     def _check_types(self, now: Instant, out: Outbox) -> None:
-        """Fail early tasks that the complete offers would have refused. A node without links cannot check this."""
+        """Fail tasks that were accepted before all offers arrived, if no offer fits them. Needs at least one link."""
         if self._unchecked and self._context.links.established and self._offers.are_complete(now):
             unchecked, self._unchecked = self._unchecked, []
             for task in filter(None, map(self._store.active, unchecked)):
@@ -329,7 +329,7 @@ class Tasks(Service):
             if (task.asked_ms or task.waited_ms) and (left_ms := task.left_ms(self._context.wall_ms(then))) > 0:
                 self._context.timers.set(("deadline", task.id), then + max(SECOND, left_ms * MILLISECOND), passed)
                 return
-            if task.state is TaskState.RUNNING and self.borrowing.just_woke(then):  # it may have ended in time
+            if task.state is TaskState.RUNNING and self.borrowing.just_woke(then):  # its result may be on the way
                 self._context.timers.set(("deadline", task.id), then + SECOND, passed)
                 return
             group = self.queue.group_of(task)
@@ -338,7 +338,7 @@ class Tasks(Service):
 
         if task.deadline_ms is not None:
             left = task.left_ms(self._context.wall_ms(now)) * MILLISECOND
-            if left <= 0 and task.state is TaskState.RUNNING:  # while this node was off
+            if left <= 0 and task.state is TaskState.RUNNING:  # the deadline passed while this node was down
                 left = self._context.config.profile.contact_window
             self._context.timers.set(("deadline", task.id), now + max(1, left), passed)
 
@@ -363,7 +363,7 @@ class Tasks(Service):
             self.declined(notice.request.want, notice.refusal, now, out)
 
     def granted(self, loan: BorrowedLease, want: Requirements, now: Instant, out: Outbox) -> None:
-        """Run the task that the agent was asked for, or the next one that fits. Without one, give it back."""
+        """Run the requesting task on a new lease, or else the next task that fits. Release the lease if none fits."""
         if not self._run_next(loan, self._store.active(want.name), now, out) and loan.held is None:
             self.borrowing.release(loan, now, out)
 
@@ -394,7 +394,7 @@ class Tasks(Service):
         task.keeper = keeper
         self._store.save(task, now)
         if self.queue.group_of(task) is not None:
-            self._enqueue(task, now, 50 * MILLISECOND)  # two lenders may point at each other
+            self._enqueue(task, now, 50 * MILLISECOND)  # delayed, since two lenders may redirect in a loop
 
     def lost(self, loan: BorrowedLease, why: str, now: Instant, out: Outbox) -> None:
         for task in filter(None, map(self._running, loan.runs)):
@@ -438,7 +438,7 @@ class Tasks(Service):
         self._offer_files(task)
         self._store.save(task, now)
         if task.keeper or task.checkpoint or task.max_tokens or task.max_micro_usd or task.works_on:
-            self._store.commit(now, out)  # a forgotten attempt would repeat a turn or a cost
+            self._store.commit(now, out)  # else a crash could repeat the turn, or its cost
         order = task.order(wall_ms, ahead=task.run != loan.run)
         order = replace(order, attached_s=self.attendance.left_s(task, now))
         order = with_permit(context, order, task.type, self._allowed_names(task), task.budget_milli, now)
@@ -455,7 +455,7 @@ class Tasks(Service):
         self._offer_files(task)
 
     def _resume(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Resume the abandoned run. If it is gone, its lender says so, and the loss counts again."""
+        """Set a task with an abandoned run back to RUNNING. If the lender reports it lost, the loss counts again."""
         self._step(task, TaskState.RUNNING, out, swarm=task.at, why="its lender is back")
         task.lost = max(0, task.lost - NODE_LOST)
         task.attempts[-1].ended_ms, task.attempts[-1].cause = 0, ""
@@ -465,7 +465,7 @@ class Tasks(Service):
         self.changed(task, now, out)
 
     def follow(self, task: Task, to: PeerId, agent: str, now: Instant, out: Outbox) -> None:
-        """Follow the current run to another lender. Old or lying lenders may have ignored the task's demands."""
+        """Record that the run moved to another lender. Refuse a move that violates the task's budget or `--to`."""
         context = self._context
         swarm, wall_ms, offer = context.name_of_peer(to), context.wall_ms(now), self._offers.of(to, task.type)
         dear = offer is not None and task.budget_milli is not None and offer.cost_milli > task.budget_milli
@@ -512,7 +512,7 @@ class Tasks(Service):
         if result.lost and not (current and task.state is TaskState.RUNNING):
             if self.queue.group_of(task) is not None:  # it may need another lender now
                 self._enqueue(task, now)
-            return  # this loss has counted already
+            return  # this lost attempt was already counted
         stay.answered, stay.failed = True, not good and not result.trouble
         if good:
             self._offers.succeeded(PeerId(stay.lender), task.type)
@@ -561,7 +561,7 @@ class Tasks(Service):
         return max(half, min(retry_after_s * SECOND, LONGEST_RETRY_AFTER)) + self._context.rng.randbelow(half)
 
     def _free(self, loan: BorrowedLease, run: str, result: TaskResult | None, now: Instant, out: Outbox) -> None:
-        """Give the agent more work, or release its lease. `result` None means that the agent is still stopping."""
+        """Give a lease its next task after a run, or release it. `result` is None while the agent is stopping."""
         others_wait = result is None or result.others_wait
         reuse = result is not None and not (result.lost or others_wait)
         if not self.borrowing.done(loan, reuse, now, out, run):
@@ -644,7 +644,7 @@ class Tasks(Service):
         wall_ms = self._context.wall_ms(now)
         live = self._store.live(task)
         task.lines, task.permille, task.note = live.lines(), live.permille, live.note
-        if state is not TaskState.DONE:  # else its result has said which remarks were heard
+        if state is not TaskState.DONE:  # for a DONE task, the result lists the delivered remarks
             task.heard = tuple(remark.id for remark in task.remarks if remark.id in (*live.heard, *task.heard))
         self._step(task, state, out, **({"why": error[:200]} if error else {}))
         task.leave(error or state.lower(), wall_ms)

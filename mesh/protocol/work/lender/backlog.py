@@ -3,8 +3,8 @@
 Each result says how many tasks its borrower may send ahead on that lease: about `WORK_AHEAD` of work, and at most one
 more than the previous result allowed. So an agent that needs more than `WORK_AHEAD` per task never has a backlog.
 
-A backlog goes back to its borrower unstarted when it stands still, when the agent is wanted for something else, and
-when the lease ends or moves. It is never written to disk: the borrower has the tasks.
+A backlog goes back to its borrower unstarted when the current run stalls, when the agent is needed for other work,
+and when the lease ends or moves. It is never written to disk: the borrower has the tasks.
 """
 
 from __future__ import annotations

@@ -52,7 +52,7 @@ class Conversation(Struct, frozen=True, array_like=True, kw_only=True):
     token: bytes = b""
     epoch: Natural = 0
     dependencies: tuple[str, ...] = ()
-    confined: bool = False  # it may quote a lender's project
+    confined: bool = False  # its history may contain text from a lender's project
     moved_to: str = ""
     size: Natural = 0  # bytes of its state
 
@@ -172,10 +172,7 @@ class Conversations(Service):
             self._announce_later(borrower, pause, now)
 
     def _announce_later(self, borrower: PeerId, pause: Instant, now: Instant) -> None:
-        """Announce again after `pause`.
-
-        The borrower may still wait for the last turn's result from the previous lender.
-        """
+        """Schedule another announcement, since the borrower may still await the previous lender's last result."""
         again = partial(self._announce_all, borrower, 2 * pause)
         self._context.timers.set(("announce to", borrower), now + pause, again)
 

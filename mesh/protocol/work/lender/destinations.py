@@ -63,7 +63,7 @@ class Destinations(Service):
                 self._direct.send(link.peer, MessageType.MOVE_OFFERS, own, now, out)
 
     def lending_to(self, borrower: PeerId, type_: str) -> dict[PeerId, Offer]:
-        """Return the nodes that lend this type to the borrower by name. Only asking tells if an agent is free."""
+        """Return the nodes that lend this type to the borrower by name. Their number of free agents is unknown."""
         swarm = self._context.swarm_of(borrower)
         return {
             peer: Offer(type_, total=1, free=0, cost_milli=offer.cost_milli, max_duration_s=0)

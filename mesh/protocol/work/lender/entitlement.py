@@ -18,7 +18,7 @@ from mesh.protocol.work.messages import LeaseRequest
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant
 
-DEFAULT_AGENTS = 5  # that one member may have at once, unless `set_policy` decided otherwise
+DEFAULT_AGENTS = 5  # the most agents that one member may have at once, unless `set_policy` changed it
 DEFAULT_DURATION_S = 2 * 3600
 
 

@@ -4,13 +4,13 @@
 
 No consensus and no lock is needed: the owner's own table says who has an agent, and an agent is reached through its
 owner alone. For the same reason leases are not written to disk. A restarted node knows no lease and refuses
-whatever comes on an old one, so that two borrowers never have one agent. A borrower hears of it, and asks again.
+whatever comes on an old one, so that two borrowers never have one agent. The borrower then requests a new lease.
 
-A borrower renews its lease every 10 s. Both sides count on their own clocks: the borrower from when it sent the last
-answered renewal, and it stops 2 s before the time is up; the owner from its answer, and it waits 2 s longer.
+A borrower renews its lease every 10 s. Each side times the lease on its own clock. The borrower starts when it sent
+the last answered renewal, and stops 2 s early. The owner starts at its answer, and waits 2 s longer.
 
-A lease with a run outlives a borrower that sleeps: renewals are due only while the borrower's node answers probes.
-The run's time limit still holds. `runs` has the runs, and `roster` the table of a lease's states.
+A lease with a run survives while the borrower is suspended: renewals are due only while the borrower's node answers
+probes. The run's time limit still holds. `runs` has the runs, and `roster` the table of a lease's states.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ class Lending(Service):
         self._offers.linked(link.peer, now, out)
         for run in self._roster.runs.values():
             if run.borrower == link.peer and run.order.permit:
-                self._watch(run.loan, now)  # a borrower that wakes has the whole time to renew
+                self._watch(run.loan, now)  # a borrower that reconnects gets a full lease period to renew
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
         self._offers.unlinked(link.peer)
@@ -291,7 +291,7 @@ class Lending(Service):
             self._answer_renewal(peer, renewal, False, now, out)
 
     def _answer_renewal(self, peer: PeerId, renewal: LeaseRenew, lives: bool, now: Instant, out: Outbox) -> None:
-        lives |= self._runs.has_result(peer, renewal.run)  # else the task would start anew while its files travel
+        lives |= self._runs.has_result(peer, renewal.run)  # else the task would restart during the result's transfer
         state = LeaseState(lease=renewal.lease, alive=lives, reason="" if lives else "this lease has ended")
         self._direct.send(peer, MessageType.LEASE_STATE, state, now, out)
         if renewal.run:
@@ -307,7 +307,7 @@ class Lending(Service):
         self._roster.close(loan, LentState.ENDED, why, out)
         if run is not None:
             self._runs.abandon(run, now, out, why)
-        if why and (run is None or run.name not in self._roster.stopping):  # else its result says so, with its work
+        if why and (run is None or run.name not in self._roster.stopping):  # else the run's result reports the end
             state = LeaseState(lease=loan.lease.id, alive=False, reason=why)
             self._direct.send(loan.borrower, MessageType.LEASE_STATE, state, now, out)
         self._offers.publish(now, out)
@@ -353,7 +353,7 @@ class Lending(Service):
     # events from the runtime
 
     def reconfigure(self, notice: PoolsChanged, now: Instant, out: Outbox) -> None:
-        """Take new pools. Running tasks go on; other leases end if the new configuration forbids them."""
+        """Apply a new pool configuration. Running tasks continue; other leases end if it forbids them."""
         self._roster.configure(notice.pools)
         self._lender.availability.reconfigured()
         self._lender.metering.share(now, out)

@@ -71,7 +71,7 @@ class OwnOffers:
         self._waiting.setdefault(peer, {})[request.type] = min(request.priority, len(PRIORITIES) - 1)
 
     def served(self, peer: PeerId, type_: str) -> None:
-        """Record a grant, and raise the rank of waiting and invited borrowers. Else the nearest would always win."""
+        """Record a grant, and raise the rank of the borrowers that lost, so that the nearest does not always win."""
         others = self._invited.pop(type_, {}) | dict.fromkeys(self._waiters(type_))
         self._passed_over.update((other, type_) for other in others)
         self._passed_over.pop((peer, type_), None)

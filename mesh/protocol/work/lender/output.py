@@ -37,14 +37,14 @@ class _Stream:
     lines: deque[OutputLine] = field(default_factory=deque)
     first: int = 0  # the number of lines[0]
     size: int = 0
-    awaited: int = 0  # the acknowledgement of the message in flight; 0: there is none
+    awaited: int = 0  # the acknowledgement number expected for the message in flight; 0: none is in flight
     sent: int = 0  # the number of the first line that no message has carried
     subject: str = ""  # of the last line
 
     def append(self, line: OutputLine) -> None:
         before, self.subject = self.subject, subject(line.kind, line.text)
         if before and before == self.subject and self.first + len(self.lines) > max(self.sent, self.first):
-            self.size -= len(self.lines.pop().text.encode())  # a long command must not push out the agent's words
+            self.size -= len(self.lines.pop().text.encode())  # replace the unsent update, so it evicts no others
         self.lines.append(line)
         self.size += len(line.text.encode())
         while self.size > MAX_BUFFERED or len(self.lines) > MAX_LINES:

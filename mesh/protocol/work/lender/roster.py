@@ -53,14 +53,14 @@ class Agent:
     pool: Pool
     version: str = ""
     dependencies: tuple[str, ...] = ()
-    epoch: int = 1  # rises when a run comes from elsewhere: the runtime refuses orders of a lower one
+    epoch: int = 1  # rises when a run moves here; the runtime refuses orders with a lower epoch
     ready: bool = False
     worked: bool = False  # it has started a run since it last became ready
     retired: bool = False  # it is no longer in the configuration
     problem: str = ""  # why it cannot work
     loan: LentLease | None = None
     counter: int = 0  # the number of leases granted on it
-    conversation: tuple[PeerId, str] | None = None  # of its last run, with the borrower: its process may be warm
+    conversation: tuple[PeerId, str] | None = None  # (borrower, id) of its last run, whose process may be warm
     used: int = 0  # the number of that run; 0 if it leaves no warm process
 
     @property
@@ -92,7 +92,7 @@ class LentLease:
     state: LentState | None = None
     run: Run | None = None
     decision: bytes | None = None  # the queens' decision that allocated it to the borrower
-    budget_milli: int | None = None  # of the request: an old borrower sends no permit
+    budget_milli: int | None = None  # from the lease request; needed because an old borrower sends no permit
     backlog: dict[str, TaskOrder] = field(default_factory=dict)  # by the name of the run, the oldest first
     room: int = 0  # the size limit of the backlog, as the last result announced
     waited: int = 0  # time spent waiting for the borrower's answers; `ends` was extended by it
@@ -110,7 +110,7 @@ class Run:
     loan: LentLease
     pool: Pool  # as it was configured when the run came
     key: str  # as the agent sees it
-    confined: bool = False  # it has seen a lender's project
+    confined: bool = False  # its agent has had access to a lender's project
     awaited: int = 0  # directories that have not arrived
     started: bool = False
     checkpoint: bytes | None = None  # the checkpoint from another node that it resumes from
@@ -200,7 +200,7 @@ class Roster:
         return pool.disk_mib * MIB if pool is not None and pool.disk_mib else MAX_SIZE
 
     def is_borrower(self, peer: PeerId, lease: bytes) -> bool:
-        """Return True if `peer` holds this lease. A reserved agent is not its borrower's yet."""
+        """Return True if `peer` holds this lease. A lease that is only reserved for a move does not count."""
         loan = self.loans.get(lease)
         return loan is not None and loan.borrower == peer and loan.state is not LentState.RESERVED
 

@@ -175,7 +175,7 @@ class Runs(Service):
         return [dict(row) for row in self._recent]
 
     def knows(self, name: str) -> bool:
-        """Return True while a run waits or works here, stops, or has a result that is not acknowledged."""
+        """Return True if the run is waiting, running or stopping here, or has an unacknowledged result."""
         return self._under_way(name) or self._results.has(name) or self._lender.metering.has(name)
 
     def _under_way(self, name: str) -> bool:
@@ -186,7 +186,7 @@ class Runs(Service):
         return len(self._results)
 
     def has_result(self, peer: PeerId, run: str) -> bool:
-        """Return True while a result waits for its borrower, or a run without a lease is about to have one."""
+        """Return True if the run has an unacknowledged result, or is stopping and will have one soon."""
         return self._results.has(name := run_name(peer, run)) or name in self._roster.stopping
 
     def report(self, peer: PeerId, run: str, why_unknown: str, now: Instant, out: Outbox) -> None:
@@ -285,7 +285,7 @@ class Runs(Service):
         self._finish(run, RunEnded(run=run.name, error=why, lost=True), now, out)
 
     def abandon(self, run: Run, now: Instant, out: Outbox, why: str = "") -> None:
-        """Stop a run whose lease has ended. Only a coding agent's work is kept: its result follows."""
+        """Stop a run whose lease has ended. A coding agent still saves its work, and its result is sent later."""
         if run.started:
             out.add(Instruct(order=StopRun(run=run.name)))
         if self._unfinished.get(run.name) is not None:
@@ -367,7 +367,7 @@ class Runs(Service):
         for root in roots:
             limit = MAX_ATTACHMENT if root in order.attachments else self._roster.disk_limit(pool.type)
             self._lender.files.fetch(root, peer, partial(self._fetched, run), now, out, limit)
-        if roots:  # most are here within a second
+        if roots:  # report the transfer only if it takes more than a second
             slow = RunProgress(run=run.name, permille=0, note="its directory is on the way")
             self._context.timers.set(("on its way", run.name), now + SECOND, partial(self._run_progress, run, slow))
 
@@ -385,7 +385,7 @@ class Runs(Service):
             return _fitting(instead)
         one_at_a_time = pool.coding_agent or pool.works_on
         if one_at_a_time and order.conversation and self._roster.has_turn(peer, order.conversation):
-            return later(ANOTHER_TURN)  # the other turn could end later, and leave the older history
+            return later(ANOTHER_TURN)  # else that turn could end last, and overwrite the newer history
         needs_state = order.resumes and (order.checkpoint is None or order.checkpoint.state is None)
         absent = self._lender.conversations.absent(peer, order.conversation, pool.type) if needs_state else None
         if absent is not None:
@@ -485,7 +485,7 @@ class Runs(Service):
         self._lender.metering.close(notice.run, now, out)
 
     def _agent_is_idle(self, notice: AgentReady | AgentGone, now: Instant, out: Outbox) -> None:
-        """Report an idle agent's stopping runs as lost. If it had saved their work, it would have said so first."""
+        """Report the stopping runs of an idle or dead agent as lost: saved work is always reported before this."""
         for turn in self._unfinished.stopping():
             if turn.conversation.agent == notice.agent:
                 self._conclude_turn(turn, RunEnded(run=turn.name, lost=True), now, out)
@@ -493,7 +493,7 @@ class Runs(Service):
     # the end of a run
 
     def _conclude_turn(self, turn: Turn, ended: RunEnded, now: Instant, out: Outbox) -> None:
-        """Send the result and checkpoint of a run whose lease has ended. If the agent gave an answer, it counts."""
+        """Send the result and checkpoint of a run whose lease has ended. Include the agent's answer, if any."""
         borrower, run = turn.conversation.borrower, turn.conversation.run
         result = TaskResult(run, None, turn.why, lost=True, log=ended.log, others_wait=True, usage=turn.usage)
         if ended.value is not None or (turn.expired and ended.error and not ended.lost):
@@ -507,7 +507,7 @@ class Runs(Service):
         result = self._reviewed(draft, ended, _fitting(_with_checkpoint(result, turn, ended)), now, out)
         self._results.keep(borrower, result, now, out, turn.moved)
         self._unfinished.close(turn.name, out)
-        if (arrived := self._roster.arriving.get(turn.lease)) is not None:  # it must not start from its old copy
+        if (arrived := self._roster.arriving.get(turn.lease)) is not None:  # so it never resumes from the stale copy
             arrived.ended(now, out)
         self._results.flush(now, out)
 
@@ -613,7 +613,7 @@ def _directories(order: TaskOrder) -> list[bytes]:
 
 
 def _heard(ended: RunEnded) -> tuple[str, ...]:
-    """Filter the remark ids that an agent reported. An invalid one must not keep the result from its borrower."""
+    """Return the valid remark ids that an agent reported, since an invalid id would make the result unsendable."""
     return tuple(id_ for id_ in ended.heard if _REMARK_ID.fullmatch(id_))[-MAX_REMARKS:]
 
 

@@ -31,7 +31,7 @@ class _Dialogue:
     told: int  # the number delivered to the agent
     fetching: bool = False
     attached_until: Instant = 0
-    attended: bool = False  # as the agent knows it
+    attended: bool = False  # whether a client can answer, as last sent to the agent
     ends: Instant = 0  # the run's time limit, without the wait that is going on
     question: str = ""
     asked: Instant | None = None  # when the clock was paused for a question
@@ -117,7 +117,7 @@ class Steering:
                 out.add(Instruct(order=TellRun(run=run.name, words=remark.words)))
 
     def _look(self, dialogue: _Dialogue, now: Instant, out: Outbox) -> None:
-        """Tell the agent whether somebody can answer, and stop or start its clock."""
+        """Tell the agent whether a client can answer, and pause or resume the run's time limit."""
         run = dialogue.run
         if not run.started:
             return

@@ -72,7 +72,7 @@ class Unfinished:
         out.persist(RecordKind.TURN, cbor.encode_struct(turn))
 
     def count(self, name: str, usage: Usage) -> None:
-        """Note what a run has spent. Its last request may end after its lease."""
+        """Record a run's usage, also after its lease has ended, because its last model request may finish later."""
         if name in self._turns:
             self._turns[name] = replace(self._turns[name], usage=usage)
 

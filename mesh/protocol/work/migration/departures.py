@@ -131,7 +131,7 @@ class Departures:
             version=loan.agent.version,
             borrower=run.borrower,
             lease=replace(loan.lease, duration_s=loan.left_s(now)),
-            # The copy has the files and the checkpoint. Only the borrower tells its remarks.
+            # The copy already has the files and the checkpoint. Remarks must come from the borrower itself.
             order=replace(order, files=None, token=b"", checkpoint=None, remarks=(), attached_s=0, after=after),
             key=run.key,
             preset=run.pool.preset,
@@ -142,7 +142,7 @@ class Departures:
         )
 
     def _of_conversation(self, move: bytes, one: Conversation, now: Instant) -> MoveRequest:
-        """Describe a conversation. It has no lease and no task, so the id of the move stands for both."""
+        """Build the MOVE_REQUEST for an idle conversation. The move's id serves as its lease id and task id."""
         left_s = max(1, min(CONVERSATION_S, (one.ends_ms - self._context.wall_ms(now)) // 1000))
         order = TaskOrder(move, one.run, move.hex(), move.hex(), b"", left_s)
         return MoveRequest(

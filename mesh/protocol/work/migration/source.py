@@ -64,8 +64,8 @@ from wire.ids import PeerId
 from wire.time import Instant, seconds
 from wire.types import MessageType
 
-ANSWER = seconds(10)  # until a node has said whether it takes an agent
-PATIENCE = seconds(120)  # without a sign of the destination; then the agent goes on at the source
+ANSWER = seconds(10)  # the timeout for MOVE_ANSWER
+PATIENCE = seconds(120)  # the timeout for a silent destination; then the agent resumes at the source
 OWN_COPY = seconds(1200)  # the longest time that the source may need to make a copy
 AGAIN = seconds(2)  # between two HANDOFFs without an answer
 UNSURE = seconds(60)  # without an answer to HANDOFF; then the move is UNCERTAIN
@@ -104,7 +104,7 @@ MOVES: Transitions[Step | MoveState] = Transitions(
         None: (Step.REQUEST,),
         Step.REQUEST: (Step.VALIDATE, MoveState.ABORTED),
         Step.VALIDATE: (Step.VALIDATE, Step.ACCEPT, MoveState.ABORTED),  # again: the next node is asked
-        Step.ACCEPT: (Step.PREPARE, Step.TRANSFER),  # between two turns no agent has to stop
+        Step.ACCEPT: (Step.PREPARE, Step.TRANSFER),  # TRANSFER: an idle conversation has no agent to stop
         Step.PREPARE: (Step.CHECKPOINT, MoveState.ABORTED),
         Step.CHECKPOINT: (Step.TRANSFER, MoveState.ABORTED),
         Step.TRANSFER: (Step.CONFIRM, MoveState.ABORTED),
@@ -263,7 +263,7 @@ class Moves(Service):
     # before HANDOFF
 
     def obstacle(self, work: Work, now: Instant) -> str:
-        """Say why no node is worth asking now; empty if one is."""
+        """Say why the work cannot move to any node now; empty if there is a candidate."""
         request = self._departures.request(bytes(16), work, now)
         return self._departures.immobile(work) or self._choose(request, None, {}, now)[1]
 
@@ -314,7 +314,7 @@ class Moves(Service):
         return [row for row in offers.items() if wanted in (None, self._context.name_of_peer(row[0]))]
 
     def _ask_next(self, move: Move, now: Instant, out: Outbox) -> None:
-        """Ask the next node that may have the work. No other node sees the task."""
+        """Send MOVE_REQUEST to the next eligible node, or abort if none is left. Only such nodes see the task."""
         if (work := self._work_or_abort(move, now, out)) is None:
             return
         request = self._departures.request(move.id, work, now, asleep=self._lending.is_asleep(work.borrower))
@@ -402,7 +402,7 @@ class Moves(Service):
             return
         if move.step not in (Step.PREPARE, Step.TRANSFER) or (work := self._work_or_abort(move, now, out)) is None:
             return
-        if copied.root != move.root:  # the destination only asks whether the move goes on
+        if copied.root != move.root:  # not a confirmation: the destination only asks if the move is still active
             return
         if copied.error:
             self._abort(move, f"{move.to}: {copied.error}", now, out)
@@ -509,7 +509,7 @@ class Moves(Service):
             self._give_up(move, f"{kind.name} could not be sent to {move.to}: see the node's log", now, out)
 
     def _wait(self, move: Move, now: Instant, patience: Instant) -> None:
-        """Give the move up after `patience`, unless its copy still travels: that may take hours."""
+        """Set a timer that gives up on the destination after `patience`. It restarts while a copy makes progress."""
         before = self._served_in_all(move)
 
         def look(then: Instant, out: Outbox) -> None:

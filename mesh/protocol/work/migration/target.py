@@ -8,8 +8,8 @@ ABORT may be lost with a link. It starts the agent only after HANDOFF, which it 
 the agent. If HANDOFF comes late, the borrower may have restarted the task elsewhere. Then the agent starts only
 after the borrower has asked for it here.
 
-Only the borrower can have an agent work for it. Its permit says so in advance. A run without one (its borrower or an
-earlier lender is too old) starts only when the borrower asks for it here.
+Every run needs the borrower's authorisation, which its permit gives in advance. A run without a permit (its borrower
+or an earlier lender is too old) starts only when the borrower asks for it here.
 """
 
 from __future__ import annotations
@@ -171,9 +171,7 @@ class Arrivals(Service):
                 yield RecordKind.ARRIVAL, cbor.encode_struct(arrival.staged)
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        """Resume an arrived agent only when its borrower asks for it here. A disk restored from an old backup does
-        not know that the agent has left since.
-        """
+        """Track restored arrivals, but resume one only when its borrower asks: our disk may be an old backup."""
         self._arrivals = {id_: one for id_, one in self._arrivals.items() if not self._has_left(one)}
         for arrival in self._arrivals.values():
             self._expect(arrival, now)
@@ -258,7 +256,7 @@ class Arrivals(Service):
             self._answer(peer, request, "", now, out)
 
     def _settle(self, peer: PeerId, request: MoveRequest, now: Instant, out: Outbox) -> None:
-        """Infer from a new move that its source took our handoff of this agent, and aborted its earlier moves."""
+        """Handle what a new MOVE_REQUEST implies: its source got our handoff, and has aborted its earlier moves."""
         self._moves.taken(peer, request, now, out)
         for arrival in [one for one in self._arrivals.values() if one.request.lease.id == request.lease.id]:
             if arrival.source == peer and not arrival.ours:
@@ -334,7 +332,7 @@ class Arrivals(Service):
             request.order.conversation,
             wanted=partial(self._wanted, arrival),
             ended=partial(self._forget, arrival, "its run has ended"),
-            left=partial(self._remove, arrival),  # the record of the next HANDOFF says so after a restart
+            left=partial(self._remove, arrival),  # not persisted: after a restart, the HANDOFF record shows it
         )
         longest_s = self._lender.entitlement.longest_s(arrival.source, request.lease.duration_s)
         self._context.timers.set(("expected", request.move), now + longest_s * SECOND, partial(self._late, arrival))

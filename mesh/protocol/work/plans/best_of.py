@@ -137,7 +137,8 @@ class BestOf(Service):
     def _make_attempts(self, task: Task, comparison: Comparison, now: Instant, out: Outbox) -> None:
         """Create the attempts.
 
-        They share the task's limits evenly. They take over its deadline, so that a slow one does not end the others.
+        They share the task's limits evenly. The deadline moves to them, so that one slow attempt does not fail the
+        task.
         """
         count, attempts = comparison.best_of, []
         lenders = {type_: cycle(self._lenders(task, type_)) for type_ in comparison.types}
@@ -200,7 +201,7 @@ class BestOf(Service):
     def _take_result(
         self, task: Task, comparison: Comparison, one: Candidate, attempt: Task, now: Instant, out: Outbox
     ) -> None:
-        """Measure an ended attempt for our own check. Skip unfinished work, which could win by being small."""
+        """Order the measuring of an ended attempt's changes. Skip unfinished work, which could win by being small."""
         assert task.project is not None, "it has a check"
         one.swarm, one.usage, one.verdict = attempt.at, attempt.usage, Verdict.CHECKING
         if attempt.check is not None and attempt.project == task.project:
@@ -236,7 +237,7 @@ class BestOf(Service):
         elif not measured.size.files and len(candidates) > 1:
             one.verdict = Verdict.UNCHANGED
         else:
-            with suppress(StoreError):  # it is measured again
+            with suppress(StoreError):  # after an error, the result is measured again later
                 if (attempt := self._store.get(one.task)) is not None:
                     names = one.task[:8], f"{one.task[:8]} without its changes of tests"
                     pairs = zip(names, measured.changes, strict=False)

@@ -172,7 +172,7 @@ class Dependencies(Service):
 
     def _prepare(self, task: Task, now: Instant, out: Outbox) -> None:
         turns = self._outcomes(task)
-        if any(_holds_back(turn, task) for turn in turns):  # one has got another turn meanwhile
+        if any(_holds_back(turn, task) for turn in turns):  # an earlier task has started another turn meanwhile
             self._look(task, now, out)
             return
         results = tuple(filter(None, (self._files_of(turn, now) for turn in turns)))
@@ -208,7 +208,7 @@ class Dependencies(Service):
         conflicts = tuple(one[:128] for one in combined.conflicts[:MAX_CONFLICTS])
         needs_agent = bool(conflicts) or not task.merges
         if not needs_agent and (check := self._check_of_merge(task, combined, now, out)) is not None:
-            if not check.ended:  # then the task is prepared again
+            if not check.ended:  # wait; the task is prepared again when the check ends
                 self._open[task.id], self._waiting[check.id] = {check.id}, {task.id: task}
                 return
             if check.error.startswith(NO_SANDBOX):

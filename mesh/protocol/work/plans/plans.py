@@ -193,7 +193,7 @@ class Plans(Service):
         why = "its plan was cancelled"
         in_review = [step for step in plan.open if step.review is ReviewState.WAITING]
         self._stop(plan.open, why, now, out)
-        for step in in_review:  # the change stays with its owner
+        for step in in_review:  # cancel only the step; its review stays open at the owner
             step.state, step.error, step.review = TaskState.CANCELLED, why, None
             self._open[plan.name].pop(step.task, None)
         if in_review:
@@ -247,7 +247,7 @@ class Plans(Service):
             step.task = last.id
             step.earlier_micro_usd += sum(turn.usage.micro_usd for turn in before)
             if last.ended:
-                doubt = last.warning if last.comparison or last.merges else ""  # about its check
+                doubt = last.warning if last.comparison or last.merges else ""  # a warning about the step's check
                 step.state, step.swarm, step.error = last.state, last.at, (last.error or doubt)[: 3 * SUMMARY]
                 step.micro_usd = last.usage.micro_usd + last.subtask_micro_usd
             if last.state is TaskState.DONE and step.change:
@@ -278,7 +278,7 @@ class Plans(Service):
         free, later, beside = plan.max_micro_usd - plan.earlier_micro_usd, set[str](), 1
         for step in plan.steps:
             other = None if step.state in ENDED else self._store.get(step.task)
-            if other is None or not other.is_open:  # a change that waits may be sent back, so it holds its part
+            if other is None or not other.is_open:  # a step in review keeps its budget, as it may be sent back
                 free -= self._spent_by(step)
             elif not other.blocked:
                 free -= step.earlier_micro_usd + max(other.max_micro_usd or 0, other.usage.micro_usd)
@@ -308,7 +308,7 @@ class Plans(Service):
 
         def row(_: Instant) -> Row:
             plan = self._find(operation.name)
-            for task in last:  # its notice comes later in this step
+            for task in last:  # record its end now, because TaskEnded is delivered after this answer
                 if (step := self._open.get(plan.name, {}).get(task.id)) is not None:
                     self._note_end(step, task)
             return self._row(plan)

@@ -67,7 +67,7 @@ class ConversationList(Service):
         self._answers.reply(request_id, {"conversations": rows, "next": cursor}, now, out)
 
     def _newest(self, operation: ListConversations) -> Iterator[list[Task]]:
-        """Yield the turns of each conversation. The last turn in the archive may have a later one in memory."""
+        """Yield each conversation's turns, newest conversation first. Skip archived turns that are no longer last."""
         before = operation.before
         while found := self._store.search(Search(last_turn=True, origin=operation.origin, before=before), PAGE):
             for candidate in filter(_is_listed, found):

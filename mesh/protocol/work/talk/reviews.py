@@ -85,7 +85,7 @@ class AskedReviews(Service):
         return False
 
     def _turn_away(self, peer: PeerId, decision: ReviewDecision, now: Instant, out: Outbox) -> None:
-        """Acknowledge a decision that nobody needs. If the task has not ended, its lender must repeat it later."""
+        """Acknowledge and drop an unexpected decision. If its task is active, send nothing, so that it is resent."""
         with suppress(StoreError):
             if (task := self._store.get(decision.task)) is None or task.ended:
                 self._store.commit(now, out)
@@ -127,7 +127,7 @@ class AskedReviews(Service):
         out.notify(TaskReviewed(task.id))
 
     def _link(self, task: Task, turn: Task, now: Instant) -> None:
-        """Link `turn` after the task's last turn, if it is a later turn of it. A lender could name any task."""
+        """Make `turn` the successor of the task's last turn. It is checked, since a lender could name any task."""
         last = self._store.whole(self._store.with_next_turns(task)[-1])
         if last and last.ended and turn.conversation == task.conversation and turn.number > last.number:
             last.next_turn = turn.id

@@ -102,7 +102,7 @@ class Steering(Service):
                 self._tell(task, now, out)
 
     def send_back(self, task: Task, comment: str, now: Instant, out: Outbox) -> Task:
-        """Bring the owner's comment on a task's change to the agent, once. Return its turn. Raises Refused."""
+        """Deliver the owner's comment to the agent once, and return the turn that gets it. Raises Refused."""
         turns = self._turns(task.id)
         remark = Remark(BY_OWNER + self._id(task, task.id), comment)
         return self._known(turns, remark.id) or self._take(turns[0], remark, turns[0].plan, now, out)
@@ -142,7 +142,7 @@ class Steering(Service):
         self._answers.reply(request_id, self._answers.row(task, now, results=False), now, out)
 
     def _judge_later(self, last: Task, operation: TaskAnswer, now: Instant, out: Outbox) -> Task:
-        """Start a turn that approves or rejects a plan. Without an attached client, a turn ends with its plan."""
+        """Start a new turn that approves or rejects the plan with which the last turn ended."""
         id_, short = self._id(last, operation.key), last.id[:8]
         words = "\n\n".join(filter(None, (APPROVED if operation.approve else REJECTED, operation.text)))
         if (known := self._store.with_key(id_)) is not None:
@@ -182,7 +182,7 @@ class Steering(Service):
         return turn
 
     def _check(self, task: Task, remark: Remark) -> None:
-        """Refuse a remark that could reach neither this turn nor the next."""
+        """Raise Refused if the remark exceeds a limit, or if the task's agent cannot receive it."""
         short, size = task.id[:8], sum(len(cbor.encode_struct(one)) for one in (*task.remarks, remark))
         later = f"wait for its end, then use `zenmesh task submit --continue {short}`"
         if task.works_on and remark.attachments:

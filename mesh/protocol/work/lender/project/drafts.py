@@ -106,11 +106,11 @@ class Drafts(Service):
         return {one.conversation for one in self._of(borrower) if self._roster.has_turn(*one.key)}
 
     def of_run(self, run: Run) -> Draft | None:
-        """Return the draft that a run works on, by conversation: a borrower may use the name of a run again."""
+        """Return the draft that a run works on. Looks it up by conversation, because run names may be reused."""
         return self._drafts.get((run.borrower, run.order.conversation)) if run.order.works_on else None
 
     def of_turn(self, turn: Conversation) -> Draft | None:
-        """As `of_run`, for a run that has lost its lease."""
+        """Return the draft of a run that has lost its lease."""
         draft = self._drafts.get((turn.borrower, turn.id))
         return draft if draft is not None and (draft.type, draft.run) == (turn.type, turn.run) else None
 
@@ -127,7 +127,7 @@ class Drafts(Service):
         self._keep(draft, now, out)
         prompt = order.input
         if pool.coding_agent and draft.comment and prompt == draft.comment.encode():
-            asked = "".join(f"{one.text}\n\n" for one in draft.requests[:-1])  # a review may outlast the history
+            asked = "".join(f"{one.text}\n\n" for one in draft.requests[:-1])  # the history may have expired
             prompt = (b"" if has_history else ASKED_BEFORE + asked.encode()) + SENT_BACK + prompt
         return replace(
             order,

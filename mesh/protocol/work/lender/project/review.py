@@ -47,7 +47,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
     since_ms: Natural
     expires_ms: Natural
     state: ReviewState = ReviewState.WAITING
-    result: TaskResult | None = None  # for a borrower that missed it; None once the decision is acknowledged
+    result: TaskResult | None = None  # kept for resending; None once the decision is acknowledged
     decided_ms: Natural = 0
     comment: str = ""
     branch: str = ""

@@ -44,7 +44,7 @@ from wire.types import MessageType
 
 MAX_WAITING = 20  # open reviews per borrower; further tasks of that borrower wait
 MAX_DECIDED = 100  # decided reviews that are kept per borrower
-MAX_KEPT = 64 * 1024  # bytes of an answer that a review can repeat whole
+MAX_KEPT = 64 * 1024  # bytes; a review stores answers up to this size in full, to resend them
 TELL_AGAIN = seconds(2)  # the first pause before a decision is repeated; it doubles each time
 LOOK_AT_CLOCK = seconds(600)
 
@@ -123,7 +123,7 @@ class Reviews(Service):
     def turn_ended(self, draft: Draft, ended: RunEnded, result: TaskResult, now: Instant, out: Outbox) -> TaskResult:
         """Open a review if a successful turn changed this node's project. Return the result for the borrower."""
         draft, result = self._drafts.ended(draft, ended, result, now, out)
-        unchecked = ended.change is not None and ended.change.check and ended.check is None  # a plan was rejected
+        unchecked = ended.change is not None and ended.change.check and ended.check is None  # after a rejected plan
         if draft.base is None or ended.files is None or result.error or result.lost or unchecked:
             return result
         earlier = [one for one in self._reviews.values() if one.draft.key == draft.key]
