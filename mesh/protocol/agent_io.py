@@ -116,7 +116,7 @@ class Pool:
 
     @property
     def runs_commands(self) -> bool:
-        """True if borrowers can run any command here anyway, so that a project's commands give them nothing new."""
+        """Return True if borrowers can already run any command here, so set-up and check commands add no risk."""
         shell = self.mode is Mode.ONCE and len(self.command) == 1 and self.command[0].rpartition("/")[2] in _SHELLS
         return self.mode is Mode.ACP or self.runs_code or (self.closed and shell)
 
@@ -125,7 +125,7 @@ class Pool:
 
 
 class Ability(StrEnum):
-    """A feature that a coding agent offers. One that cannot `steer` gets the borrower's words as its next prompt."""
+    """A feature of a coding agent. An agent without `STEER` gets the borrower's remarks as its next prompt."""
 
     STEER = "steer"  # words reach the model in the running turn
     QUESTIONS = "questions"
@@ -148,7 +148,7 @@ _EFFORTS: Mapping[str, tuple[str, ...]] = {
 
 
 def abilities_of(pool: Pool) -> tuple[Ability, ...]:
-    """Return a pool's abilities. An agent without a preset claims all; a task that needs one that it lacks fails."""
+    """Return a pool's abilities. Without a preset it offers all, and a task fails if a needed one is missing."""
     return tuple(one for one in Ability if pool.coding_agent and one not in _LACKS.get(pool.preset, ()))
 
 
@@ -294,7 +294,7 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     calls: bool = False  # it gets a task socket
     max_micro_usd: int | None = None  # the most that the run may spend here
     quota: Quota | None = None  # of its borrower, if its pool has a model
-    saves: bool = False  # `RunEnded` has its changes and its state, whatever ends it; also after a restart
+    saves: bool = False  # `RunEnded` carries its changes and state, however it ends, even by a restart
     saves_meanwhile: bool = False  # it reports `RunSaved` now and then
     changes: bytes | None = None  # root of what an earlier attempt changed in `files`
     project: Project | None = None
@@ -309,7 +309,7 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TellRun(msgspec.Struct, frozen=True, kw_only=True):
-    """Tell a coding agent something. Words that come too late are missing from `RunEnded.heard`."""
+    """Send a remark, a reply or new settings to a running coding agent. `RunEnded.heard` omits late remarks."""
 
     run: str
     words: Words | None = None

@@ -14,7 +14,7 @@ from typing import Annotated, Any, TypeVar
 
 from msgspec import Meta
 
-GRACE_S = 60.0  # a request that waits for a decision may take so much longer than its deadline
+GRACE_S = 60.0  # a request that waits for a decision may exceed its deadline by this long
 MAX_EXPIRY_S = 366 * 24 * 3600
 MAX_DEADLINE_S = 7 * 24 * 3600
 MAX_BLOCK_DIGITS = 2 * 65 * 1024  # the largest transaction and a header, in hex

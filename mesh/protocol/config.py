@@ -143,7 +143,7 @@ class NodeConfig:
     max_links: int = 256
     full_mesh: int = 128  # with at most this many other members, all are neighbours
     neighbours: int = 64  # the average number of neighbours in a larger federation
-    probed_links: int = 8  # with more links than this, most links rest (`mesh.protocol.failover.watchlist`)
+    probed_links: int = 8  # above this, most links are not pinged (`mesh.protocol.failover.watchlist`)
     few_links: int = 4  # with fewer links than this, a node that lacks neighbours dials any member
     max_book: int = 1024  # peers with addresses
     max_addresses: int = 16  # per peer
@@ -173,7 +173,7 @@ class NodeConfig:
     replica: ReplicaConfig = field(default_factory=ReplicaConfig)
     voting: VotingPolicy = field(default_factory=VotingPolicy)
     claim_patience: int = seconds(10)  # how long a few members' unproven claim is believed
-    startup_patience: int = seconds(3)  # how long an unclean but whole log waits for a majority to confirm it
+    startup_patience: int = seconds(3)  # after a crash with an intact log: the wait for a majority to confirm it
     replicated_deadline: int = seconds(10)
 
     compact_bytes: int = 16 * 1024 * 1024  # journal written since the last compaction

@@ -107,7 +107,7 @@ class Disconnect(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Trust(msgspec.Struct, frozen=True, kw_only=True):
-    """Lift (or restore) the narrow limits under which a stranger's link is kept."""
+    """Lift (or restore) the strict limits that apply to the link of a peer that is not a member."""
 
     peer: PeerId
     trusted: bool

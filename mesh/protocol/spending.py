@@ -69,7 +69,7 @@ class Limits(Struct, frozen=True, array_like=True):
 
     @property
     def need_a_price(self) -> bool:
-        """True if a model without a price would escape the limit in dollars."""
+        """Return True if models without a price must be refused: there is a dollar limit, but no quota for them."""
         return self.micro_usd is not None and self.unpriced_tokens is None
 
     def reached_by(self, usage: Usage) -> str:

@@ -112,7 +112,7 @@ class Restart:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Partial:
-    """The beginning of a line of words, or of a `thought`. The next `partial`, `text` or `thought` replaces it."""
+    """An incomplete line of the agent's text or `thought`. The next `partial`, `text` or `thought` replaces it."""
 
     text: str
     thought: bool = False
@@ -155,7 +155,7 @@ class Question:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """A plan in Markdown that waits for approval, until `Answered`. If cut, the lines before it have it in full."""
+    """A plan in Markdown that awaits approval until `Answered`. If it is cut, earlier lines hold the full text."""
 
     id: Name
     text: str
@@ -201,7 +201,7 @@ KINDS: Mapping[str, type[Event]] = {
 LINES = ("text", "thought", "tool", "stdout", "stderr")
 TALK = ("said", "question", "plan", "answered")
 OF_AGENTS = (*LINES, "tool_start", "tool_output", "tool_end", "diff", "todos", "partial", *TALK)
-OF_LENDERS = (*OF_AGENTS, "wait")  # the borrower adds the others
+OF_LENDERS = (*OF_AGENTS, "wait")  # the kinds that a lender may send; only the borrower creates the rest
 
 _NAMES = {type_: kind for kind, type_ in KINDS.items()}
 _CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
@@ -250,7 +250,7 @@ def as_line(kind: str, text: str) -> Pair | None:
 
 
 def subject(kind: str, text: str) -> str:
-    """Return the state that an event reports, or "". Of the events with one subject, only the newest matters."""
+    """Return a key for the state that an event updates, or "". A newer event with that key supersedes it."""
     match decode(kind, text):
         case ToolOutput(call=call) | ToolEnd(call=call):
             return f"call {call}"

@@ -16,7 +16,7 @@ from wire.time import Instant
 
 
 def are_many(context: Context, swarms: Collection[SwarmId]) -> bool:
-    """Return True if one of `swarms` must be honest. Our own swarm is honest unless its queen equivocated."""
+    """Return True if `swarms` must include an honest one. Our own swarm is honest unless its queen equivocated."""
     voters = context.chain.state.membership.validators(context.chain.epoch)
     return (context.me.swarm in swarms and not _quarantined(context)) or voters.is_weak(swarms)
 
@@ -39,7 +39,7 @@ def height_of_many(context: Context) -> int:
 
 
 def ahead(context: Context, now: Instant) -> list[Link]:
-    """Return the links to members that are ahead, or still have time to prove it."""
+    """Return the links whose members claim a longer chain, if the claim is certain or has not timed out."""
     certain, patience = height_of_many(context), context.config.claim_patience
     longer = [link for link in context.links.members() if link.height > context.chain.height]
     return [link for link in longer if link.height <= certain or now < link.ahead_since + patience]

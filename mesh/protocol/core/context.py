@@ -48,7 +48,7 @@ class Identity:
         return Author(self.swarm, self.term)
 
     def on(self, chain: Chain) -> Identity:
-        """Return this identity with the chain's term for it, if that term is later."""
+        """Return this identity with its term updated from the chain, if the chain has a later term for it."""
         member = chain.member(self.swarm)
         if member is None or (member.queen_key, member.peer) != (self.queen_key.public, self.peer):
             return self
@@ -67,7 +67,7 @@ class WallReading:
         return self.ms + (now - self.at) // 1_000
 
     def near(self, ms: int, now: Instant) -> bool:
-        """Return True if `ms` at `now` shows at most a small clock step."""
+        """Return True if a new reading, `ms` at `now`, differs from this one by at most a small clock step."""
         return abs(self.now(now) - ms) <= FUTURE_MS // 5
 
     def holds(self, ms: int, now: Instant) -> bool:
@@ -99,7 +99,7 @@ class Context:
     timers: Timers = field(default_factory=Timers)
     addresses: tuple[str, ...] = ()
     incarnation: int = 0  # how often this node has refuted accusations in its term
-    returning: dict[SwarmId, PeerId] = field(default_factory=dict)  # nodes of new terms, which no block names yet
+    returning: dict[SwarmId, PeerId] = field(default_factory=dict)  # new queens whose term is not on the chain yet
     lifecycle: Lifecycle = Lifecycle.INIT
     queen: bool = False  # the chain names this node as its swarm's queen, by term and key
     signing: bool = False  # this node is queen and may sign (`mesh.protocol.replication.signing`)
@@ -135,7 +135,7 @@ class Context:
         return max(0, hlc_wall_ms(made) - hlc_wall_ms(self.latest_stamp(now)))
 
     def clock_agrees(self) -> bool:
-        """Return True if most linked members have our time, or we are the only member."""
+        """Return True if most linked members' clocks are within FUTURE_MS of ours, or we are the only member."""
         offsets = self._offsets()
         near = sum(abs(offset) <= FUTURE_MS for offset in offsets)
         return 2 * near > len(offsets) or self.population() == 1
@@ -186,7 +186,7 @@ class Context:
         return self._neighbours
 
     def voters_near(self) -> list[SwarmId]:
-        """Return the neighbours that have or had a vote. The absence of other members blocks nobody."""
+        """Return the neighbours that have or had a vote. Other members do not count, so nobody waits for them."""
         self._refresh()
         return self._voters_near
 

@@ -25,8 +25,8 @@ from wire.types import Channel, MessageType
 
 Handle = Callable[[PeerId, Any, Instant, Outbox], None]
 
-_TO_ALL = (MessageType.AGENT_OFFERS, MessageType.MOVE_OFFERS)  # any other message means that two nodes work together
-_WATCHED = seconds(15)  # their link is then probed for this long, which exceeds a lease's renewal interval
+_TO_ALL = (MessageType.AGENT_OFFERS, MessageType.MOVE_OFFERS)  # sent to all, so they imply no shared work
+_WATCHED = seconds(15)  # any other message keeps its link probed this long: more than a lease renewal interval
 
 
 class Heard(NamedTuple):

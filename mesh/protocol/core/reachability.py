@@ -7,7 +7,7 @@ never on reachability, so a partition cannot shrink a federation. `QuorumState` 
 A decision also needs the members of a quorum to reach each other. So each member says in its probes whether a quorum
 answers it.
 
-A resting link is presumed to be in reach, because others watch its member (`mesh.protocol.failover.watchlist`).
+A resting (unpinged) link counts as in reach, because others watch its member (`mesh.protocol.failover.watchlist`).
 """
 
 from __future__ import annotations

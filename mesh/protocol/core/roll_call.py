@@ -1,8 +1,9 @@
-"""A roll call before a command that promises something to the federation.
+"""Confirms by pings that a quorum is reachable, before a command that commits this swarm to something.
 
-A resting link counts as in reach, though its last answer may be old. That is enough for `status`, but a node that was
-just cut off must not accept a vote. So the command waits until a quorum has answered, or is out of reach. That can
-take longer than the control API waits, so after `roll_call_patience` the command is refused.
+A resting link (one without regular pings) counts as in reach, though its last answer may be old. That is enough for
+`status`, but a node that was just cut off must not accept a vote. So the command waits until a quorum has answered,
+or is out of reach. That can take longer than the control API waits, so after `roll_call_patience` the command is
+refused.
 """
 
 from __future__ import annotations

@@ -52,7 +52,7 @@ class Timers:
         return None if live is None else live[1]
 
     def alarm(self, notice: msgspec.Struct) -> Callable[[Instant | None], None]:
-        """Return a function that sets a timer to send `notice`. It serves shared state that is not a service."""
+        """Return a function that sets a timer to send `notice`, for objects that need a timer but are no service."""
 
         def ring(now: Instant, out: Outbox) -> None:
             out.notify(notice)

@@ -1,9 +1,9 @@
 """The version of a federation's rules. Only a decision changes it: `set_protocol_version`.
 
-A queen approves only a version that its node knows. FEDERATION_POLICY needs a quorum, so a quorum knows the new rules
-and continues by them. An older queen does not vote, whatever its policy says, until its node is updated. So the
-proposal may precede the first update. A node that is still old at the decision stops at that block and says what to
-do. No later block is judged by old rules.
+A queen approves only a version that it supports. FEDERATION_POLICY needs a quorum, so a quorum can follow the new
+rules. An older queen does not vote, whatever its policy says, until its node is updated. So the proposal may precede
+the first update. A node that is still old at the decision stops at that block and says what to do. No later block is
+validated by old rules.
 """
 
 from __future__ import annotations

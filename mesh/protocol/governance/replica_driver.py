@@ -147,8 +147,9 @@ class ReplicaDriver(Service):
         return len(self._submitted)
 
     def allow(self, signing: bool, now: Instant, out: Outbox) -> None:
-        """By the time it may sign, its peers have reported their heights. A node that may have lost votes then sets
-        the height from which it may vote again.
+        """Record whether this node may sign, and update whether the replica abstains.
+
+        If votes may be lost, also set the height at which it votes again. Peers have reported their heights by now.
         """
         self._signing = signing
         if signing and self._own_log.forgetful and self._abstains_until is None and self._caught_up(now):

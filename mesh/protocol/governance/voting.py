@@ -308,7 +308,7 @@ class Voting(Service):
         return found[0]
 
     def _decided_so(self, beginning: str, choice: Choice) -> ProposalId | None:
-        """Return the proposal with this id prefix if it is already decided as `choice` wants."""
+        """Return the proposal with this id prefix if it is already decided, and its outcome matches `choice`."""
         wanted = {Choice.APPROVE: Status.APPROVED, Choice.REJECT: Status.REJECTED}.get(choice)
         outcomes = self._context.chain.standing.outcomes
         found = [key for key in outcomes if beginning and key.hex().startswith(beginning)]

@@ -74,8 +74,10 @@ class CreatorRule(Service):
         return None
 
     def allows_new_term(self, now: Instant) -> bool:
-        """Return True if this swarm may start a new term now. The creator orders its own term, so it must know other
-        members, and none of them may have later blocks: they may have taken over."""
+        """Return True if this swarm may start a new term now.
+
+        A creator orders its own term, so it must know other members, and none may have later blocks (a takeover).
+        """
         context = self._context
         if not self._governs():
             return self._queens.allows_new_term(now)
@@ -102,7 +104,7 @@ class CreatorRule(Service):
                     raise ProtocolViolation("only the creator decides when to hand over")
             try:
                 order(self._context, transaction, now, out)
-            except Stale:  # a member repeats its step until its own chain shows it
+            except Stale:  # a member resends its transaction until its own chain has it
                 self._context.counters["transactions_overtaken"] += 1
 
     # strangers

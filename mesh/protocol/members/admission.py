@@ -103,7 +103,7 @@ class Admission(Service):
         return Success(result={**result, "note": bound or None, **self._reach(addresses, bool(relays))})
 
     def _reach(self, addresses: list[str], has_relays: bool) -> dict[str, object]:
-        """Return from which networks the ticket works now."""
+        """Return the reply fields that say from which networks a guest can use the ticket now."""
         connected = [relay.address for relay in self._relays.connected()]
         reach = widest(addresses, connected)
         note = ticket_note(reach)
@@ -139,12 +139,12 @@ class Admission(Service):
     def on_request(self, link: Link, request: JoinRequest, now: Instant, out: Outbox) -> None:
         """Answer a join request from a stranger, or from a member that missed the earlier answer."""
         context, peer = self._context, link.peer
-        link.greeted_early = link.hello is None  # a joiner does not listen to a HELLO yet
+        link.greeted_early = link.hello is None  # a joiner ignores any HELLO that we have sent so far
         if self._returns(peer, request):
             respond(context, peer, JoinStatus.ACCEPTED, "", out)
-            out.grew = True  # its link is a member's now
+            out.grew = True  # makes the services treat this link as a member's
         elif request.federation == context.federation and context.swarm_of(peer) is not None:
-            respond(context, peer, JoinStatus.ACCEPTED, "", out)  # a backup, known by its link
+            respond(context, peer, JoinStatus.ACCEPTED, "", out)  # a backup: the chain lists its peer id
         elif self._outdated(request):
             reason = unknown_rules(context.chain.standing.protocol_version, request.rules)
             respond(context, peer, JoinStatus.REJECTED, reason, out)
@@ -154,8 +154,9 @@ class Admission(Service):
             self._authority.apply(peer, request, now, out)
 
     def _returns(self, peer: PeerId, request: JoinRequest) -> bool:
-        """Return True if a member's root key names the stranger as its queen in a later term. It needs a member's
-        link to submit that term. Raises RemoteError for a forged certificate.
+        """Return True, and record the peer as returning, if a member's root key names it as queen of a later term.
+
+        It needs a member's link to submit that term. Raises RemoteError for a forged certificate.
         """
         context = self._context
         if request.certificate is None or request.federation != context.federation or context.swarm_of(peer):

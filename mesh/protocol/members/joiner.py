@@ -306,7 +306,7 @@ class Joiner:
         if chain.anchored and chain.whole and self._applicant.belongs(chain):
             if (
                 relays := self._ticket_relays()
-            ):  # the ticket is removed now, and its relays may be the only route to the members
+            ):  # persist the relays: the ticket is deleted now, and they may be the only route to the members
                 out.persist(RecordKind.RELAYS, cbor.encode_struct(relay_list(relays)))
             out.add(self._joined(chain))
         elif grew and news.height > chain.height:
@@ -318,8 +318,9 @@ class Joiner:
             self._progress.reason = f"{peer}: {target.error}"
 
     def _joined(self, chain: Chain) -> Joined:
-        """Finish the join. A member that lost its home returns in its next term, and trusts no chain shorter than
-        this one: in an early part of it, the swarm may have been the only member.
+        """Build the `Joined` effect. A member that returns in a new term is anchored at the current head.
+
+        It must not trust a shorter chain, because an early part may show its swarm as the only member.
         """
         member, genesis = chain.member(self._applicant.swarm), chain.genesis.raw
         if self._applicant.backup or member is None:

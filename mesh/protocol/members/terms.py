@@ -122,7 +122,7 @@ class Terms(Service):
     def _give_up(self, request_id: int, now: Instant, out: Outbox) -> None:
         leaves = self._requests[request_id] is None
         if leaves and self._context.has_left():
-            self._left(out)  # no other member has confirmed the block, and none may ever do so
+            self._left(out)  # timeout: report success, since no member may ever confirm the block
             return
         what = "leaving is not decided" if leaves else "the new certificate is not ordered"
         message = f"{what} yet: too few members could be reached in time"
@@ -174,7 +174,7 @@ class Terms(Service):
             close = (head.seq, head.hash) if head else (0, ZERO_DIGEST)
             return term_bump_tx(chain.federation_id, me.certificate, me.queen_key, *close)
         if is_large(context) and now < context.started + _LINKING and not quorate(context, now):
-            return None  # the voters that have no link to it yet would accuse it
+            return None  # wait: voters without a link to this node would report it as failed
         if member.not_after_ms > context.chain_ms(now):
             return promote_tx(chain.federation_id, me.swarm, chain.height, chain.head_hash, me.queen_key)
         return None
@@ -193,7 +193,7 @@ class Terms(Service):
                 self._answer(request_id, outcome, out)
 
     def _others_know(self) -> bool:
-        """Return True if another member claims to have our last block. That is no proof, but a lie gains nothing."""
+        """Return True if another member claims to have our last block. A false claim would gain it nothing."""
         chain, me = self._context.chain, self._context.me.swarm
         return any(
             link.queen and link.swarm != me and link.height >= chain.height for link in self._context.links.all()

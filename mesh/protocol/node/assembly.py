@@ -112,7 +112,7 @@ def assemble(
         RemoteError: the genesis is damaged, and the node cannot run without it.
         ConfigError: the federation has rules by now that this code does not know.
     """
-    memo = verify if isinstance(verify, MemoVerifier) else MemoVerifier(verify)  # nodes of one world share theirs
+    memo = verify if isinstance(verify, MemoVerifier) else MemoVerifier(verify)  # simulated nodes share one
     chain = Chain.from_genesis(genesis, memo, anchor=anchor) if verified is None else verified.copy(memo)
     skipped_blocks = _load_known(chain, config, recovered if verified is None else Recovered())
     me = me.on(chain)
@@ -157,7 +157,7 @@ def _restore_services(node: Node, recovered: Recovered) -> int:
         rows, lost = _saved(recovered, service.name)
         records += [(service.only_kind, body) for body in rows] if service.only_kind else rows
         skipped += lost
-    records += [(kind, body) for kind, body in recovered.records if kind > RecordKind.VOTE]  # others are loaded
+    records += [(kind, body) for kind, body in recovered.records if kind > RecordKind.VOTE]  # the rest is done
     for record in records:
         try:
             kind, body = record
@@ -168,7 +168,7 @@ def _restore_services(node: Node, recovered: Recovered) -> int:
 
 
 def _load_known(chain: Chain, config: NodeConfig, recovered: Recovered) -> int:
-    """Call `load_chain`, and refuse unknown rules before any write: later blocks cannot be read."""
+    """Call `load_chain`. Raise ConfigError, before anything is written, if the chain needs unsupported rules."""
     chain.checkpoints.spacing = config.checkpoint_every
     skipped, decided = load_chain(chain, recovered), chain.standing.protocol_version
     if rule := unknown_rules(decided, config.rules):
@@ -213,7 +213,7 @@ def _resumed(chain: Chain, saved: bytes | None, bodies: Sequence[bytes]) -> int:
         found = checkpoint.decode(saved)
         return chain.resume(found, [_record(body) for body in bodies[: found.position + 1]])
     except RemoteError:
-        return 0  # it belongs to other blocks; a replay needs no checkpoint
+        return 0  # the checkpoint does not match these blocks, so replay all of them
 
 
 def _record(body: bytes) -> Record:

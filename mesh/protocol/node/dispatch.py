@@ -34,7 +34,7 @@ class Dispatch:
     def message(self, peer: PeerId, channel: Channel, message: bytes, now: Instant, out: Outbox) -> None:
         link = self._context.links.get(peer)
         if link is None or link.sent_off:
-            return  # closed meanwhile, or about to be
+            return  # the link is closed, or is being closed
         link.last_heard = now
         banned = self._context.scores.banned(peer, now)
         if banned and link.swarm is None:

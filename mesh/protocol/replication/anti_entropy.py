@@ -74,7 +74,7 @@ class AntiEntropy(Service):
         self._active: dict[PeerId, _Active] = {}
         self._staging = Staging()
         self._shares = Shares()
-        # another peer that has a log being fetched, and up to where
+        # for each log that a session is fetching: the sequence number that another peer has, and that peer
         self._offers: dict[Author, tuple[int, PeerId]] = {}
         self._slow_peers = SlowPeers()
         self._slow: dict[PeerId, None] = {}  # slow peers: their logs may also be fetched from others
@@ -210,7 +210,7 @@ class AntiEntropy(Service):
     # sessions
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Schedule a session with a new link if its state root differs, or if it claims something about our log."""
+        """Schedule a session on a new link if the peer's state root differs, or its claim on our log needs proof."""
         assert link.hello is not None, "an established link has said HELLO"
         assert link.swarm is not None, "an established link is a member's"
         informed = link.queen or link.swarm == self._context.me.swarm
@@ -272,7 +272,7 @@ class AntiEntropy(Service):
         except Exception:
             self._close(link.peer, now)
             raise
-        if not active.session.met and link.peer not in self._active:  # left over from a session that is over here
+        if not active.session.met and link.peer not in self._active:  # a stray message of a closed session
             self._context.counters["sync_strays"] += 1
             return False
         self._active[link.peer] = active
@@ -349,7 +349,7 @@ class AntiEntropy(Service):
         self._set_timer()
 
     def tick(self, now: Instant, out: Outbox) -> None:
-        """Drop stalled sessions, start wanted ones, and the periodic round. May make pings due at once."""
+        """Drop stalled sessions, start the due ones, and run the periodic round. May schedule immediate pings."""
         config = self._context.config
         for peer, active in list(self._active.items()):
             if now >= active.progress_at + config.sync_deadline:

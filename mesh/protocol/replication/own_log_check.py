@@ -64,7 +64,7 @@ _WAITING = (ReceiptStatus.GAP, ReceiptStatus.HELD)
 
 
 class Told(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Peers claimed to hold more of our log, so votes may be missing too. Only fetching it later proves the claim.
+    """A saved, unproven claim that peers hold more of our log. If it is true, votes may be missing too.
     `ends` has the (term, last number) pairs that this node held at the time.
     """
 
@@ -170,7 +170,7 @@ class OwnLogCheck(Service):
         self._forget_claims(now)
         if self.verdict is Verdict.ASKING:
             self._confirmed = self._may_sign(now)
-            term = self._context.me.term  # nothing was signed in it since the start
+            term = self._context.me.term  # we signed nothing since the start, so any growth was fetched
             self._forgot |= self._held(term) > self._found.get(term, 0)
         self._context.timers.set("own log", self._patience_ends(), self._check)
 
@@ -198,7 +198,7 @@ class OwnLogCheck(Service):
 
     @property
     def doubt(self) -> Doubt:
-        """The doubt about missing votes that an earlier start saved."""
+        """Return whether votes may be missing on this disk, as an earlier start saved it."""
         return self._disk.doubt
 
     def doubt_after(self, saved: Doubt) -> Doubt:
@@ -272,7 +272,7 @@ class OwnLogCheck(Service):
 
     @property
     def verdict(self) -> Verdict:
-        """The state of the check; CONFIRMED stays unless a conflict shows up."""
+        """Return the state of the check. CONFIRMED is final, unless a fork or a conflicting claim appears."""
         if self._contested():
             return Verdict.READ_ONLY
         if self._confirmed:
@@ -394,7 +394,7 @@ class OwnLogCheck(Service):
         others = self._context.neighbours()
         if self._mark_covers_all():
             return True
-        if self._disk.damaged:  # lost records may have reached only a few, or name forgotten members
+        if self._disk.damaged:  # ask all: few may hold the lost records, which may even add members
             return bool(others) and all(swarm in self._answers for swarm in others)
         if not others or self.majority_answered():
             return True

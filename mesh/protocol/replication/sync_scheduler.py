@@ -41,7 +41,7 @@ MAX_ROOTS = 256  # foreign roots remembered
 class _Doubt:
     root: bytes  # that the peer showed
     since: Instant
-    old_at: Instant  # from then on the root is asked for again
+    old_at: Instant  # from then on, ask for the peer's root again before a session starts
 
 
 class SyncScheduler:
@@ -52,9 +52,9 @@ class SyncScheduler:
         self._period: int = config.profile.probe
         self._certain: dict[PeerId, None] = {}
         self._doubted: dict[PeerId, _Doubt] = {}
-        self._patient: dict[PeerId, _Doubt] = {}  # doubts that wait until `old_at`, in that order
-        self._asked: dict[PeerId, None] = {}  # the next root that they show decides
-        self._turn: Instant = 0  # the earliest start of the next doubt while the last one's session runs
+        self._patient: dict[PeerId, _Doubt] = {}  # peers that may start the session themselves until `old_at`
+        self._asked: dict[PeerId, None] = {}  # peers asked for their root; a different one starts a session
+        self._turn: Instant = 0  # the earliest start of the next session for a doubt, while the last one runs
         # the taken session slots: until when (ascending), and for which peer
         self._slots: list[tuple[Instant, PeerId]] = []
         self._mismatches: dict[PeerId, Instant] = {}  # since when all probes of a peer showed another root
@@ -156,7 +156,7 @@ class SyncScheduler:
         return 0 if self._certain else self._next_turn()
 
     def ripen(self) -> Instant | None:
-        """Return when this node starts the first session that it has left to a peer to start; None without one."""
+        """Return when this node stops waiting for a peer to start a session; None if it waits for none."""
         first = next(iter(self._patient.values()), None)
         return None if first is None else max(first.old_at, self._next_turn())
 

@@ -111,7 +111,7 @@ class Writer(Service):
         return {MessageType.HELD: Inbound(Held, self.on_held)}
 
     def end_step(self, now: Instant, out: Outbox) -> None:
-        """Write what was submitted, or refuse it if this node may not sign."""
+        """Flush the pending writes, or refuse them if this node may not sign or has lost contact with a quorum."""
         if self._context.signing and not (self._pending and self._contact.closed(now)):
             self.flush(now, out)
         elif self._pending:
