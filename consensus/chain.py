@@ -105,7 +105,7 @@ class Chain(Reader):
         return twin
 
     def adopt(self, other: Chain) -> None:
-        """Take over the content of `other`, which grew from a copy of this chain and must not be used again."""
+        """Replace this chain's content by that of `other`, a longer copy of it. `other` must not be used again."""
         self._history, self.checkpoints, self.replays = other._history, other.checkpoints, other.replays
         self.growth = other.growth
         self._last, self.state, self.head_hash = other._last, other.state, other.head_hash
@@ -388,7 +388,7 @@ class Chain(Reader):
         Anyone can send such a block, so the check must be cheap: it looks up that height's validators in an index.
         """
         known = self._history.at(block.height)
-        if known is None or known.block == raw:  # without our own block there is no proof of a fork
+        if known is None or known.block == raw:  # a fork is proven only if we hold a different block there
             return False
         then = HistoricalState(self.genesis, self.checkpoints.during(block.height, self.genesis) or self.state)
         self._check_certificate(then, block, block_hash(raw), certificate)

@@ -28,7 +28,7 @@ Row = tuple[int, bytes, int]  # minute, member, bytes
 
 
 def added_by(body: TxBody, size: int) -> Added | None:
-    """Return (member, bytes charged) for a transaction of `size` bytes; None if members cannot repeat it at will."""
+    """Return (member, bytes charged) for a transaction of `size` bytes; None if its kind is not rate-limited."""
     match body:
         case ProposalTx(proposal=proposal):
             return SwarmId(peek_proposal(proposal).proposer), size

@@ -163,7 +163,7 @@ class CheckpointIndex:
         `pass_not`. In all other cases, or if a snapshot is too large, return an empty list.
         """
         found = [at for at in self._settled(history.height) if height <= at <= pass_not]
-        if not found:  # if the blocks are missing, at least lead towards `pass_not`
+        if not found:  # no checkpoint: if we lack the next blocks, send the epoch ends up to `pass_not`
             steps = self._via_epoch_ends(history, height, pass_not) if height + 1 < history.first else []
             return steps if _all_fit(steps) else []
         end = max(found)

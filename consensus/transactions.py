@@ -160,12 +160,12 @@ def _promote(view: View, tx: PromoteTx) -> Membership:
     )
     statement = cbor.decode_as(envelope.payload, PromoteStatement)
     about = (statement.federation, statement.swarm) == (view.federation, tx.swarm)
-    if about and statement.height > view.height:  # that block may have changed its queen
+    if about and statement.height > view.height:  # a block that we lack may have changed its queen
         raise Stale("a promotion that names a block which this chain does not have yet")
     if envelope.kid != member.queen_key or not about:
         _check_fenced(member, envelope.kid, "a promotion")
         raise BadSignature("a promotion that the learner's queen did not sign")
-    # None: the block is older than those held here, and a quorum has already validated the promotion
+    # `known` is None if the block is older than those held here; a quorum has then validated the promotion
     known = view.block_hash_at(statement.height)
     if known not in (None, statement.block_hash):
         raise ProtocolViolation("a promotion that names no recent block of this chain")
@@ -311,6 +311,6 @@ def _quarantine(view: View, tx: QuarantineTx) -> Membership:
     if all(culprit.state is MemberState.QUARANTINED for culprit in culprits):
         raise Stale(f"{culprits[0].name} is in quarantine already")
     membership = view.membership
-    for culprit in culprits:  # one, unless an accomplice names the same key
+    for culprit in culprits:  # several only if another member's certificate names the same key
         membership = membership.put(culprit.swarm, MemberState.QUARANTINED)
     return membership

@@ -181,7 +181,7 @@ class Replica:
         if self.voting:
             if state.pacemaker.due(now):
                 time_ms = state.chain.clock(now, wall_ms)
-                state.pool.renew(time_ms)  # expired transactions trigger no view change
+                state.pool.renew(time_ms)  # drop expired transactions, so that they trigger no view change
                 if state.busy(time_ms):
                     self._views.give_up(now)
             if self._repeat_at is not None and now >= self._repeat_at:

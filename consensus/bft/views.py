@@ -80,7 +80,7 @@ class Views:
         state.entered, state.opened, self.opening = False, None, None
         state.round.proposal = state.round.began = None
         state.pacemaker.view_failed(now)
-        # the detail is the next view's timeout
+        # the note's text is the timeout of the next view
         state.note(NoteKind.VIEW_LEFT, left, state.height, f"{state.pacemaker.timeout()} us")
         state.say(signed)
         self._changes[state.me] = self._change_rules.read(cbor.decode_as(signed.body, ViewChange))

@@ -57,7 +57,7 @@ class Table(dict[K, V], Generic[K, V]):
         return self._keys[0] if self._rows else min(self)
 
     def since(self, earlier: Mapping[K, V]) -> list[K]:
-        """Return the keys that were added to this table after its newest key that is also in `earlier`."""
+        """Return the keys added since `earlier`, an older version of this table, oldest first."""
         return list(takewhile(lambda key: key not in earlier, reversed(self)))[::-1]
 
     def encoded(self) -> bytes:
