@@ -299,7 +299,7 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     changes: bytes | None = None  # root of what an earlier attempt changed in `files`
     project: Project | None = None
     model: str = ""  # the rest is for coding agents: see `Ability`. Empty: as in the last turn
-    effort: str = ""  # likewise
+    effort: str = ""  # empty: as in the last turn
     plan: bool = False  # the agent changes nothing until its plan is approved
     attachments: tuple[bytes, ...] = ()  # roots of directories, each with an image or a document
     attended: bool = False  # somebody can answer a question, or judge a plan

@@ -64,7 +64,7 @@ class FederationStatus(Service):
         self._cache = ReportCache()
         self._sources: dict[PeerId, _Source] = {}
         self._asked: dict[PeerId, tuple[str, ...]] = {}  # open questions
-        self._waiting: dict[int, None] = {}  # requests
+        self._waiting: dict[int, None] = {}  # the ids of the commands that wait for reports
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         return {

@@ -86,7 +86,7 @@ class Offer(Struct, frozen=True, array_like=True):
     coding_agent: Annotated[str, Meta(max_length=64)] = ""  # its preset, or "acp". Empty: another kind of agent
     abilities: Annotated[tuple[Name, ...], Meta(max_length=32)] = ()  # see `mesh.protocol.agent_io.Ability`
     models: Listing = ()  # that a task may choose, the default first. Empty: any
-    efforts: Listing = ()  # the same for efforts
+    efforts: Listing = ()  # the efforts that a task may choose, the default first. Empty: any
     about: Annotated[str, Meta(max_length=MAX_ABOUT)] = ""  # what its agents are for
     works_on: bool = False  # they work on the lender's project, and she reviews each change
 
@@ -330,7 +330,7 @@ class Proposal(Struct, frozen=True, array_like=True):
     removed: Natural
     diff: Annotated[str, Meta(max_length=MAX_DIFF)]
     cut: bool = False  # only the beginning of the diff is here
-    check: Command = ""  # of the lender
+    check: Command = ""  # the lender's check command
 
 
 class TaskResult(Struct, frozen=True, array_like=True):
@@ -353,7 +353,7 @@ class TaskResult(Struct, frozen=True, array_like=True):
     room: Annotated[int, Meta(ge=0, le=255)] = 0  # how many tasks may wait on this lease, beside the one that runs
     unstarted: bool = False  # with `lost`: it was sent ahead, and no agent has seen it
     warning: Sentence = ""  # of the lender's node, such as the hosts that it refused
-    checkpoint: Checkpoint | None = None  # also with `lost`
+    checkpoint: Checkpoint | None = None  # may be set even if the run is `lost`
     check: Check | None = None
     heard: Annotated[tuple[RemarkId, ...], Meta(max_length=MAX_REMARKS)] = ()  # the remarks that the model has got
     proposal: Proposal | None = None

@@ -45,7 +45,7 @@ class Attempt(Struct, array_like=True, kw_only=True):
     agent: str
     started_ms: Natural
     ended_ms: Natural = 0
-    cause: str = ""  # of its end
+    cause: str = ""  # why the attempt ended
     usage: Usage = NO_USAGE  # of the run, at earlier lenders too
     answered: bool = False  # its result has been processed
     failed: bool = False  # the agent reported an error, or died
@@ -100,7 +100,7 @@ class Task(Struct, array_like=True, kw_only=True):
     run: str = ""  # the name of the last attempt; unique even if a crash lost the record of an earlier attempt
     lost: Natural = 0  # the summed weights of the latest consecutive attempts without an answer
     lender: str = ""  # the peer that works on it, or did last
-    at: str = ""  # the name of its swarm
+    at: str = ""  # the name of that lender's swarm
     agent: str = ""
     on: Bytes16 | None = None  # the lease that it runs on; a QUEUED task keeps it while that lender is unreachable
     value: bytes | None = None
@@ -118,12 +118,12 @@ class Task(Struct, array_like=True, kw_only=True):
     batch: bool = False
     reuses_key: bool = False  # its key belonged to a task that failed or was cancelled
     summary: str = ""
-    digest: bytes = b""  # of type and input
+    digest: bytes = b""  # a hash of type and input
 
     # progress
     revision: Natural = 0
     attempts: Annotated[tuple[Attempt, ...], Meta(max_length=MAX_ATTEMPTS)] = ()
-    epoch: Natural = 0  # of the last move that a destination reported
+    epoch: Natural = 0  # the epoch of the last move that a destination reported
     not_before_ms: Natural = 0
     usage: Usage = NO_USAGE
     warning: str = ""
@@ -164,7 +164,7 @@ class Task(Struct, array_like=True, kw_only=True):
     # for the list of conversations
     origin: str = ""  # a hash of the directory that was sent
     repository: str = ""  # the name of that directory
-    prompt: str = ""  # of a turn that has ended
+    prompt: str = ""  # the input text, kept after the turn has ended
 
     # the dialogue with its coding agent
     model: str = ""

@@ -116,7 +116,7 @@ class Run:
     checkpoint: bytes | None = None  # the checkpoint from another node that it resumes from
     moved: TaskMoved | None = None  # the message that tells the borrower of the move
     spent_before: Usage = NO_USAGE  # at other nodes
-    spent: Usage = NO_USAGE  # here
+    spent: Usage = NO_USAGE  # at this node
     permille: int = 0
     note: str = ""
     row: dict[str, object] = field(default_factory=dict)  # in the list of recent runs

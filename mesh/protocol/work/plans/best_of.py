@@ -59,7 +59,7 @@ class TaskCheck(ServiceOperation):
 
     tasks: Annotated[tuple[Id, ...], Meta(min_length=1, max_length=MAX_BEST_OF)]
     setup: Command | None = None  # None: as the first task was submitted
-    check: Command | None = None  # the same for the check
+    check: Command | None = None  # None: as the first task was submitted
     key: Key | None = None  # a repeated key returns the same task
 
 

@@ -60,7 +60,7 @@ class Draft(Struct, frozen=True, array_like=True, kw_only=True):
     requests: tuple[Request, ...] = ()
     usage: Usage = NO_USAGE  # of all turns
     comment: str = ""  # the owner's comment when the change was last sent back
-    waits: bool = False  # for a review
+    waits: bool = False  # its change waits for a review
 
     @property
     def key(self) -> tuple[PeerId, str]:
