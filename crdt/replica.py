@@ -182,7 +182,7 @@ class Replica(Namespace):
         if header.seq > held + 1:
             return ReceiptStatus.GAP
         if log is not None and log.head is not None and header.prev_hash != log.head.hash:
-            return ReceiptStatus.GAP  # a fork below our head: version vectors find the place
+            return ReceiptStatus.GAP  # our head is on a fork; a sync session finds where it starts
         return None
 
     def _compare(self, log: OwnerLog | None, signed: batches.SignedHeader) -> Receipt:

@@ -76,7 +76,7 @@ Words = dict[Author, SlotEntry]
 
 
 class Shared:
-    """The index of shared values over all logs. Methods ignore writes with a stamp above their `latest`."""
+    """The index of shared values over all logs. Its methods ignore writes stamped after the argument `latest`."""
 
     def __init__(self) -> None:
         self._keys: dict[str, dict[Slot, Words]] = {}

@@ -199,7 +199,7 @@ def _changed(node: _Node, changes: list[bytes], depth: int) -> _Node:
         hashes[step] = b""
     if node.size > SPLIT * _RECORD:
         return node
-    return b"".join([child for child in children if isinstance(child, bytes)])  # none is larger than its parent
+    return b"".join([child for child in children if isinstance(child, bytes)])  # all children are buckets
 
 
 def _merged(bucket: bytes, changes: list[bytes]) -> list[bytes]:

@@ -149,6 +149,6 @@ def _read_protected(protected: bytes) -> tuple[str, PublicKey]:
         raise DecodeError(f"protected header is not a CBOR map with content type and kid: {error!r}") from error
     if type(content_type) is not str or type(kid) is not bytes or len(kid) != KEY_SIZE:
         raise DecodeError("protected header with a content type or a kid of another type")
-    if protected != _protected(content_type, PublicKey(kid)):  # keys and numbers that only compare equal fail too
+    if protected != _protected(content_type, PublicKey(kid)):  # compare bytes, since other values may decode as equal
         raise DecodeError("protected header is not {alg: EdDSA, content type, kid} in deterministic form")
     return content_type, PublicKey(kid)

@@ -29,11 +29,9 @@ class Rng:
         return Rng(hashlib.sha256(self._path + b"/" + name.encode()).digest())
 
     def random(self) -> float:
-        """Return a uniform random float in [0, 1)."""
         return self._random.random()
 
     def uniform(self, low: float, high: float) -> float:
-        """Return a uniform random float in [low, high]."""
         return self._random.uniform(low, high)
 
     def randbelow(self, bound: int) -> int:

@@ -21,7 +21,7 @@ def clean(text: object, instead: Callable[[str], str] = lambda _: "?") -> str:
 
 
 def is_text(text: str) -> bool:
-    """Whether `text` can be encoded as UTF-8. A shell passes any bytes, and a program may cut a surrogate pair."""
+    """Whether `text` can be encoded as UTF-8. It cannot if it has a lone surrogate, as shell arguments may."""
     try:
         text.encode()
     except UnicodeEncodeError:

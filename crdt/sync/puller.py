@@ -202,7 +202,7 @@ class Puller:
         anew = False
         if log is not None and log.cut is not None:
             anew = log.stranded and row.seq <= log.cut
-            conflicting = row.seq == held and row.hash != log.head_hash  # a fork deeper than the one that is proven
+            conflicting = row.seq == held and row.hash != log.head_hash  # a fork earlier than the proven one
             if not anew and not conflicting and (held >= log.cut or row.seq <= held):
                 return None
         elif row.seq < held:
@@ -328,7 +328,7 @@ class Puller:
         if self._staging.whole(author, stream):
             self._staging.drop(author)
             raise BadSignature("streamed entries that do not lead to the root their head signs", Offence.ROOT)
-        return self._repair(stream.target, entries, trie)  # some entries are from another time or peer
+        return self._repair(stream.target, entries, trie)  # the staged entries mix versions of the log
 
     def _repair(self, target: SignedHeader, base: dict[bytes, bytes], trie: Trie) -> list[SyncEvent]:
         self._repairs[target.author] = Repair(target, base, trie, self._replica.limits)

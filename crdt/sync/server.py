@@ -73,7 +73,7 @@ class Server:
         self._replica = replica
         self._wants: deque[Want] = deque()
         self._asked: dict[Author, None] = {}
-        self._heard = 0  # wants
+        self._heard = 0  # the number of wants received
         self._again = 0  # repeated wants that are not answered yet
         self._requests: deque[TreeRequest | HeaderRequest] = deque()
         self._ready: deque[bytes] = deque()

@@ -75,7 +75,7 @@ class SyncSession:
         self._peer_nonce = 0
         self._restarts = 0
         self._hello_due = True
-        self._told: dict[tuple[bytes, int, int, bytes, bytes], None] = {}  # the live logs in the HELLO to answer
+        self._told: dict[tuple[bytes, int, int, bytes, bytes], None] = {}  # live rows of the peer's HELLO
         self._reset()
 
     def _reset(self) -> None:

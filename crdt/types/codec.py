@@ -72,7 +72,7 @@ def shape(value: object, form: type[T]) -> T:
 
 def fit(value: object, form: Any) -> None:
     """Raises UsageError unless `value`, which comes from a local caller, fits `form`."""
-    plain = msgspec.to_builtins(value, builtin_types=(bytes,))  # convert takes a NamedTuple as it is, unchecked
+    plain = msgspec.to_builtins(value, builtin_types=(bytes,))  # `convert` would not validate a NamedTuple
     try:
         msgspec.convert(plain, form, builtin_types=(bytes,))
     except msgspec.ValidationError as error:

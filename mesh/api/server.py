@@ -324,7 +324,7 @@ class _Listener:
                     elif self._is_allowed(stream):
                         await self._converse(stream, client)
         except (OSError, trio.BrokenResourceError, trio.ClosedResourceError, h11.ProtocolError):
-            return  # the client is gone, or broke the protocol beyond an answer
+            return  # the client is gone, or broke HTTP so badly that no answer is possible
         finally:
             self._inside.pop(client, None)
 

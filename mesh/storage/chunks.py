@@ -31,7 +31,7 @@ from wire.types import MIB
 from zenmesh.files.errors import DirectoryError
 
 UNSETTLED = 32  # the most chunks that wait for one fsync
-KNOWN_PAGES, KNOWN_NAMES = 256, 128  # the page cache: its pages, and the chunks of each (1 MiB in all)
+KNOWN_PAGES, KNOWN_NAMES = 256, 128  # the most cached manifest pages, and chunk names per page (1 MiB in all)
 
 
 class MissingChunk(DirectoryError):
@@ -230,7 +230,7 @@ class ChunkStore:
 
 
 def missing(root: bytes, store: ChunkStore, most: int = 1024, limit: int = MAX_SIZE) -> list[bytes]:
-    """Return up to `most` missing chunks of the directory `root`. A missing page hides its chunks until it arrives.
+    """Return up to `most` missing chunks of the directory `root`. Missing manifest pages are returned first.
     Raises StoreError, and DecodeError if `root` is no directory or its files exceed `limit` bytes."""
     try:
         if root not in store:

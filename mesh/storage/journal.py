@@ -141,7 +141,7 @@ class _Reader:
         """Return the first good record at or after `offset`, or None, with its start and end."""
         while offset >= 0:
             body_start = self._body_start(offset)
-            if body_start is None:  # not a record: look for the next that may be one
+            if body_start is None:  # not a record: skip to the next record magic
                 offset = self._raw.find(_RECORD_MAGIC, offset + 1)
                 continue
             _, _, length, kind, header_crc, body_crc = _RECORD_HEADER.unpack_from(self._raw, offset)

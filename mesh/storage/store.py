@@ -282,7 +282,7 @@ def _load_files(directory: Path, names: Sequence[str], fs: FileSystem, recovered
 
 
 def _interpret(directory: Path, found: Scan, recovered: Recovered) -> None:
-    """Fill `recovered` with what the records of the segment say."""
+    """Fill `recovered` from the segment: the caller's records, and the store's own marks."""
     earlier_doubt, manifest, torn = Doubt.NONE, "", not found.cut or found.torn
     for record in found.records:
         match record.kind:

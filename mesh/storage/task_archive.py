@@ -140,7 +140,7 @@ class SqliteArchive:
 
     def _connect(self) -> sqlite3.Connection:
         with disk_errors(self._path):
-            if not self._path.exists():  # SQLite would let everybody read it
+            if not self._path.exists():  # create it private, since SQLite would make it world-readable
                 os.close(os.open(self._path, os.O_CREAT | os.O_WRONLY, FILE_MODE))
                 POSIX.sync_directory(self._path.parent)
         database = sqlite3.connect(self._path, check_same_thread=False)
@@ -223,7 +223,7 @@ class SqliteArchive:
         except StoreError as error:
             return ArchiveWritten(error=str(error))
         if written.removed:
-            with suppress(sqlite3.Error):  # else the next checkpoint frees the room
+            with suppress(sqlite3.Error):  # on failure, SQLite's next checkpoint frees the space
                 database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
         return written
 
@@ -316,7 +316,7 @@ def _forget_effects(database: sqlite3.Connection, keys: set[str]) -> None:
 def _evict(database: sqlite3.Connection, order: WriteArchive) -> int:
     """Evict the oldest tasks down to the size limit. Return how many of them were never fetched."""
     excess = sum(_totals(database).sizes) - order.max_bytes
-    new = {task.id for task in order.tasks}  # nobody had the time to fetch these
+    new = {task.id for task in order.tasks}  # spare these: no client could fetch them yet
     victims: dict[str, int] = {}
     query = f"SELECT id, retention, size FROM tasks WHERE retention < {Retention.BATCH} ORDER BY retention, ended_ms"
     with closing(database.execute(query)) as rows:
