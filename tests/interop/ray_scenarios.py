@@ -65,7 +65,7 @@ def model():
 @pytest.fixture(scope="module")
 def swarms(homes, cluster, model):
     with pytest.MonkeyPatch.context() as patch, Federation(homes) as federation:
-        patch.setenv("CUDA_VISIBLE_DEVICES", "7")  # of the node's machine; Ray's choice must win
+        patch.setenv("CUDA_VISIBLE_DEVICES", "7")  # the value on the lender's machine; Ray's value must override it
         alice, _, carol = swarms = federation.form("alice", "bob", "carol")
         (homes / "key").write_text(KEY)
         access = {"key_file": str(homes / "key"), "model_url": model.url, "environment": ["CUDA_VISIBLE_DEVICES"]}

@@ -29,7 +29,7 @@ def test_acpx_does_a_turn_a_permission_a_cancel_and_a_load(tmp_path: Path) -> No
     acpx = 'acpx --agent "zenmesh acp" --format json --ttl 1'
 
     def start(script: str) -> subprocess.Popen[str]:
-        """Start a shell script that waits for acpx to close its agent, so the next one must load the session."""
+        """Run `script`, then wait until acpx closes its agent, so that the next script must load the session."""
         script += "; while ls ~/.acpx/queues/*.lock >/dev/null 2>&1; do sleep 0.1; done"
         environment = {"ZENMESH_HOME": str(bob.directory)}
         command = loopback_only(["sh", "-c", script], home=tmp_path / "user", path=path, environment=environment)

@@ -26,7 +26,7 @@ pytestmark = pytest.mark.processes
 MODELS = {  # the lender's default, and the borrower's choice
     "claude": ("claude-opus-4-6", "claude-sonnet-4-6"),
     "codex": ("gpt-5.5", "gpt-6.1-sol"),
-    "gemini": ("gemini-3.1-pro-preview", "gemini-3.5-flash"),  # it asks for a newer one in place of this
+    "gemini": ("gemini-3.1-pro-preview", "gemini-3.5-flash"),  # Gemini CLI requests a newer model instead
     "opencode": ("qwen3:8b", "qwen3:32b"),
 }
 PLAN_IN_REPOSITORY = {

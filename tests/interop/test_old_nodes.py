@@ -65,7 +65,7 @@ def is_old(name: str) -> bool:
 def views(status: Status) -> dict[str, tuple[bool, str | None]]:
     """For each member: whether it is linked, and its health. An old node shows no health of guests.
 
-    Only the links of an old guest count. It runs no detector, so it suspects a voter late and then for ever.
+    The health that an old guest shows is ignored: it runs no detector, so its suspicions come late and never end.
     """
     if status["swarm"] == "old-guest":
         return {row["swarm"]: (row["connected"], None) for row in status["members"]}

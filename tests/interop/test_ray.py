@@ -20,7 +20,7 @@ pytestmark = pytest.mark.processes
 def test_a_swarm_lends_agents_from_a_ray_cluster(tmp_path):
     scenarios = Path(__file__).with_name("ray_scenarios.py")
     command = [sys.executable, "-m", "pytest", "-xv", "--durations=0", "--basetemp", tmp_path / "t", scenarios]
-    if os.geteuid() == 0:  # bubblewrap covers parts of root's /proc, and a sandbox inside needs a whole one somewhere
+    if os.geteuid() == 0:  # bubblewrap masks parts of root's /proc, but a nested sandbox needs an unmasked /proc
         (tmp_path / "proc").mkdir()
         command = ["unshare", f"--mount-proc={tmp_path}/proc", *command]
     environment = {"PYTHONPATH": str(pypi.libraries(pypi.ray())), "RAY_USAGE_STATS_ENABLED": "0"}

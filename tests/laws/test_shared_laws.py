@@ -165,7 +165,7 @@ def test_all_replicas_show_the_same_in_the_end(
         (1, ("read", 0), 9),
         (1, ("add", b"3"), 0),
         (0, ("read", 1), 9),
-        (0, ("tidy", 0), 0),  # its own addition is not needed while the other one exists
+        (0, ("tidy", 0), 0),  # compaction drops writer 0's addition, because writer 1's has the same element
         (3, ("read", 1), 9),
         (3, ("clear", 0), 0),
     ]

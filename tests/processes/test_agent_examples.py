@@ -86,7 +86,7 @@ async def test_an_indexer_that_gets_its_task_again_goes_on_where_it_was(tmp_path
     async with examples(tmp_path, "indexer") as driver:
         await driver.heard(AgentReady, agent="indexer-1")
         kept.mkdir()
-        os.mkfifo(stuck)  # it stops at the second text
+        os.mkfifo(stuck)  # the agent blocks on this FIFO at the second text
         run = driver.begin("indexer-1", {"lang": "de"}, key="k", files=pack(corpus, driver.chunks))
         await driver.heard(RunProgress, note="1.txt")
         assert "apfel" in json.loads(read.read_text())
@@ -127,7 +127,7 @@ async def test_the_indexer_says_what_it_cannot(tmp_path: Path) -> None:
     async with examples(tmp_path, "indexer") as driver:
         ended = await driver.work("indexer-1", {"lang": "xx"})
         assert ended.error == "no language 'xx': there are de and en, or leave it out"
-        ended = await driver.work("indexer-1", "de")  # it ended the agent, five times
+        ended = await driver.work("indexer-1", "de")  # such an input once crashed the agent at every attempt
         assert (ended.error, ended.lost) == ('the input is an object, such as {"lang": "de"}', False)
 
 

@@ -27,7 +27,7 @@ POOLS = {
     "open lines with a standby": shell(Mode.LINES, standby=1),
     "lines that run code": shell(Mode.LINES, runs_code=True),
 }
-# Each acts on the directory $D, or on the name $N in it.
+# Shell commands that an agent runs on the directory $D, or on the entry $N in it.
 STEPS = (
     'rm -rf "$D"; ln -s "$DECOY" "$D"',
     'rm -rf "$D"; touch "$D"',

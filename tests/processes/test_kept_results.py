@@ -64,7 +64,7 @@ def test_a_home_from_before_the_archive_opens_with_all_its_tasks(tmp_path: Path)
         for directory in (home.directory, home.directory / "keys"):
             directory.chmod(0o700)
         home.run().wait_until(lambda status: status["work"]["tasks_done"] == 5, "the open tasks are done")
-        assert home.call("task/rm", {"type": "none"})["removed"] == 0  # it answers when the archive has them all
+        assert home.call("task/rm", {"type": "none"})["removed"] == 0  # returns once all ended tasks are archived
         home.kill()
         home.run().wait_until(lambda status: True, "it answers")
         for old, new in zip(expected, all_rows(home), strict=True):

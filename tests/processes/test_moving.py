@@ -118,7 +118,7 @@ class Scene:
         for _ in patiently(PATIENCE_S):
             row = self._row()
             past = row["state"] != "MOVING" or list(Step).index(Step(row["step"])) >= list(Step).index(step)
-            match step:  # the source sees neither
+            match step:  # the source does not report these two steps, so ask the destination
                 case Step.ACCEPT:
                     past |= self.destination.call("agents")["agents"][0]["state"] == "leased"
                 case Step.CONFIRM:

@@ -151,7 +151,7 @@ def four(homes: list[Home]) -> list[Home]:
     delta = Home(alpha.directory.with_name("delta"), "delta", alpha.launch).init(project="elders")
     homes.append(delta)
     start(delta).wait_until(lambda status: status["addresses"], "its address")
-    delta.call("join", {"ticket": alpha.invite()})  # to its node, which has the clock of the others
+    delta.call("join", {"ticket": alpha.invite()})  # through delta's node, because only nodes have the shifted clock
     for home in (beta, gamma):
         start(home, alpha)
     for home in homes:

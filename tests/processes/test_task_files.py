@@ -19,7 +19,7 @@ pytestmark = pytest.mark.processes
 
 SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 12))]
 
-# Runs one script where it begins, waits to be moved, and runs another one there.
+# An agent that runs one script at its first lender, waits to be moved, and runs a second script at the next.
 MOVER = """
 import json, os, subprocess, sys
 def say(op, **fields): print(json.dumps({"op": op, **fields}), flush=True)

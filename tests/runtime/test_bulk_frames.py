@@ -25,7 +25,7 @@ async def test_a_frame_is_one_noise_message(monkeypatch: pytest.MonkeyPatch) -> 
     encrypt = NoiseTransportReadWriter.encrypt
 
     def listening(self: NoiseTransportReadWriter, data: bytes) -> bytes:
-        if data.startswith(YAMUX_VERSION):  # else it is from before Yamux was agreed on
+        if data.startswith(YAMUX_VERSION):  # skip the messages that negotiate Yamux
             written.append(data)
         return encrypt(self, data)
 

@@ -74,7 +74,7 @@ def story(false_accusations: bool) -> Scenario:
         actions += [propose(at, HOSTS[at // 500 % 4]), Write(at_ms=at + 100, host=HOSTS[at // 500 % 4], key="plan")]
     actions.append(
         Cut(at_ms=52_500, sources=("s1",), targets=("s2",), for_ms=6_000)
-    )  # both receive the accusations against them
+    )  # so that s1 and s2 both receive accusations against themselves
     if false_accusations:
         actions.append(Deceive(at_ms=52_000, host="s4", lie=ByzantineFault.ACCUSES, for_ms=3_000))
     ordered = tuple(sorted(actions, key=lambda action: action.at_ms))

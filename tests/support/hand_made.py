@@ -70,7 +70,7 @@ class Actor:
         self.roots: list[object] = []
         self.held: list[object] = []
         self.waiting: list[object] = []
-        self.beyond = 0  # the number of the last own batch that was found after a gap
+        self.beyond = 0  # the number of its last own batch beyond a gap in its log
         self.wall_ms = 1_000_000
         self.logs: dict[object, object] = {}
         self.lifecycle = Lifecycle.OPERATIONAL

@@ -229,7 +229,7 @@ async def main(attack: str, address: str, ticket: Ticket | None) -> None:
                         await ATTACKS[attack](rogue)
                     await trio.sleep(TURN_S)
         if came_in and ticket is not None:
-            return  # its ticket is used
+            return  # a ticket works only once, so it cannot join again
         if came_in:
             tell("out")
             keys = new_keys()

@@ -130,7 +130,7 @@ class Internet:
         return functools.partial(forked, netns=self.lan.names[self.HOMES[home]])
 
     def relay(self, directory: Path) -> RelayProcess:
-        """A relay on the rented host, not started yet."""
+        """Return a relay on the public host. It is not started yet."""
         return RelayProcess(directory, self.public(self.HOST), netns=self.lan.names[self.HOST])
 
     def forward(self, home: int, port: int) -> None:

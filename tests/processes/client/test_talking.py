@@ -177,7 +177,7 @@ def test_a_plan_that_nobody_saw_is_approved_later(cli: Machine, node: zenmesh.Cl
     assert ran.out.startswith("# Plan")
     (id_,) = set(re.findall(r"task answer (\w+) --approve", ran.err))
     assert node.task(id_).changes() == []
-    turn = cli.json("task", "answer", id_, "--approve", "$ touch new.py", "--wait")  # no plan mode stops it
+    turn = cli.json("task", "answer", id_, "--approve", "$ touch new.py", "--wait")  # the turn is not in plan mode
     assert [change.path for change in node.task(turn["id"]).changes()] == ["new.py"]
 
 

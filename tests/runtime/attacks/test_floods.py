@@ -52,7 +52,7 @@ async def test_what_nobody_reads_is_not_kept(protocol: str) -> None:
                     for _ in range(64):
                         await attacker.push(stream, bytes(MIB))
                         most = max(most, buffered(victim))
-                    await attacker.speak(IDENTIFY)  # answered after all that was pushed
+                    await attacker.speak(IDENTIFY)  # the answer shows that the victim has received all the data
                     most = max(most, buffered(victim))
     assert most < 32 * MIB
 
@@ -82,7 +82,7 @@ async def test_a_peer_that_reads_nothing_is_dropped_and_others_are_served_meanwh
             peer = str(attacker.bare.peer)
             streams = attacker.take(Channel.MESH)
             await (await attacker.speak(Channel.MESH)).write(encode_frame([b"hello"]))
-            stream = await streams.receive()  # on which the answer comes
+            stream = await streams.receive()  # the victim opens this stream for its answer
             await attacker.frame(TYPE_WINDOW_UPDATE, 0, stream.muxed_stream.stream_id, window)
             attacker.go_deaf()
             async with serving(victim.address):

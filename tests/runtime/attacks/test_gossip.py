@@ -35,7 +35,7 @@ async def test_a_recommendation_in_a_prune_is_not_followed() -> None:
             async with connected_attacker(victim.address, TOPIC) as attacker:
                 place = decoy.address.partition("/p2p/")[0]
                 await attacker.send_rpc(prune_with_exchange(TOPIC, decoy, [place]))
-                await attacker.speak(IDENTIFY)  # taken after the prune
+                await attacker.speak(IDENTIFY)  # the answer shows that the victim has received the PRUNE
         assert not decoy.host.get_network().get_connections()
         assert not [event for event in victim.events if isinstance(event, PeerUp) and not event.inbound]
 

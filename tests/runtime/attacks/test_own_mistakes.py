@@ -29,7 +29,7 @@ async def test_a_handler_that_raises_ends_its_stream_only(fault: type[Exception]
             victim.host.set_stream_handler(FAULTY, handle)
             async with connected_attacker(victim.address) as attacker:
                 for _ in range(3):
-                    with pytest.raises((StreamReset, StreamEOF, StreamFailure)):  # it may be gone before we know it
+                    with pytest.raises((StreamReset, StreamEOF, StreamFailure)):  # the reset may come at any point
                         await (await attacker.speak(FAULTY)).read(1)
                 await attacker.speak(IDENTIFY)
                 assert attacker.connected

@@ -260,7 +260,7 @@ async def test_a_run_carries_words_files_and_a_new_deadline_and_leaves_no_comman
         question = await turn.event(Question)
         turn.tell(words=Words("2", "look", (image,)))
         turn.reply(question.id, text="Teal")
-        answer = (await turn.answer()).rpartition("first\n")[2]  # the history, as its last answer has it
+        answer = (await turn.answer()).rpartition("first\n")[2]  # the agent's answer repeats its history
         assert [answer.count(part) for part in ("In cents.", "colour: Teal", "[image]", "too late")] == [1, 1, 1, 0]
         assert set(turn.outcome.heard) == {"1", "2", question.id}
 
@@ -305,7 +305,7 @@ async def test_checkpoints_have_changes_only_after_the_approval(tmp_path, monkey
         if approved:
             turn.reply(plan.id, approve=True)
             await eventually(lambda: any(isinstance(one, RunSaved) and one.files for one in driver.history))
-    for _ in range(2):  # the report after the node's end, and its repetition
+    for _ in range(2):  # the node reports the saved work at each of two restarts
         async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
             assert await Turn(driver, turn.run).changed() == ["early"] * approved
 

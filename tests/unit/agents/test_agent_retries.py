@@ -36,7 +36,7 @@ async def test_only_the_same_work_of_the_same_borrower_is_resumed(tmp_path: Path
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         assert (await driver.script("crash", key="k")).lost
         assert (await driver.script("crash", "test-2", key="k", borrower="another")).lost
-        for _ in range(2):  # other input, or a reported error, starts from nothing
+        for _ in range(2):  # saved state is not used for a different input, or after an error
             assert (await driver.script("fail", "test-2", key="k")).error == "it cannot"
         assert (await driver.script("crash", "test-2", key="k")).value == RESUMED
         assert (await driver.script("crash", "test-2", key="k")).lost

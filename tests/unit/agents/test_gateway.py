@@ -142,7 +142,7 @@ def test_requests_run_in_parallel_while_the_budget_is_large(open_run, model):
 def test_each_run_has_its_own_limit_which_can_change(open_run, model):
     first = open_run(spent=(5, 5))
     first.limit(10)
-    second = open_run()  # orders are followed in turn
+    second = open_run()  # the gateway handles orders in sequence, so the limit is now set
     assert [run.http.post(CHAT, json=ASK).status_code for run in (first, second)] == [400, 200]
 
 

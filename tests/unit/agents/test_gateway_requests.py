@@ -146,7 +146,7 @@ PICTURE = "A" * 3_000_000
     [
         ({"max_output_tokens": 500_000, "input": "x" * 100_000}, 600_000, 603_000),
         ({"max_output_tokens": 100}, 100, 3_000),
-        ({"max_tokens": 100, "max_output_tokens": -1}, 128_000, 131_000),  # this API ignores the first
+        ({"max_tokens": 100, "max_output_tokens": -1}, 128_000, 131_000),  # this API ignores max_tokens
         ({"input": [{"image_url": f"data:image/png;base64,{PICTURE}"}]}, 138_000, 141_000),
         ({"input": [{"source": {"media_type": "image/png", "data": PICTURE}}]}, 138_000, 141_000),
         ({"input": [{"inlineData": {"mimeType": "image/png", "data": PICTURE}}]}, 138_000, 141_000),

@@ -67,7 +67,7 @@ async def test_an_attempt_that_is_ended_leaves_a_checkpoint(tmp_path, end):
 async def test_the_work_of_a_node_that_ended_is_reported_at_its_next_start(tmp_path):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         run = await begun(driver, tmp_path)
-    for _ in range(2):  # it may end again before the report is durable
+    for _ in range(2):  # the node may stop again before the report is durable
         async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
             await driver.heard(AgentReady)
             [ended] = [one for one in driver.history if isinstance(one, RunEnded)]

@@ -103,7 +103,7 @@ async def test_a_set_up_runs_once_for_a_lock_file_and_a_borrower(tmp_path):
             await installed("1", more={"deps.lock": "3\n"}, then="test ! -e x"),
         ]
         assert len({first, "spoilt", *others}) == 5
-        assert await installed("6", more={"deps.lock": "3\n"}) not in others  # an agent had been there
+        assert await installed("6", more={"deps.lock": "3\n"}) not in others  # a used workspace is not shared
 
 
 async def test_setup_files_say_what_a_set_up_depends_on(tmp_path):

@@ -118,7 +118,7 @@ def test_what_she_says_late_comes_with_her_next_ping(group: FaultyGroup) -> None
 def test_two_blocks_of_one_place_convict_her(group: FaultyGroup) -> None:
     said = group.says(ByzantineFault.TWO_BLOCKS, proposal(group))
     assert {len(words) for words in said} == {1, 2}
-    assert len(set(said)) == 4  # each of them, or both in either order
+    assert len(set(said)) == 4  # either block alone, or both in either order
     one, other = next(words for words in said if len(words) == 2)
     assert block_hash(opened(other, PrePrepare).block) == group.vote(other)[0].block_hash
     pair = group.vote(one)[1], group.vote(other)[1]
@@ -199,7 +199,7 @@ def test_a_denied_lock_convicts_her_who_committed(group: FaultyGroup) -> None:
 
 
 def test_an_old_view_begins_again_as_it_was_or_with_another_number(group: FaultyGroup) -> None:
-    assert set(group.says(ByzantineFault.OLD_VIEW, proposal(group))) == {(proposal(group),)}  # she knows of none
+    assert set(group.says(ByzantineFault.OLD_VIEW, proposal(group))) == {(proposal(group),)}  # no NEW_VIEW yet
     assert next(iter(group.liar.told(group.beginning(), Rng(1).split))) == group.beginning()
     elections, outcomes = group.elections(), set()
     for first, old in group.says(ByzantineFault.OLD_VIEW, proposal(group)):

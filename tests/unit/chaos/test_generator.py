@@ -131,7 +131,7 @@ def test_a_kind_names_hosts_that_exist_in_a_federation_of_any_size(kind: str) ->
             assert actions
             assert {host.rstrip("'") for action in actions for host in hosts_of(action)} <= set(
                 hosts
-            )  # or their twins
+            )  # a twin counts as its original host
             assert min(action.at_ms for action in actions) >= 1_000
 
 

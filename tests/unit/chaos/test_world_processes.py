@@ -67,7 +67,7 @@ def test_a_crash_strikes_at_any_call_to_the_disk_and_any_effect(steps: int) -> N
     world.run(world.now + 5 * SECOND)
     assert host.process is None
     assert states(world, "s1") == ["started", "down crashed"]
-    assert host.disk.calls == 0  # another disk: the one that the crash left
+    assert host.disk.calls == 0  # the crash replaced the disk object, so its count starts again
     assert watching.released.count("s1") - released <= steps
     assert calls > 0
     perform(world, Start(at_ms=0, host="s1"))

@@ -231,7 +231,7 @@ def test_a_new_pool_has_ten_dollars_until_the_lender_names_a_limit(home):
     assert (refused.code, "--price mine=INPUT,OUTPUT" in refused.err) == (2, True)
     lend("a", "--usd-per-day", "3", "--price", "mine=1,2")
     assert quota_of(home) == (3, 0, 0)
-    moved = command("lend", "a", "--model-url", "http://127.0.0.1:2")  # the price was that of the other server
+    moved = command("lend", "a", "--model-url", "http://127.0.0.1:2")  # the price applied to the previous server
     assert (moved.code, "no price is known" in moved.err) == (2, True)
 
 

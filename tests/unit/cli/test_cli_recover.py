@@ -183,7 +183,7 @@ def test_a_node_that_knows_another_member_begins_no_term_alone(alpha: Machine, t
 
 
 def test_a_home_without_a_past_knows_no_term_that_is_over(alpha: Machine, tmp_path: Path) -> None:
-    """Its swarm may have had many terms. The members know them, and tell a node that joins."""
+    """A home without a chain cannot know its swarm's last term. It must join, so that the members report it."""
     made = machine(tmp_path, "anew")
     (made.home.keys / ROOT.file).write_bytes((alpha.home.keys / ROOT.file).read_bytes())
     made.home.genesis_file.write_bytes(alpha.home.genesis_file.read_bytes())

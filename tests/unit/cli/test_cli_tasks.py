@@ -27,7 +27,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Machine
     agents = SimulatedAgents(sim, {"beta": (POOL,)})
     agents.fails = lambda run: "no such \x1b[2Jbook" if run.order.input == b'"lost"' else ""
     sim.form()
-    sim.world.run(30 * SECOND)  # a node that has just started does not know yet what nobody offers
+    sim.world.run(30 * SECOND)  # a node that has just started waits for offers before it refuses a task
     directory: Path = tmp_path_factory.mktemp("homes")
     with serving_sim(sim, directory, "alpha", "beta") as (alpha, beta):
         yield alpha, beta, agents

@@ -140,7 +140,7 @@ def test_one_decision_expels_a_member_with_all_whom_it_brought_in() -> None:
     fed = Queens(6)
     assert [fed.come("g1", CREATOR), fed.come("g2", "g1"), fed.come("g3", "g2")] == [True, True, False]
     fed.decide("expel", swarm=swarm("g1").hex(), reason="its ticket leaked", with_invited=True)
-    while fed.outcome() is None:  # one voter a block
+    while fed.outcome() is None:  # each block expels at most one voter
         assert fed.chain.state.overdue(fed.builder.now_ms)
         fed.order()
     assert fed.outcome() == ""

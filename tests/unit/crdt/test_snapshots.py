@@ -72,7 +72,7 @@ def test_the_state_before_a_fork_replaces_what_was_held_behind_it() -> None:
     writer, proof = forked(2, 2)
     cut, behind = receiver(writer, 4), receiver(writer, 4)
     cut.receive_fork(proof)
-    behind.logs[writer.author].forget(0)  # so that it cannot go back to the cut by itself
+    behind.logs[writer.author].forget(0)  # without its old batches, it cannot rewind to the cut by itself
     load_snapshot(behind, encode_snapshot(cut, writer.author))
     assert behind.rows() == cut.rows()
     assert behind.logs[writer.author].entries == cut.logs[writer.author].entries

@@ -110,7 +110,7 @@ def test_one_more_file_among_many_changes_few_chunks(store: ChunkStore, tree: Pa
         (tree / f"{number:04}").write_bytes(number.to_bytes(4, "big") * 1000)
     pack(tree, store)
     chunks = store_size(tree.parent / "chunks")
-    assert len(store) < 60  # and not one for each file
+    assert len(store) < 60  # small files share chunks
     (tree / "0010-and-a-half").write_bytes(b"new" * 1000)
     pack(tree, store)
     assert store_size(tree.parent / "chunks") - chunks < 4 * MIB

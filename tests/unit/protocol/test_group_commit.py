@@ -19,7 +19,7 @@ def word(text: str) -> Disconnect:
 
 COMPACT = Compact(snapshots={"chain": b"x"})
 
-# effects, and per commit: whether it compacts, its records, the rest
+# Each row has the effects, and for each expected commit: whether it compacts, its records, and its other effects.
 TABLE: dict[str, tuple[list[Effect], list[tuple[bool, list[Effect], list[Effect]]]]] = {
     "nothing": ([], []),
     "words alone": ([word("a"), word("b")], [(False, [], [word("a"), word("b")])]),

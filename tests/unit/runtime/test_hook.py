@@ -169,7 +169,7 @@ async def test_a_program_that_others_decided_without_is_ended(tmp_path: Path) ->
         for number in (1, 2, 3):
             hook.ask(proposal(number))
         await until(lambda: (tmp_path / f"{1:032x}").exists())
-        for number in (1, 2, 4):  # nobody was asked about the last one
+        for number in (1, 2, 4):  # the hook was never asked about proposal 4
             hook.conclude(f"{number:032x}")
         (tmp_path / "go").touch()
         await until(lambda: hook.stats["votes"])

@@ -97,7 +97,7 @@ def test_trio_leaves_out_the_time_in_which_the_process_stood_still(monkeypatch: 
     monkeypatch.setattr(time, "monotonic", lambda: real)
     awake = AwakeClock()
     frame_ends = awake.current_time() + 20
-    assert awake.deadline_to_sleep_time(awake.current_time() + 1) == 1  # something else is due before
+    assert awake.deadline_to_sleep_time(awake.current_time() + 1) == 1  # an earlier timer is due first
     real += 1 + 30
     assert awake.deadline_to_sleep_time(frame_ends) == 19
     real += 19 + 1  # a little late: that is no pause

@@ -62,7 +62,7 @@ async def test_a_stranger_is_heard_message_by_message(mock_clock: MockClock, nur
     assert all(isinstance(event, MessageReceived) for event in later)
     known.append(True)
     mock_clock.jump(0.1)
-    assert len(await heard(inbox)) > 10 * STRANGER_MESSAGES  # it waits for nothing any more, and lost nothing
+    assert len(await heard(inbox)) > 10 * STRANGER_MESSAGES  # a member is not throttled, and nothing was lost
 
 
 async def test_a_stranger_that_is_gone_is_not_heard_out(mock_clock: MockClock, nursery: trio.Nursery) -> None:

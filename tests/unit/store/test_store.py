@@ -285,7 +285,7 @@ def test_a_failed_write_poisons_the_store(failure: str, call: str) -> None:
     for survivor in (disk.after_kill(), disk.after_power_cut()):
         recovered = Store.open(HOME, survivor)[1]
         assert recovered.records[:1] == [A]
-        assert not recovered.clean or call == "close"  # a marker whose fsync failed may be there, and is true
+        assert not recovered.clean or call == "close"  # the marker may survive a failed fsync, and is then correct
 
 
 def test_a_disk_that_takes_no_write_is_found_on_opening() -> None:

@@ -44,7 +44,7 @@ def test_a_bomb_of_items_is_never_built(item: bytes) -> None:
         assert tracemalloc.get_traced_memory()[1] < 64 * KIB
         with pytest.raises(DecodeError, match="1 to 256 messages"):
             decode_frame(packed)
-        # the unpacked bytes, but no decoded values
+        # memory was allocated for the decompressed bytes, but not for decoded values
         assert tracemalloc.get_traced_memory()[1] < 2 * len(raw) + 64 * KIB
     finally:
         tracemalloc.stop()

@@ -119,7 +119,7 @@ def test_a_member_that_was_cut_off_does_not_count_that_time_as_silence_of_others
     sim.world.partition([sim["delta"]], [sim[name] for name in NAMES[:3]])
     sim.world.run(40 * SECOND)
     sim.world.heal()
-    sim.world.partition([sim["delta"]], [sim["alpha"]])  # which takes a moment longer to come back
+    sim.world.partition([sim["delta"]], [sim["alpha"]])  # the link to alpha comes back a little later
     sim.world.run(2 * SECOND)
     sim.world.heal()
     sim.world.run(30 * SECOND)

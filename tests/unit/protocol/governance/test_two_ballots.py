@@ -124,7 +124,7 @@ def test_a_node_that_answers_two_proposals_with_one_id_is_honest_and_their_propo
     first, second = two_with_one_id(sim)
     say(sim, victim, first)
     sim.world.run(2 * SECOND)
-    result(propose(sim, "gamma"))  # whose block is later than the deadline
+    result(propose(sim, "gamma"))  # this block's time is after the first proposal's deadline
     for name in ("alpha", "beta", "gamma"):
         say(sim, name, second)
     sim.world.run(10 * SECOND)

@@ -78,7 +78,7 @@ def test_a_queen_that_was_killed_once_she_had_fetched_her_own_log_may_have_forgo
     assert held(sim) == had
     sim.world.run_until(lambda: held(sim) > had)
     sim.world.crash(sim[QUEEN])
-    sim[QUEEN].files |= {FORGOTTEN_FILE: save_doubt(Told(((1, had),)))}  # killed before it could say more
+    sim[QUEEN].files |= {FORGOTTEN_FILE: save_doubt(Told(((1, had),)))}  # as if killed before it updated this file
     sim.world.start(sim[QUEEN])
     assert sim.node(QUEEN).services.find(OwnLogCheck).forgetful
     sim.world.run(10 * SECOND)

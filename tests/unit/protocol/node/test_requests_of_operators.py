@@ -33,7 +33,7 @@ def test_the_wait_ends_though_the_chain_grew(what: str, why: str) -> None:
     world.deliver(
         beta, Command(request_id=7, operation=Leave() if what == "leave" else sim.renewal("beta", 2 * YEAR_MS))
     )
-    world.run(SECOND // 10)  # for the roll call
+    world.run(SECOND // 10)  # time for the node to check which voters answer
     node.services.find(Terms).chain_grew(world.now, Outbox())
     world.run(node.context.config.decision_patience_s * SECOND - SECOND // 10 - 1)
     assert 7 not in beta.replies
@@ -47,7 +47,7 @@ def test_the_wait_ends_though_the_chain_grew(what: str, why: str) -> None:
     ("profile", "within_s", "why"),
     [
         (ProfileName.LAN, 6, "the certificate was not replaced: 1 of 2 weight is in reach"),
-        (ProfileName.SPEC, 21, "nothing was changed: no answer from alpha"),  # reachable for 100 s
+        (ProfileName.SPEC, 21, "nothing was changed: no answer from alpha"),  # alpha counts as reachable for 100 s
     ],
 )
 def test_a_renewal_is_refused_when_nobody_answers_its_roll_call(profile, within_s, why) -> None:

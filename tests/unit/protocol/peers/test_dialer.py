@@ -68,7 +68,7 @@ def test_peers_that_are_due_soon_are_dialled_with_those_due_now() -> None:
     machine.failed(A, "refused", 0)
     first = machine.next_deadline()
     assert first is not None
-    assert dials(machine, first - 1) == []  # alone it waits for its time
+    assert dials(machine, first - 1) == []  # with no other dial due, it is not dialled early
     machine.failed(B, "refused", 0)
     machine.contacts()[B].next_dial = first + 1
     machine.contacts()[B].may_dial = first

@@ -137,7 +137,7 @@ def test_what_is_certain_waits_for_nobody() -> None:
     assert doubts.opens(A) == doubts.earliest() == 0
     doubts.begun(A, 10)
     doubts.differs(A, X, 10)
-    assert doubts.opens(A) == PERIOD  # the certain session did not use a slot
+    assert doubts.opens(A) == PERIOD  # the session for a certain difference did not count against the rate limit
 
 
 def test_a_node_that_was_dialled_leaves_the_beginning_to_the_other_end() -> None:

@@ -196,7 +196,7 @@ def test_whatever_breaks_at_a_step_the_task_ends_once(step: Step, victim: str) -
 def test_a_large_copy_has_as_long_as_it_travels(travels: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """The timeout of a move restarts while data flows, because two gigabytes may take over two minutes."""
     sim, agents, _ = busy_sim()
-    agents.runs[0].life += 1  # it does not end
+    agents.runs[0].life += 1  # cancel the run's callbacks, so that it never finishes
     sim.world.instruct = lambda host, order: sim.world.later(
         300 * SECOND if isinstance(order, FindMissing) else 0, lambda: agents.take(host, order)
     )

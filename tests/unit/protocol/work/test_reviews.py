@@ -285,7 +285,7 @@ def test_send_backs_stay_within_the_borrowers_limits(world):
 def test_a_comment_that_comes_too_late_for_the_borrowers_own_turn_gets_no_new_rights(world):
     sim, agents = world
     task = request(sim, memory_prefix="notes/")
-    agents.takes = SECOND // 2  # it listens only at its start
+    agents.takes = SECOND // 2  # so short that the agent reads messages only at its start
     ask(sim, "alpha", TaskSay(task=task["id"], text="one more thing"))
     sim.world.run(SECOND // 4)
     send_back(sim)

@@ -56,7 +56,7 @@ def coder(**terms: Any) -> Pool:
 
 
 def working(*, asks: bool = False, **fields: Any) -> tuple[SimFederation, SimulatedAgents, Row]:
-    """Start a turn at beta that takes ten seconds, or one with `asks`. Gamma lends the same kind of agent."""
+    """Start a ten-second turn at beta, or with `asks` one that asks a question. Gamma lends the same agent type."""
     sim, agents = lenders(beta=coder(), gamma=coder())
     agents.asks, agents.takes = asks, SECOND if asks else 10 * SECOND
     task = start_at(sim, "beta", **REPO, attached=asks, **fields)

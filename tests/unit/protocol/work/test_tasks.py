@@ -295,7 +295,7 @@ def test_a_deadline_ends_a_task() -> None:
 
 
 def test_a_task_that_failed_is_tried_again_by_its_key() -> None:
-    """Its agent was repaired. Effects that already happened are not repeated."""
+    """Submitting a failed task's key again starts a new task. Effects that already happened are not repeated."""
     sim, agents = sim_of({"beta": (pool(),)})
     agents.effects, agents.fails = ("mail",), lambda run: "no paper" if len(agents.runs) == 1 else ""
     failed = submit(sim, key="nightly", wait_s=30)
