@@ -1,1 +1,1 @@
-"""Every performance claim of zenmesh: `python -m benchmarks`, ratios against baselines measured in the same run."""
+"""Measures every performance claim of zenmesh, as a ratio to a baseline of the same run: `python -m benchmarks`."""

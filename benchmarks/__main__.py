@@ -1,4 +1,4 @@
-"""Runs benchmarks, and exits with 1 if one passes a limit.
+"""Runs benchmarks, and exits with 1 if one exceeds a limit.
 
 `python -m benchmarks` runs the quick ones, `python -m benchmarks long` the others, and names choose single ones.
 """
@@ -20,7 +20,7 @@ MODULES = (*QUICK, *LONG)
 
 
 def main(names: list[str]) -> int:
-    """Print the figures as they come."""
+    """Run the named benchmarks, print each figure as it is measured, and return the exit code."""
     names = list(LONG) if names == ["long"] else names or list(QUICK)
     if unknown := [name for name in names if name not in MODULES]:
         print(f"no benchmark {unknown[0]}; there are: {', '.join(MODULES)}", file=sys.stderr)
@@ -32,7 +32,7 @@ def main(names: list[str]) -> int:
 
 
 def _holds(name: str) -> bool:
-    """Run one benchmark. If it fails, the others still run."""
+    """Run one benchmark, and return True if it keeps its limits. Errors are caught, so that the others still run."""
     print(name, flush=True)
     holds, began = True, time.monotonic()
     try:

@@ -35,7 +35,6 @@ AIM = 1.5
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
         (start, decision), (old_start, old_decision) = [_costs(federation, count) for count in (YOUNG, OLD)]
     for name, young, old in (("a start", start, old_start), ("a decision", decision, old_decision)):

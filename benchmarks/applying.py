@@ -1,4 +1,4 @@
-"""`zenmesh task apply` of many changed files, beside `git apply` of the same change in a copy of the repository.
+"""Compares `zenmesh task apply` of many changed files with `git apply` of the same change in a copy.
 
 Both are whole commands. zenmesh also fetches the files from its node, and writes the journal that `--undo` needs.
 """
@@ -23,13 +23,12 @@ from zenmesh import Client
 
 COUNT = 20_000
 ROUNDS = 3  # the median counts
-LIMIT = 4  # times `git apply`
+LIMIT = 4  # the highest allowed ratio to `git apply`
 
 _EDIT_ALL = "for file in part*/*/*.py; do echo changed >> $file; done"
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     pool = {"type": "editor", "command": ["sh", "-c", _EDIT_ALL]}
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
         (home,) = federation.form("alpha", agents={"alpha": pool})

@@ -47,7 +47,7 @@ class Who(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One message from each sender to each receiver, which goes on once it has a quorum, or the only sender's."""
+    """Each sender sends a message to each receiver. A receiver waits for a quorum, or for the only sender."""
 
     by: Who
     to: Who
@@ -106,7 +106,7 @@ def _tell(process: subprocess.Popen[str], line: str) -> None:
 
 
 class _Node:
-    """One process: it sends what its step says as soon as the step before is over."""
+    """One process. It sends each step's messages as soon as it has completed the previous step."""
 
     def __init__(self, nodes: int, me: int, steps: tuple[Step, ...], file: int) -> None:
         self._nodes = nodes

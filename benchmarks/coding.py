@@ -48,7 +48,6 @@ for _ in range(int(sys.argv[2])):
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     with tempfile.TemporaryDirectory() as directory:
         yield from _first_token(Path(directory))
         try:

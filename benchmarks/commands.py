@@ -19,7 +19,6 @@ IMPORTS = [sys.executable, "-c", "import typer, rich"]
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     with tempfile.TemporaryDirectory() as home:
         commands = {
             "zenmesh version": [*ZENMESH, "version"],

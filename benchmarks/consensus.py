@@ -24,16 +24,15 @@ from consensus.bft.replica_state import ReplicaConfig
 from tests.support.processes import Federation, Home
 
 SIZES = {4: 200, 7: 100, 10: 60}  # nodes, decisions
-BESIDE = 4  # nodes of the federation that stands beside etcd
-OPEN, THROUGH = 16, 160  # decisions under way at once, and in all
+BESIDE = 4  # the size of the federation that is compared with etcd
+OPEN, THROUGH = 16, 160  # concurrent decisions, and the total, in the throughput test
 WARM_UP = 10
 BARE_ROUNDS = 100
-AIM, LIMIT = 2, 4  # times the bare messages
+AIM, LIMIT = 2, 4  # ratios to the time of the bare messages
 AIM_OF_ETCD, LIMIT_OF_ETCD = 6, 16
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     for size, decisions in SIZES.items():
         with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
             homes = federation.govern(*(f"n{number}" for number in range(size)), default="approve")
@@ -54,7 +53,7 @@ def decide(home: Home, target: str) -> None:
 
 
 def _latencies(homes: Sequence[Home], decisions: int) -> tuple[list[float], float]:
-    """Seconds of each decision, and CPU seconds of a node for one."""
+    """Return the seconds that each decision took, and the mean CPU seconds per node and decision."""
     leader = homes[0].status()["consensus"]["leader"]
     asker = next(home for home in homes if home.name != leader)
     for number in range(WARM_UP):

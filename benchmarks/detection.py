@@ -29,7 +29,6 @@ STEADY_S = 10.0  # before a kill, so that everyone has probed everyone
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     ours = _ours()
     worst = max(ours)
     yield Figure(

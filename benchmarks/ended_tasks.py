@@ -25,7 +25,6 @@ MAX_RSS = 100_000_000
 
 
 def run(most: int = MANY) -> Iterator[Figure]:
-    """All figures of this module."""
     pool = {"type": "echo", "mode": "lines", "command": [sys.executable, "-c", ECHO, "0"], "count": 2}
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
         home, _ = federation.form("alpha", "beta", agents={"beta": pool})

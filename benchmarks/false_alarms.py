@@ -29,7 +29,6 @@ SEED = 1
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
         homes = federation.govern(*(f"n{number}" for number in range(NODES)), default="approve")
         before = [told(home) for home in homes]

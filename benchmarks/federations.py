@@ -18,7 +18,7 @@ MAX_CPU = 0.05
 
 
 def _write_latency(homes: list[Home]) -> Iterator[Figure]:
-    """From the moment a write is asked for to the moment another node shows it, by its control socket."""
+    """Measure the time from a write request until another node returns the value on its control socket."""
     writer, reader = homes[0], homes[1]
     floor = []
     for _ in range(200):
@@ -73,7 +73,7 @@ def cpu_seconds(pid: int) -> float:
 
 
 def _convergence(directory: Path) -> Iterator[Figure]:
-    """Ten nodes, each writing at once; until all show one state root."""
+    """Let ten nodes write at once, and measure the time until all show the same state root."""
     with Federation(directory) as federation:
         homes = federation.form(*(f"node{number}" for number in range(10)))
         start = time.perf_counter()
@@ -88,7 +88,6 @@ def _convergence(directory: Path) -> Iterator[Figure]:
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     with tempfile.TemporaryDirectory() as directory:
         with Federation(Path(directory)) as federation:
             start = time.perf_counter()

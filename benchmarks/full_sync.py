@@ -1,4 +1,4 @@
-"""Anti-entropy: a full sync of 10 MB to an empty node over real libp2p, and what few differences cost.
+"""Anti-entropy: a full sync of 10 MB to an empty node over real libp2p, and the cost of a few differences.
 
 The baseline streams the same bytes raw over the same kind of lane in the same run.
 """
@@ -70,7 +70,7 @@ async def _linked(networks: tuple[Libp2pNetwork, Libp2pNetwork]) -> None:
 
 async def _raw(networks: tuple[Libp2pNetwork, Libp2pNetwork], size: int) -> float:
     sender, receiver = networks
-    # Each message is another one: repeated ones would be compressed away where they share a frame.
+    # All messages differ, because identical ones in one frame would be compressed away.
     messages = [pack_message(MessageType.SYNC_BATCHES, os.urandom(CHUNK)) for _ in range(size // CHUNK)]
     start = time.perf_counter()
     for message in messages:
@@ -159,7 +159,6 @@ def _exchange(one: Replica, other: Replica) -> int:
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     yield trio.run(_measure, 10_000, 1000, 2.5, True)
     yield trio.run(_measure, 50_000, 200, 5.0, False)
     yield _few_differences()

@@ -3,7 +3,7 @@
     ZENMESH_BENCH_SIZES=25,50,100 python -m benchmarks growth
 
 The nodes are real and all vote. The network is simulated, so the counts are the same on every machine. Each count is
-the mean of the nodes that ran all the time, from the fault until all have settled, less what they do at rest.
+the mean of the nodes that ran all the time, from the fault until all have settled, minus their idle rate.
 """
 
 from __future__ import annotations
@@ -81,7 +81,6 @@ class CountingWorld(World):
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     for size in SIZES:
         with rare_collections():
             yield from _figures(size)

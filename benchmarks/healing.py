@@ -27,7 +27,6 @@ AIM_S = 3.0
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     lack = netns.missing()
     for version in ANYWHERE:
         name = f"equal after {PARTITION_S:g} s of partition, IPv{version}"

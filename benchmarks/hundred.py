@@ -2,8 +2,8 @@
 
     ZENMESH_BENCH_NODES=40 python -m benchmarks hundred
 
-All nodes vote. They are forks, which start faster. The first one is not, and gives the memory. The federation stops
-growing when `GROW_S` is used up, and the figures name the size that it reached.
+All nodes vote. They are forks, which start faster. Memory is measured on the first node, which is no fork. The
+federation stops growing when `GROW_S` is used up, and the figures name the size that it reached.
 """
 
 from __future__ import annotations
@@ -29,7 +29,6 @@ SETTLE_S = 600
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory), forked) as federation:
         found(federation)
         homes, deadline, base = federation.homes, time.monotonic() + GROW_S, None
@@ -43,7 +42,7 @@ def run() -> Iterator[Figure]:
 
 
 def _hang(homes: list[Home]) -> Figure:
-    """A process that hangs keeps its connections open, so only the few that probe it can notice."""
+    """Pause a node, and time its detection. Its connections stay open, so only the few that probe it can notice."""
     first, victim, began = homes[0], homes[-1], time.monotonic()
     victim.pause()
     first.wait_until(lambda status: "failed" in (row["health"]["state"] for row in status["members"]), "a failure")

@@ -1,4 +1,4 @@
-"""What an idle node costs among 3 and among 10 real nodes. `benchmarks.hundred` goes on from there."""
+"""Measures the cost of an idle node among 3 and among 10 real nodes. `benchmarks.hundred` measures more nodes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,6 @@ TOGETHER = 2  # nodes that join at once: new links are costly, and all nodes sha
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory), forked) as federation:
         found(federation)
         base = None
@@ -39,7 +38,7 @@ def found(federation: Federation) -> None:
 
 
 def at_rest(homes: list[Home], base: dict[str, float] | None) -> Generator[Figure, None, dict[str, float]]:
-    """Measure idle nodes beside the rates of a smaller federation, and return the first rates."""
+    """Yield the costs of idle nodes as ratios to `base`. Return `base`, or these rates if it is None."""
     time.sleep(SETTLE_S)
     rates = _rates(homes)
     base = base or rates

@@ -21,7 +21,7 @@ AGENTS, BORROWERS, AT_ONCE = 10, 2, 1000
 FLOOD, NAP_S, POOL = 150, 0.2, 2  # tasks, how long each takes, agents of each of three swarms
 MAX_SPLIT = 1.2
 
-# Answers each task at once, with the number that it was given; after a nap, if there is one.
+# An agent that sleeps for the seconds in its argument, then returns the task's input.
 ECHO = """
 import json, sys, time
 print(json.dumps({"op": "ready", "type": "echo"}), flush=True)
@@ -34,7 +34,6 @@ for line in sys.stdin:
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     bare = stream_trips(200)
     pool = {"type": "echo", "mode": "lines", "command": [sys.executable, "-c", ECHO, "0"], "count": AGENTS}
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
@@ -52,7 +51,7 @@ def run() -> Iterator[Figure]:
 
 
 def _flood() -> Iterator[Figure]:
-    """One swarm has ten times more work than its own agents do meanwhile; the others take their part."""
+    """Submit many tasks at one swarm, and measure how well the agents of all three swarms share them."""
     pool = {"type": "echo", "mode": "lines", "command": [sys.executable, "-c", ECHO, str(NAP_S)], "count": POOL}
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
         names = ("alpha", "beta", "gamma")
@@ -92,7 +91,7 @@ def _one_after_another(home: Home) -> list[float]:
 
 
 def _all_at_once(homes: list[Home]) -> Iterator[Figure]:
-    """A thousand tasks of two swarms for the ten agents of a third."""
+    """Measure the rate of a thousand tasks that two swarms submit to the ten agents of a third."""
     start = time.perf_counter()
     with ThreadPoolExecutor(32) as pool:
         list(pool.map(lambda number: _work(homes[number % len(homes)], number), range(AT_ONCE)))

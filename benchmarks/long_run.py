@@ -33,7 +33,7 @@ from tests.support.scripted_model import ScriptedModel
 
 DURATION_S = float(os.environ.get("ZENMESH_LONG_RUN_S", "120"))
 ROUND_S = float(os.environ.get("ZENMESH_LONG_RUN_ROUND_S", "5"))
-BATCH, SINGLES, STEPS, WRITES = 90, 10, 3, 30  # in each round, beside one move and one turn
+BATCH, SINGLES, STEPS, WRITES = 90, 10, 3, 30  # per round; each round also has one move and one turn
 FILES, TURNS = 200, 4  # of the repository, and of a conversation
 MOVED_BYTES = 100_000
 MAX_GROWTH = 10_000_000
@@ -48,7 +48,6 @@ head -c 10000 /dev/urandom | base64 | tee part0/written >> "$ZENMESH_STATE/histo
 
 
 def run(duration_s: float = DURATION_S) -> Iterator[Figure]:
-    """All figures of this module."""
     with (
         tempfile.TemporaryDirectory() as directory,
         ScriptedModel(KEY) as model,
@@ -143,7 +142,7 @@ class _Load:
         return ", ".join(f"{count:,} {name}" for name, count in self.done.items())
 
     def round(self) -> Iterator[Figure]:
-        """Count what was done. On a busy machine a step may time out: report that, and go on."""
+        """Run one round, and count its work in `done`. A failed step is only reported: the machine may be busy."""
         self.done["rounds"] += 1
         for step in (self._tasks, self._turns, self._plans, self._writes, self._moves):
             name = step.__name__.lstrip("_")

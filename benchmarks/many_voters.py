@@ -52,7 +52,6 @@ class Counter:
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     with rare_collections():
         for swarms, decisions in SIZES.items():
             yield from _decisions(swarms, decisions)

@@ -24,7 +24,6 @@ AIM_S = 3.0
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     lack = netns.missing()
     if lack is not None:
         yield Figure(name="two members meet by mDNS", value="not measured", aim=lack)

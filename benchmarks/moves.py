@@ -1,6 +1,6 @@
 """The pause of an agent that moves between real nodes, with a standby process at its destination.
 
-The agent says so itself: it writes the time into a file at every step, and its next process looks there first.
+The agent measures the pause: it writes the time into a file at every step, and its next process reads that file.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from tests.support.processes import Federation, Home
 from wire.types import MIB
 
 MOVES = 10
-LOAD_S = 1.0  # that a process needs before it is ready
+LOAD_S = 1.0  # the time that a process needs until it is ready
 FILES = 10 * MIB
 MAX_PAUSE_S = 0.3
 
-# Writes a large file once, then the time at every step, until it has to end.
+# An agent that writes a large file once, then the time at every step, until it is told to stop.
 AGENT = """
 import json, os, select, sys, time
 load, size = float(sys.argv[1]), int(sys.argv[2])
@@ -45,7 +45,6 @@ for line in sys.stdin:
 
 
 def run() -> Iterator[Figure]:
-    """The only figure of this module."""
     command = [sys.executable, "-c", AGENT, str(LOAD_S), str(FILES)]
     pool = {"type": "worker", "mode": "lines", "command": command, "standby": 1}
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
@@ -66,7 +65,7 @@ def _free(borrower: Home) -> int:
 
 
 def move(borrower: Home, lenders: list[Home]) -> float:
-    """Have an agent move in the middle of its work; seconds from its last step here to the first one there."""
+    """Move a working agent. Return the seconds from its last step at the source to its first at the destination."""
     borrower.wait_until(lambda _: _free(borrower) == len(lenders), "agents are free")
     task = borrower.call("task/submit", {"type": "worker"})["id"]
     borrower.wait_until(lambda _: borrower.call("task/show", {"task": task})["progress"] == 1, "its standby is ready")

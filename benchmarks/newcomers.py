@@ -1,7 +1,7 @@
 """The time for a newcomer on a slow line to catch up, relative to the transfer time of the bytes that it needs.
 
-The members have logs of 2.7 MB and wrote everything three times. The world is simulated, so the time is virtual: what
-counts is how often something comes twice, and how long the line is idle.
+The members have logs of 2.7 MB and wrote everything three times. The world is simulated, so the time is virtual: it
+shows how much data is sent twice, and how long the line is idle.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ AIM = 1.5
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     yield _figure("3 members", 3)
     yield _figure("6 members, one killed, all write", 6, busy=True)
 

@@ -1,4 +1,4 @@
-"""The measurement of `task_queues`, and the program that takes it of Celery, Dask or Ray.
+"""The measurement that `task_queues` uses, and a program that runs it on Celery, Dask or Ray.
 
 Only `task_queues` starts this program: in a scratch directory, and in namespaces that have no network but loopback
 and that end all its processes.

@@ -17,11 +17,10 @@ STEPS = 1000
 AGENTS = 2
 MAX_BESIDE_MAP = 2
 MAX_TENFOLD = 12
-NOISE = 1.5  # times the aim is the limit
+NOISE = 1.5  # each limit is its aim times this factor
 
 
 def run(steps: int = STEPS) -> Iterator[Figure]:
-    """All figures of this module."""
     pool = {"type": "echo", "mode": "lines", "command": [sys.executable, "-c", ECHO, "0"], "count": AGENTS}
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
         alpha, _ = federation.form("alpha", "beta", agents={"beta": pool})

@@ -39,7 +39,6 @@ Pair = tuple[Home, Home]
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     with tempfile.TemporaryDirectory() as scratch, RelayProcess(Path(scratch, "relay")) as relay:
         place = Path(scratch)
         relay.start()
@@ -103,7 +102,7 @@ def _timed(borrower: Home, prompt: str, *options: object) -> float:
 
 
 async def _idle(relay: RelayProcess) -> Figure:
-    """As many nodes as links, in a ring."""
+    """Measure the relay's memory with `IDLE` nodes that are linked through it in a ring."""
     async with contextlib.AsyncExitStack() as stack:
         stations, way = [], through(relay.address.peer)
         for seed in range(IDLE):

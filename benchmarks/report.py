@@ -10,8 +10,8 @@ from dataclasses import dataclass
 class Figure:
     """One measurement. `ratio` is to a baseline of the same run.
 
-    An `aim` is only printed. A `limit` is the ratio of today with room for noise, and a ratio above it fails the run.
-    So does `broken`, which names any other limit that was passed.
+    An `aim` is only printed. A `limit` is the current ratio plus a margin for noise, and a ratio above it fails the
+    run. So does `broken`, which names any other limit that was exceeded.
     """
 
     name: str
@@ -23,7 +23,7 @@ class Figure:
 
     @property
     def failure(self) -> str:
-        """The limit that was passed; empty if all hold."""
+        """Describe the limit that was exceeded; empty if there is none."""
         return self.broken or (over(self.ratio, self.limit, "×") if self.ratio and self.limit else "")
 
     def __str__(self) -> str:

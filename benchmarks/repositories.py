@@ -34,7 +34,6 @@ PAUSE_S = 3.0  # between turns, as a person reads the answer
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     pool = {"type": "editor", "command": ["sh", "-c", "echo more >> README"]}
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
         home, lender = federation.form("alpha", "beta", agents={"beta": pool})

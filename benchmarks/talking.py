@@ -58,7 +58,7 @@ class _Turn:
         return step
 
     def show(self, what: str) -> None:
-        """The person sees the "tool" call or the "answer"."""
+        """Record when the user first saw `what`: the "tool" call or the "answer"."""
         self._shown.setdefault(what, time.perf_counter())
 
     @property
@@ -102,7 +102,6 @@ class _Editor:
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     try:
         npm.node_directory()
     except AssertionError as missing:

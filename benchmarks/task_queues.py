@@ -31,7 +31,6 @@ PATIENCE_S = 300
 
 
 def run(batch: int = BATCH) -> Iterator[Figure]:
-    """All figures of this module."""
     ours = _zenmesh(batch)
     yield Figure(name="one task, p50", value=milliseconds(ours.one_s), aim="1.2 × Celery")
     yield Figure(name=f"a batch of {batch:,}", value=f"{batch / ours.batch_s:.0f} tasks/s", aim="faster than Ray")

@@ -39,7 +39,6 @@ NEAR, FAR = 1, 2  # seeds
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     with tempfile.TemporaryDirectory() as scratch:
         place = Path(scratch)
         yield _against_bare(place, "incompressible", random_file, "≤ 1.5 ×")
@@ -65,7 +64,7 @@ def text_file(path: Path, size: int) -> None:
 
 @contextmanager
 def _far(directory: Path) -> Iterator[tuple[subprocess.Popen[str], str, str, bytes]]:
-    """The other process, the addresses of its node and of its bare host, and the root of what it serves."""
+    """Start the serving process. Yield it, the addresses of its node and its bare host, and the directory's root."""
     command = [sys.executable, "-m", "benchmarks.transfers", str(directory)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as far:
         assert far.stdout is not None, "its output is a pipe"
@@ -148,7 +147,7 @@ async def _timed(directory: Path) -> tuple[float, float]:
 
 
 async def _appended(place: Path) -> Figure:
-    """1 MiB more at the end of 100 MiB that the other side has."""
+    """Append 1 MiB to a file of 100 MiB that the receiver has, and measure the bytes that are sent."""
     directory = place / "incompressible"
     with (directory / "tree" / "data").open("ab") as file:
         file.write(os.urandom(MIB))

@@ -1,8 +1,8 @@
 """The time until a write is readable elsewhere: beside a bare round trip, and while its writer is attacked.
 
 The attacker has a core of its own; the nodes and this process share the others, in quiet and under attack alike. Each
-write comes after a pause, so that it leaves at once: what is measured is the way, not the 100 ms that writes wait for
-one another under load.
+write comes after a pause, so that it leaves at once: the figure is the delivery time, without the 100 ms that
+batching adds under load.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from benchmarks import bare_echo
 from benchmarks.report import Figure, milliseconds, percentile
 from tests.support.processes import Federation, Home
 
-# The heaviest of them; True: with a member's keys.
+# The attacks that cause the most load. True if the attacker has a member's keys.
 ATTACKS = {"flood": True, "gossip-flood": True, "stranger-flood": False, "connections": False}
 WRITES = 200
 PAUSE_S = 0.15
@@ -82,7 +82,6 @@ def _against_bare(quiet: list[float], bare: bare_echo.RoundTrips) -> Iterator[Fi
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     everywhere = os.sched_getaffinity(0)
     hostile, honest = _cores()
     if hostile == honest:

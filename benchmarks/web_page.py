@@ -64,7 +64,7 @@ class _Viewed:
         self._requests = itertools.count(10**9)
 
     async def execute(self, operation: Operation) -> Outcome:
-        """Only this node runs meanwhile, so the API thread's time is the node's."""
+        """Execute an operation. No other node runs meanwhile, so the thread's CPU time is this node's."""
         self.clock = time.pthread_getcpuclockid(threading.get_ident())
         request = next(self._requests)
         self.world.deliver(self.host, Command(request_id=request, operation=operation))
@@ -81,7 +81,6 @@ class _Viewed:
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     small, large = _measure(3, 100), _measure(MEMBERS, TASKS)
     for view, cost in large.items():
         yield Figure(
@@ -120,7 +119,7 @@ def _measure(members: int, tasks: int) -> dict[str, Cost]:
 
 
 def _federation(members: int, tasks: int) -> _Viewed:
-    """Three swarms do the tasks, then the others join."""
+    """Form a federation of three swarms, run the tasks there, and then let the other members join."""
     names = [f"swarm-{number}" for number in range(members)]
     sim = SimFederation(*names)
     SimulatedAgents(sim, dict.fromkeys(names, (Pool(type="coder", command=("coder",), count=4),)))

@@ -70,7 +70,6 @@ class _Project:
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     pool = {"type": "shell", "command": ["sh"], "closed": True, "runs_code": True, "lend_to": ["bob"]}
     pool["disk_mib"] = 10_240  # as `zenmesh lend` sets it: the lender then measures the files
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:

@@ -3,7 +3,7 @@
 Every node is the real one, so that the figures say two things: how long a scenario takes, and what the protocol costs
 a node. The links of a full mesh grow with the square of the members, and all are made in the first moment.
 
-All times are of the CPU, since one core is what a world takes and others may be at work beside it. Each world but the
+All times are CPU times, because a world uses one core and other programs may run beside it. Each world but the
 first has a budget, and ends when it is used up; the figures say how much virtual time that was.
 """
 
@@ -33,11 +33,10 @@ from wire.rng import Rng
 LIVES = ((10, 60, 60), (100, 60, 60), (1_000, 60, 60))  # swarms, virtual seconds, CPU seconds at most
 TORTURED, TORTURED_S, AIM_S, BUDGET_S = 100, 600, 30, 120
 PARTITIONED, PARTITIONED_S = 40, 300
-_STEP = SECOND // 50  # how often the budget is looked at
+_STEP = SECOND // 50  # the interval between checks of the CPU budget
 
 
 def run() -> Iterator[Figure]:
-    """All figures of this module."""
     with rare_collections():
         yield _partition()
         gc.collect()
