@@ -40,7 +40,7 @@ class _Wrapper(Generic[S]):
 
 
 async def in_thread(work: Callable[[], R]) -> R:
-    """Run code that uses the synchronous client. Cancelling this ends the waits in it."""
+    """Run `work`, which uses the synchronous client, in a thread. Cancellation interrupts the client's waits."""
     gone = threading.Event()
 
     def run() -> R:
@@ -79,7 +79,7 @@ def _iterate(
 
 
 def _close(items: Generator[object]) -> None:
-    with suppress(ValueError):  # it still runs in its abandoned thread, and ends there
+    with suppress(ValueError):  # the generator still runs in its abandoned thread, and stops there
         items.close()
 
 

@@ -37,7 +37,7 @@ class Batch:
         self._warned = False
 
     def run(self, items: Iterable[Fields]) -> Generator[Task]:
-        """Yield the ended task of each item."""
+        """Submit a task for each item, and yield the tasks in order as they end."""
         try:
             for group in self._groups(items):
                 while len(self._pending) + len(group) > AHEAD:
@@ -96,7 +96,7 @@ class Batch:
 
     def _cancel(self) -> None:
         with suppress(ZenmeshError):  # the caller needs the error that ended the batch, not this one
-            for id_ in reversed(self._pending):  # the newest first, or each would start in a freed agent
+            for id_ in reversed(self._pending):  # newest first, or each cancel would let the next task start
                 with suppress(Rejected):
                     self._session.call("task/cancel", {"task": id_})
 

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from zenmesh.files import Preview
 
 _PAGE = 200
-_LOOK_S = 0.2  # between two looks at a move
+_LOOK_S = 0.2  # the polling interval for a move or a drain
 
 
 def _log(warning: str) -> None:
@@ -264,7 +264,7 @@ class Client:
         return self._review("show", id)
 
     def accept_review(self, id: str, *, branch: str | None = None, comment: str | None = None) -> results.Review:
-        """Make a new branch of a change. Your files and your other branches stay as they are."""
+        """Accept a change and put it on a new branch. Your files and your other branches stay as they are."""
         return self._review("accept", id, branch=branch, comment=comment)
 
     def reject_review(self, id: str, *, comment: str | None = None) -> results.Review:
@@ -318,7 +318,7 @@ class Client:
         return list(self._session.retry("migrations")["migrations"])
 
     def cancel_migration(self, id: str) -> results.Move:
-        """Keep the agent here. This is possible until it was handed over."""
+        """Cancel a move, so that the agent stays here. This is possible until the agent was handed over."""
         return cast("results.Move", self.call("migration/cancel", {"move": id}))
 
     def drain(self, *, undo: bool = False, wait: bool = False, timeout: float | None = None) -> results.Drain:

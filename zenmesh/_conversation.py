@@ -125,7 +125,7 @@ class Conversation:
         return work.branch(name, self._directory, source=source, include=include)
 
     def last_work(self) -> Task | None:
-        """Return the last turn that has files. It has the work of all turns that were not applied before it."""
+        """Return the last turn that has files. These include the unapplied work of all earlier turns."""
         if self.task is None:
             return None
         if self.task.refresh().get("works_on"):

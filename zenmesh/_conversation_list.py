@@ -64,7 +64,8 @@ def last_in(session: Session, directory: StrPath | None) -> ConversationInfo:
 def turn_to_continue(session: Session, name: str, directory: StrPath | None, key: str | None = None) -> str:
     """Return the id of the turn that `continues=name` refers to. A repeated `key` gives the same turn again.
 
-    A conversation has the id of its first turn. The id means that turn as long as only failed turns follow it.
+    A conversation has the id of its first turn. That id refers to the first turn while all later turns failed or were
+    cancelled, and otherwise to the last turn.
     """
     last = last_in(session, directory)["last_turn"]["id"] if name == LAST else None
     with suppress(UsageError, Rejected):  # an older node, a task's socket, or a task that is no turn

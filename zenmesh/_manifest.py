@@ -112,9 +112,9 @@ class Checkout(msgspec.Struct, frozen=True, array_like=True):
     """The position of a directory in its git repository."""
 
     prefix: bytes = b""  # from the top of the repository: empty, or with a final slash
-    ignores: tuple[bytes, ...] = ()  # rules from outside: for the top, then for each directory down to this one
-    submodules: tuple[bytes, ...] = ()  # the directories in this one where those rules end
-    submodule_ignores: tuple[bytes, ...] = ()  # for each of them, its own rules from outside
+    ignores: tuple[bytes, ...] = ()  # outside ignore rules, for each level from the top down to this directory
+    submodules: tuple[bytes, ...] = ()  # subdirectories in which `ignores` do not apply
+    submodule_ignores: tuple[bytes, ...] = ()  # the outside ignore rules of each submodule
 
 
 class Root(msgspec.Struct, frozen=True, array_like=True):
@@ -126,19 +126,18 @@ class Root(msgspec.Struct, frozen=True, array_like=True):
     pages: bytes
     extra: Listing = Listing()  # deletions, and links that lead out
     local: Listing = Listing()  # the sender's own versions, where the tree has unapplied changes
-    origin: bytes = b""  # tells equal trees from different places apart
+    origin: bytes = b""  # distinguishes equal trees that come from different directories
     checkout: Checkout | None = None
-    rules: bytes = b""  # tells equal trees that were chosen by different rules apart
-    git: Listing = Listing()  # history and commits (`zenmesh.files.commits`); old nodes neither fetch nor miss it
+    rules: bytes = b""  # distinguishes equal trees that were selected by different rules
+    git: Listing = Listing()  # history and commits (`zenmesh.files.commits`); old nodes ignore this field
 
     @property
     def listings(self) -> tuple[Listing, Listing, Listing]:
-        """The entries that every version reads, then `extra` and `local`."""
+        """Return the main listing, which every version reads, followed by `extra` and `local`."""
         return Listing(self.entries, self.size, self.pages), self.extra, self.local
 
     @property
     def all_listings(self) -> tuple[Listing, ...]:
-        """`listings`, and `git`."""
         return *self.listings, self.git
 
     def page_hashes(self) -> list[bytes]:
@@ -253,7 +252,7 @@ def _check(entry: Entry) -> None:
 def stays_inside(path: bytes, target: bytes) -> bool:
     """Whether a link at `path` with this target cannot lead out of the directory, whatever other links there are.
 
-    It goes up first, by no more than the real directories that it stands in, and then only down.
+    The target may have `..` only at its start, and at most once for each directory above the link.
     """
     if target in (b".", b"") or b"\0" in target:
         return target == b"."

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from zenmesh.files import Branch
     from zenmesh.results import Agents, PlanInfo
 
-LOOK_S = 1  # between two looks at the steps, for `on_change`
+LOOK_S = 1  # the polling interval for `on_change`
 
 
 class Plan:
@@ -62,7 +62,7 @@ class Plan:
     def branches(self, name: str | None = None) -> dict[str, Branch]:
         """Make a branch in each repository whose steps are all done, and return them by directory.
 
-        The branch is called `name`, or as the file says that `run_plan` read, or as the plan.
+        The branch's name is `name`, else the one in the file that `run_plan` read, else the plan's name.
         Your files and your index stay as they are.
         """
         from zenmesh.files import origins

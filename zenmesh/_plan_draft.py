@@ -87,7 +87,7 @@ def _file_in(answer: str) -> str:
 
 
 def _check(path: Path, text: str, agents: Agents) -> None:
-    """Validate a drafted plan. Its agent must not choose which other files are sent, or which plan is replaced."""
+    """Validate a drafted plan. The drafting agent must not choose other files to send, or a plan to replace."""
     file, types = PlanFile(path, text), sorted({str(row["type"]) for row in _rows(agents)})
     for key in tomllib.loads(text).keys() - {"steps", "max_usd"}:
         file.fault((key,), f"{key} is not allowed")

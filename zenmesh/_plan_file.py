@@ -25,7 +25,7 @@ _NAME_RULE = "up to 48 letters, digits, dots, dashes and underscores"
 _KEY = r"""(?:"[^"]*"|'[^']*'|[\w-]+)"""
 _PATH = rf"{_KEY}(?:\s*\.\s*{_KEY})*"
 _LINE = re.compile(rf"\s*(?:\[\[?\s*(?P<table>{_PATH})\s*\]|(?P<key>{_PATH})\s*=)")
-_PASTED = {  # from a web page or a chat
+_PASTED = {  # hints for errors that come from pasting out of a web page or a chat
     r"\A\s*```": "remove the lines with ```",
     "= *[\u201c\u201e\u2018]": "TOML takes only straight quotes",
     "(?m)^\u00a0|\u00a0=|=\u00a0": "it has no-break spaces, and TOML takes only plain ones",
@@ -115,7 +115,7 @@ class PlanFile:
         self.raise_faults()
 
     def fault(self, place: tuple[str, ...], message: str) -> None:
-        """Note a fault at a key of the file, or at the nearest table above it."""
+        """Record an error with the line of the key `place`, or else of the nearest table that contains that key."""
         lines = self._lines or {}
         line = next((lines[place[:end]] for end in range(len(place), 0, -1) if place[:end] in lines), 1)
         self._faults.append((line, f"step {place[1]}: {message}" if len(place) > 1 else message))

@@ -43,7 +43,7 @@ def with_merges(steps: Sequence[Step]) -> list[Step]:
     there are several, a merge comes first. The merge has the agent of the step that it is for.
     """
     result: list[Step] = []
-    above: dict[str, set[str]] = {}  # for each step: all steps with a repository that lead to it
+    above: dict[str, set[str]] = {}  # for each step: its direct and indirect dependencies that have a repository
     repos: dict[str, Path | None] = {}
     fields: dict[str, Mapping[str, Any]] = {}
     merges: dict[frozenset[str], str] = {}
@@ -55,7 +55,7 @@ def with_merges(steps: Sequence[Step]) -> list[Step]:
         above[step.name] = {one for need in step.needs for one in (need, *above[need]) if repos[one]}
 
     def joined(candidates: set[str], like: Step) -> list[str]:
-        """Return the one step that has the changes of all candidates of a repository, if there is any."""
+        """Return the step that has the changes of all candidates in `like`'s repository. Add a merge if needed."""
         own = {name for name in candidates if repos[name] == like.repo}
         newest = frozenset(own - {one for name in own for one in above[name]})
         if len(newest) > 1 and newest not in merges:
@@ -75,7 +75,7 @@ def with_merges(steps: Sequence[Step]) -> list[Step]:
 
 
 def _merge_fields(like: Step, merged: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-    """Return the fields of a merge step. It uses the checks of the merged steps: the next step's may not pass yet."""
+    """Return a merge step's fields. It runs the merged steps' checks, since the next step's check may still fail."""
     fields = {key: value for key, value in like.fields.items() if key not in ("setup", "check", "best_of")}
     for key in ("setup", "check"):
         if named := dict.fromkeys(one[key] for one in merged if key in one):
@@ -87,7 +87,7 @@ def _merge_fields(like: Step, merged: Sequence[Mapping[str, Any]]) -> dict[str, 
 
 
 def with_types(file: PlanFile, agents: Agents, last_run: Sequence[PlanStepInfo] = ()) -> list[Step]:
-    """Give a step that names only a swarm the one type that this swarm offers. Raises UsageError.
+    """Return the steps, filling in each missing type with the only type that its swarm offers. Raises UsageError.
 
     If it offers none or several now, the step keeps the type of the last run: it may be done already.
     """

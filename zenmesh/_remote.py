@@ -39,7 +39,7 @@ class RemoteTransport:
         """
         token = self._current_token()
         answer = self._send(method, target, body, token)
-        if answer.status_code == httpx.codes.UNAUTHORIZED:  # nothing was done; this host may have slept
+        if answer.status_code == httpx.codes.UNAUTHORIZED:  # the token may have expired while this host slept
             answer = self._send(method, target, body, self._current_token(refused=token))
         return answer.status_code, answer.content
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 RECONNECT_S = 60.0
 POLL_S = 20  # how long the node may hold one long poll
-LONG_POLLS = 128  # of one client at once, so that its waits cannot take all connections of the node
+LONG_POLLS = 128  # the most long polls of one client at once, so that it cannot use up the node's connections
 _RETRY_S = 0.2
 _MAX_DIGITS = 4300  # of an integer that Python reads
 _LAST_SECOND_S = 0.05  # the node waits in whole seconds, so the last one is polled at this pace
@@ -84,7 +84,7 @@ class Session:
         return answer
 
     def _reconnecting(self, attempt: Callable[[], T], deadline: Deadline) -> T:
-        """Retry `attempt` while the node is down or busy. Fail at once if it never answered: it may not run."""
+        """Retry `attempt` while the node is down or busy. If the node has never answered, fail at once instead."""
         outage: Deadline | None = None
         while True:
             try:

@@ -250,7 +250,7 @@ def _repository_fields(
 ) -> dict[str, object]:
     from zenmesh.files import add_git, has_history
 
-    if "history" not in session.retry("status").get("features", ()):  # it would not hand git data to a lender
+    if "history" not in session.retry("status").get("features", ()):  # an older node passes on no git data
         if options.get("history"):
             raise UsageError("your node is too old for --history: restart it with this version of zenmesh")
         return {"files": root.hex(), "repo": True, "want_files": True}

@@ -105,7 +105,7 @@ class Task:
 
     @contextmanager
     def _attached(self) -> Iterator[None]:
-        """Send the node heartbeats that say somebody is attached, also while the caller waits for a person."""
+        """Send heartbeats from a thread, so that the task stays attached while the caller waits for a person."""
         gone = threading.Event()
 
         def tell() -> None:
@@ -185,7 +185,7 @@ class Task:
         if "question" not in self.info:
             raise UsageError("your node is too old for this: restart it with this version of zenmesh")
         row = self._session.retry(operation, {"task": self.id, **fields})
-        if row["state"] in ENDED:  # it comes without its result
+        if row["state"] in ENDED:  # the row of an ended task comes without its result
             row = self._session.retry("task/show", {"task": row["id"]})
         turn = self if row["id"] == self.id else Task(self._session, {**row, "warnings": []})
         turn._update(row)
@@ -358,8 +358,8 @@ class Task:
             return bytes.fromhex(info["files"])
         if info["state"] not in ENDED:
             raise UsageError(f"task {short} is still {info['state'].lower()}, and has saved no work yet: wait for it")
-        in_plan_mode = info.get("plan") or (info["state"] == "DONE" and info.get("repo"))  # also the repository's
-        if in_plan_mode and info.get("sent_files"):  # nothing of a turn comes back before its plan is approved
+        in_plan_mode = info.get("plan") or (info["state"] == "DONE" and info.get("repo"))  # a repo may require it
+        if in_plan_mode and info.get("sent_files"):  # a turn returns no changes until its plan is approved
             from zenmesh.files.packer import Packer
 
             return Packer(self._session.chunks()).finish()
@@ -374,7 +374,7 @@ class Task:
         """
         if "first_turn" not in self.info or not self.info.get("conversation"):
             return
-        with suppress(UsageError, Rejected):  # the socket of a task
+        with suppress(UsageError, Rejected):  # a task's socket refuses this operation
             fields = {"conversation": self.id, "after": self.id, "results": False}
             for turn in reversed(self._session.retry("conversation/show", fields)["turns"]):
                 if work_of(turn) == work_of(self.info) and turn["files"] not in (None, self.info["files"]):
@@ -395,7 +395,7 @@ def _path(directory: StrPath | None) -> Path | None:
 
 
 def _value_of(output: bytes) -> Any:
-    """Read a large output as the lender reads a small one: as JSON if it is JSON, else as text."""
+    """Parse a large output as JSON if possible, else as text. The lender does the same with a small output."""
     with suppress(ValueError, RecursionError, UsageError):
         value = json.loads(output.decode())
         encode(value)

@@ -32,7 +32,7 @@ _SETTING = re.compile(
     r"|CMakeLists\.txt|CTest.*\.cmake|meson\.build|Makefile\.am|BUILD(\.bazel)?"
     r"|Rakefile|\.rspec|phpunit\.xml.*|.+\.runsettings|mix\.exs"
 )
-_STARTER = re.compile(  # a word that stands before the program
+_STARTER = re.compile(  # an interpreter or wrapper that precedes the program
     r"(ba|da|z)?sh|source|\.|python[\d.]*|node|tsx|ts-node|deno|bun|ruby|perl|php|lua|Rscript|pwsh"
     r"|env|exec|time|timeout|nice|xvfb-run|uv|poetry|pdm|pipenv|npx|bundle|run|\d+[smh]?"
 )
@@ -70,7 +70,7 @@ def _started_by(check: str) -> frozenset[str]:
 
 
 def commands_in(script: str) -> list[list[str]]:
-    """Return the words of each command of a shell script, from its program on. It looks into `sh -c`, too."""
+    """Split a shell script into commands, including those in `sh -c`. Each list of words starts at the program."""
     lexer = shlex.shlex(script.replace("\\\n", ""), posix=True, punctuation_chars=";&|()\n")
     lexer.whitespace, lexer.whitespace_split, lexer.commenters = " \t\r", True, ""
     commands: list[list[str]] = [[]]

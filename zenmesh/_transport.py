@@ -18,7 +18,7 @@ from zenmesh.errors import Busy, NotRunning
 TIMEOUT_S = 75.0  # longer than the server waits for the node
 MAX_ANSWER = 256 * 1024 * 1024
 _MAX_HEAD = 64 * 1024
-_LOOK_S = 1.0  # of silence, before we check that the node is not suspended
+_LOOK_S = 1.0  # after this long without an answer, check whether the node is suspended
 _FULL_PAUSE_S = 0.05
 _REUSE_S = 1.0  # far below the node's idle timeout, so it never closes a connection during a request
 
@@ -38,7 +38,7 @@ class _Full(Exception):
 
 
 class _Idle(NamedTuple):
-    """A connection between two requests. A forked process must not use its parent's."""
+    """An idle keep-alive connection. A forked process must not reuse its parent's connection."""
 
     sock: socket.socket
     since: float
@@ -87,7 +87,7 @@ class SocketTransport:
     def _exchange(self, request: bytes) -> tuple[int, bytes]:
         sock, keep = self._reuse() or self._connect(), False
         try:
-            with suppress(BrokenPipeError, ConnectionResetError):  # refused early: the answer says why
+            with suppress(BrokenPipeError, ConnectionResetError):  # an early refusal; the answer has the reason
                 sock.sendall(request)
             self._await_answer(sock)
             status, body = _read_answer(sock)

@@ -18,7 +18,7 @@ class Abandoned(BaseException):
 
 
 def pause(seconds: float = 0) -> None:
-    """Sleep. Raises Abandoned as soon as nobody waits for this thread."""
+    """Sleep. Raises Abandoned as soon as this thread's asynchronous caller is cancelled."""
     if abandoned.get(_NEVER).wait(seconds):
         raise Abandoned
 

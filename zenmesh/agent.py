@@ -167,7 +167,7 @@ class _Node:
             self._output.flush()
 
     def listen(self) -> None:
-        """Read the node's messages until it says drain or closes the line."""
+        """Read the node's messages until `drain` arrives or the input closes."""
         task, resumed = None, False
         try:
             for message in map(json.loads, self._input):

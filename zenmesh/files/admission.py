@@ -1,4 +1,4 @@
-"""Enforces rule 2: a result changes only files that were sent, and creates only paths that disk and git lack.
+"""Limits a result: it may change only files that were sent, and create only paths that are new to disk and git.
 
 A diff, an apply and a branch all ask `Admission.refusals`, so they agree.
 """
@@ -74,7 +74,7 @@ class Admission:
         return own
 
     def _in_index(self, new: list[bytes], place: Path, known: git.Known) -> set[bytes]:
-        """Return the new paths that clash with what git has and the disk lacks, as in a sparse checkout."""
+        """Return the new paths that clash with paths that git tracks but the disk lacks, as in a sparse checkout."""
         if not new:
             return set()
         above, fresh = {parent for path in new for parent in parents(path)}, set(new)

@@ -59,7 +59,7 @@ def apply(
             if tree.remove_staging() and earlier is None:
                 tell("warning: the apply of another task was interrupted here. Run it again, or give it --undo")
             before = dict(earlier.edits) if earlier else {}
-            kept = {path: before.pop(path) for path in patch.left_out if path in before}  # taken by --include
+            kept = {path: before.pop(path) for path in patch.left_out if path in before}  # applied by --include
             own = Overlay(tree, Merge(Edits(before, earlier.renames), tree).writes if earlier else {})
             merge = Merge(patch, own, "the agent's" if conflicts else "")
             _settle(merge.conflicts, conflicts, report)
@@ -68,7 +68,7 @@ def apply(
             replaced = earlier.applied if earlier is not None and earlier.applied != applied else None
             if replaced is not None:
                 origins.note_applied(replaced.sent, replaced.result, place, applied=False)
-            if writes or replaced is not None:  # an undo must know which result it takes back
+            if writes or replaced is not None:  # record even an empty change, so that `undo` knows the new result
                 back = kept | {path: Edit(blob, tree.get(path), own.get(path)) for path, blob in wanted.items()}
                 renames = {old: new for new, old in patch.renames.items()}
                 _write(tree, writes, Journal(applied, back, renames), tell, first=earlier is None)
@@ -101,7 +101,7 @@ def undo(directory: Path | None, tell: Tell, *, conflicts: bool = False, task: s
             origins.note_applied(last.applied.sent, last.applied.result, place, applied=False)
             if merge.writes:
                 _note_rules(last.applied.sent, place)
-                # The next run after a kill must write the same, and not merge again.
+                # The journal holds the merged files, so that a rerun after a kill writes them without merging again.
                 rest = {path: Edit(blob, tree.get(path), blob) for path, blob in merge.writes.items()}
                 _write(tree, merge.writes, Journal(last.applied, rest, {}), tell, first=False)
             file.unlink()
@@ -135,7 +135,7 @@ def _write(tree: WorkingTree, writes: Mapping[bytes, Blob | None], back: Journal
     try:
         tree.change(writes)
     except BaseException:
-        if first and not tree.has_staging():  # all is as it was, so `undo` must find the apply before this one
+        if first and not tree.has_staging():  # nothing changed, so `undo` must find the previous apply
             with suppress(OSError):
                 journal.file_of(tree.directory, back.applied.task).unlink()
         raise

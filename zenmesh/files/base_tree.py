@@ -9,7 +9,7 @@ from zenmesh.files.store import Chunks
 
 
 class BaseTree:
-    """Reads the versions of the borrower's files from a sent root: as sent, own and base. Raises ManifestError."""
+    """Reads three versions of each file in a sent root: see `sent`, `own` and `base`. Raises ManifestError."""
 
     def __init__(self, root: bytes, store: Chunks) -> None:
         self.git = GitData(root, store)

@@ -44,7 +44,7 @@ def send_repository(
     Raises DirectoryError.
     """
     with explained(directory):
-        git.top_of(directory)  # its errors name the directory as the user did
+        git.top_of(directory)  # called first, so that an error shows the path as the user gave it
         survey = Survey(Path(os.path.realpath(directory)), repo=True)
     return send(survey, survey.rules.joined(Rules(tuple(exclude), tuple(include))), store, tell)
 

@@ -84,7 +84,7 @@ def make_branch(
     source: str | None = None,
     include: Sequence[str] = (),
 ) -> Branch:
-    """Write the branch `name`, or go on with it if it is this conversation's. Raises DirectoryError.
+    """Create the branch `name`, or update it if this conversation made it. Raises DirectoryError.
 
     `subject` is for the commit of what the agent left uncommitted. `source` names another branch of the agent.
     """
@@ -114,7 +114,7 @@ def make_branch(
 
 
 def _reason(conversation: str) -> str:
-    """Return the entry of the reflog that marks a branch as this conversation's, until something else moves it."""
+    """Return the reflog message that marks a branch as this conversation's, until something else moves the branch."""
     return f"zenmesh: conversation {conversation}"
 
 
@@ -149,7 +149,7 @@ class _Builder:
         return [_Made(ids[0], ids[1], tuple(ids[2:]), message) for ids, message in made]
 
     def read_work(self, tell: Tell) -> tuple[GitData, Work]:
-        """Return the agent's commits. If they are unusable there are none, and the last commit has their changes."""
+        """Return the agent's commits. If they are invalid, warn and return none: their changes become one commit."""
         try:
             data = self._tree.latest(self._result)
             work = data.work() or Work()

@@ -40,7 +40,7 @@ class BranchFiles:
         self._submodules = {path for path, mode in tracked.items() if mode == _SUBMODULE}
         self._left_out = set[bytes]()
 
-        def is_dirty(path: bytes) -> bool:  # an old client noted nothing
+        def is_dirty(path: bytes) -> bool:  # the root of an old client has no `record`
             return digest_of(path) in tree.record.dirty if tree.record else path in tracked and bool(tree.base(path))
 
         new = [path for path in tree.base_paths() if path not in tracked and not self._in_submodule(path)]
@@ -65,7 +65,7 @@ class BranchFiles:
         differing: Iterable[bytes],
         include: Sequence[str],
     ) -> Changes:
-        """Return the agent's working tree, at all paths where it may differ from its last commit.
+        """Return the files of the agent's working tree that may differ from the agent's last commit.
 
         Its commits have touched `committed`, and the last one differs from the user's commit at `differing`.
         """

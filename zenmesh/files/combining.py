@@ -76,7 +76,7 @@ def combine(sent: bytes, parts: Sequence[Part], store: Chunks) -> Combined:
         history = _History(sent, store)
         tips = {history.add(part): part.subject for part in parts}
         below = {one for tip in tips for one in history.ancestors(tip) if one != tip}
-        newest = [tip for tip in tips if tip not in below]  # they have the others, with their conflicts resolved
+        newest = [tip for tip in tips if tip not in below]  # each contains its ancestors, with conflicts resolved
         history.mark(newest)
         for tip in newest:
             history.merge(tip, tips[tip])
@@ -84,7 +84,7 @@ def combine(sent: bytes, parts: Sequence[Part], store: Chunks) -> Combined:
 
 
 def safe_edits(earlier: SentTree, result: bytes | None, later: SentTree | None, store: Chunks) -> dict[bytes, Edit]:
-    """Return the edits of a result, without those of files that the later task does not send."""
+    """Return the safe edits of a result, except edits to existing files that the later task does not send."""
     return {
         path: edit
         for path, edit in edits_of(earlier, result, store).items()
@@ -129,14 +129,14 @@ class _History:
         now, wanted = self._at(tip), merge.writes
         rest = {path: wanted.get(path, self._files.get(path)) for path in {*now.writes, *wanted}}
         rest = {path: blob for path, blob in rest.items() if blob != now.get(path)}
-        if rest or merge.conflicts:  # even an empty commit tells whether a later result has seen these conflicts
+        if rest or merge.conflicts:  # an empty commit lets us see if a later result builds on these conflicts
             tip = self._commit((tip,), part.subject, rest)
         if merge.conflicts:
             self._clashes.append((tip, edits, part.subject))
         return tip
 
     def mark(self, tips: Sequence[str]) -> None:
-        """Mark the conflicts of these results with the user's edits."""
+        """Write conflict markers where the results that end at `tips` conflict with the user's edits."""
         for tip, edits, subject in self._clashes:
             if tip in tips:
                 self._settle(edits, self._files, subject)
@@ -170,7 +170,7 @@ class _History:
         return Combined(packer.finish(git=write_files(data, self._store)), conflicts)
 
     def _settle(self, edits: Edits, tree: Overlay | _SentFiles, subject: str) -> Writes:
-        """Return what a merge can commit. The files in conflict get their markers in the working tree."""
+        """Merge `edits` into `tree`, and return the writes to commit. Conflict markers stay uncommitted."""
         merge = Merge(edits, tree)
         if merge.conflicts:
             self._conflicts |= dict.fromkeys(merge.conflicts, f"the changes of '{subject}' are in conflict")
@@ -230,7 +230,7 @@ class _History:
         return name
 
     def ancestors(self, tip: str) -> dict[str, None]:
-        """Return a commit and all that lead to it, the newest first and the base last."""
+        """Return `tip` and its ancestors, the newest first and the base last."""
         commits = Work(tuple(self._commits.values())).leading_to(tip)
         return dict.fromkeys([*(commit.id for commit in reversed(commits)), BASE])
 
@@ -243,7 +243,7 @@ class _History:
 
 
 def pack_writes(packer: Packer, writes: Mapping[bytes, Blob | None], tree: BaseTree) -> None:
-    """Add the writes that differ from the files of `tree`, as a result has them."""
+    """Pack the writes that differ from the files of `tree`, in the format of a result."""
     written = {path: blob for path, blob in writes.items() if blob and blob != tree.sent(path)}
     directories = {parent for path in written for parent in parents(path)}
     entries = [Entry(path, Kind.DIRECTORY) for path in directories] + [

@@ -88,7 +88,7 @@ class CommitPacker:
                 if is_whole:
                     self._sections[key] = listing, names
             record = write_files({SENT: [msgspec.json.encode(Sent(commit))]}, self._store)
-            checkout = Checkout(ignores=(b"".join(map(rule_for, withheld)),))  # so no change of them comes back
+            checkout = Checkout(ignores=(b"".join(map(rule_for, withheld)),))  # so a result cannot change them
             root = packer.finish(origin=origins.name_of(self._top), checkout=checkout, git=record)
             extra = read_root(self._store.get(root)).extra
             self._last = commit, root, [root, *chunks, *self._chunks_of(record), *self._chunks_of(extra)]
@@ -160,7 +160,7 @@ def _sections(rows: Iterable[Row]) -> Iterator[list[Row]]:
 
 
 def _add(repository: OwnRepository, section: list[Row], packer: Packer) -> bool:
-    """Pack a section. Return False if it has a link that leads out: that belongs to no section."""
+    """Pack a section. Return False if it has a link that points outside, because sections omit such links."""
     is_whole = True
     with tempfile.TemporaryFile() as objects:
         repository.write_objects([row.id for row in section if row.id], objects)

@@ -27,7 +27,7 @@ _NOBODY = {"NAME": "zenmesh", "EMAIL": "zenmesh@localhost"}
 _CONTROL = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ufdd0-\ufdef]")
 _CHECKED_BY_GIT = re.compile(
     r"\.(gitmodules|gitattributes|gitignore|mailmap)|(?=.{8}\Z).{0,6}~[1-9]\d*"
-)  # or on NTFS
+)  # the second alternative matches the short names of NTFS
 _MAX_ATTRIBUTE_LINE = 2047
 
 
@@ -140,7 +140,7 @@ def plain_message(message: bytes) -> str:
 
 
 def subject_of(request: str) -> str:
-    """Return the first line of a commit's message, made of a request."""
+    """Return a commit subject: the first line of `request`, shortened if necessary."""
     line = plain_message(request.encode(errors="replace") or b"Add the agent's changes").partition("\n")[0]
     return line if len(line) <= _SUBJECT else line[: _SUBJECT - 3].rsplit(" ", 1)[0] + "..."
 

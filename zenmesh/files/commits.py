@@ -78,8 +78,8 @@ class Commit(msgspec.Struct, frozen=True):
     committer: Name
     message: Latin1
     changes: tuple[Version, ...]
-    submodules: tuple[tuple[Name, Id], ...] = ()  # that it adds or moves; the borrower takes none of these
-    alone: bool = False  # `changes` start from nothing: these are the untracked files of a stash
+    submodules: tuple[tuple[Name, Id], ...] = ()  # submodules that the commit adds or moves; the borrower drops them
+    alone: bool = False  # True for the untracked files of a stash: `changes` start from an empty tree
 
 
 class Worktree(msgspec.Struct, frozen=True):
@@ -131,7 +131,7 @@ class Sent(msgspec.Struct, frozen=True):
     """The position of the sent files in the borrower's repository."""
 
     head: str = ""  # the borrower's commit; empty before the first
-    branch: str = "refs/heads/main"  # that the agent starts on; empty for a detached HEAD
+    branch: str = "refs/heads/main"  # the branch that the agent starts on; empty for a detached HEAD
     dirty: frozenset[str] = frozenset()  # `digest_of` each tracked path where the base may differ from `head`
     base: tuple[Version, ...] = ()  # where the base differs from the files of this root
     history: History | None = None

@@ -1,4 +1,4 @@
-"""A tree that was sent, together with the directory that it stands for and the rules of its conversation."""
+"""Pairs a sent tree with its local directory and with the rules of its conversation."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class Conversation:
     """Opens the tree `sent` for a diff, an apply or the next turn. Raises DirectoryError, ManifestError and OSError.
 
     `directory` may be anywhere in a repository. By default it is where `sent` came from. If that is gone and not
-    `required`, `survey` is None. With `note`, the rules of today stay in force for the conversation.
+    `required`, `survey` is None. With `note`, the current ignore rules are added to the conversation's rules.
     """
 
     def __init__(
@@ -84,13 +84,13 @@ class Conversation:
             self.rules = self.sent.rules().joined(Rules(tuple(origin.exclude if origin else ())))
         if self.survey is not None:
             self.rules = self.rules.joined(self.survey.rules)
-        if note and origin is not None and origin.rules != self.rules:  # a result may soon remove a rule that is new
+        if note and origin is not None and origin.rules != self.rules:  # applying a result may delete a new rule
             origin.rules = self.rules
             origins.remember(sent, origin)
 
     @property
     def place(self) -> Path:
-        """The directory that stands for the sent tree now."""
+        """The local directory that corresponds to the sent tree now."""
         assert self.survey is not None
         return self.survey.place
 
@@ -101,7 +101,7 @@ class Conversation:
 
 
 def place_of(checkout: Checkout | None, directory: Path | None, origin: origins.Origin | None) -> Path:
-    """Return the directory that stands for a sent tree now. Raises DirectoryError and OSError."""
+    """Return the local directory that corresponds to a sent tree now. Raises DirectoryError and OSError."""
     if directory is None or (origin is not None and os.path.realpath(directory) == origin.directory):
         if origin is None:
             raise DirectoryError("the task's directory was sent by another user or machine: name it with --repo")
@@ -114,7 +114,7 @@ def place_of(checkout: Checkout | None, directory: Path | None, origin: origins.
     if checkout is not None:
         directory = git.top_of(directory)
         with explained(directory), opened(directory) as top, parent_of(top, checkout.prefix + b"file"):
-            directory /= os.fsdecode(checkout.prefix.rpartition(b"/")[0])  # it exists, and no link leads there
+            directory /= os.fsdecode(checkout.prefix.rpartition(b"/")[0])  # `parent_of` has checked this path
     place = Path(os.path.realpath(directory))
     if in_git(os.fsencode(place)):
         raise DirectoryError(f"{directory} lies in a .git")

@@ -21,7 +21,7 @@ READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
 DIRECTORY = READ | os.O_DIRECTORY
 CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
 UNREADABLE = "may not be read"
-REPLACED = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENXIO, errno.EINVAL)  # since it was listed
+REPLACED = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENXIO, errno.EINVAL)  # the file changed after listing
 
 
 @dataclass(slots=True)
@@ -179,7 +179,7 @@ def disk_usage(directory: Path) -> int:
 def _bottom_up(top: Path, *, unlock: bool) -> Iterator[tuple[int, bytes, os.stat_result]]:
     """Yield every name with its open parent, a directory after its contents. `unlock` makes directories writable.
 
-    Any depth needs two descriptors: the way back is `..`, checked to be the directory that we came from.
+    Two descriptors suffice at any depth, because the walk goes up through `..` and verifies that it is the parent.
     """
     rights = 0o700 if unlock else 0o500
     here = _enter(None, os.fsencode(top), os.lstat(top), rights)

@@ -17,7 +17,7 @@ from zenmesh.files.errors import DirectoryError, Report, Tell, explained
 from zenmesh.files.memo import remembered
 from zenmesh.files.paths import MAX_LINKS, parents
 
-# A hook that calls zenmesh has these set for its own repository.
+# Git sets these variables for hooks. If a hook calls zenmesh, they would select the hook's repository.
 _OF_A_HOOK = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_COMMON_DIR", "GIT_OBJECT_DIRECTORY", "GIT_PREFIX")
 _CAREFUL = ("--no-optional-locks", "-c", "core.fsmonitor=", "-c", "safe.bareRepository=explicit")
 
@@ -141,10 +141,10 @@ def ignored_in(directory: Path) -> tuple[list[bytes], list[bytes]]:
     """Return the tracked files that an ignore rule matches, and the ignored files and whole directories."""
     top, prefix = top_of(directory), os.fsencode(_line(directory, "rev-parse", "--show-prefix"))
     options = "-z", "-t", "--cached", "--others", "--ignored", "--exclude-standard", "--directory"
-    rows = names(run(top, "ls-files", *options).stdout)  # inside of an ignored directory, git fails at this
+    rows = names(run(top, "ls-files", *options).stdout)  # run at the top: git fails in an ignored directory
     rows = [row[:2] + row[2 + len(prefix) :] for row in rows if row.startswith(prefix, 2)]
     others = [row[2:].rstrip(b"/") for row in rows if row.startswith(b"? ")]
-    above = {b"", *(parent for path in others for parent in parents(path))}  # listed if they hold nothing else
+    above = {b"", *(parent for path in others for parent in parents(path))}  # git lists some parents as well
     return [row[2:] for row in rows if not row.startswith(b"? ")], [path for path in others if path not in above]
 
 
@@ -187,7 +187,7 @@ def _line(directory: Path, *arguments: str) -> str:
 
 
 def _has_link_in(top: Path, file: Path) -> bool:
-    """Return True if a link that lies in the working tree `top` is on the way to `file`."""
+    """Return True if resolving `file` passes through a symbolic link inside the working tree `top`."""
     for _ in range(MAX_LINKS):
         if (link := next((one for one in reversed((file, *file.parents)) if one.is_symlink()), None)) is None:
             return False

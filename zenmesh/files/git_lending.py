@@ -55,7 +55,7 @@ def stamp_of_refs(directory: Path) -> int | None:
     stamps = []
     with suppress(OSError), opened(directory) as top, opened(b".git", top) as inner:
         for found in walk(inner):
-            if found.path == b"worktrees":  # their files change without a ref
+            if found.path == b"worktrees":  # a worktree's files can change while no ref does
                 return None
             found.enter = found.path.partition(b"/")[0] in _OF_REFS
             if found.enter and not found.is_directory:

@@ -18,14 +18,14 @@ class GitRules:
     """Git's rules at one moment. `tracked` starts at the sent directory, the other paths at the repository's top."""
 
     prefix: str  # of the sent directory
-    texts: tuple[tuple[str, str], ...]  # the rules of each directory, which is empty or has a final slash
-    submodules: tuple[str, ...] = ()  # the rules above them end there
+    texts: tuple[tuple[str, str], ...]  # (directory, its rules); a directory is "" or ends with a slash
+    submodules: tuple[str, ...] = ()  # the rules of parent directories do not apply inside these
     tracked: tuple[str, ...] = ()  # a rule matches these files, but git tracks them
     ignore_case: bool = False
 
     @staticmethod
     def of(checkout: Checkout, texts: Iterable[tuple[bytes, bytes]], tracked: Iterable[bytes] = ()) -> GitRules:
-        """Return the rules outside of a directory, with `texts` for the directories in it. A later text wins."""
+        """Combine the outside rules in `checkout` with `texts`, the rules of inner directories. A later text wins."""
         parts, joined = checkout.prefix.split(b"/"), defaultdict[bytes, bytes](bytes)
         for depth, text in enumerate(checkout.ignores):
             joined[b"".join(part + b"/" for part in parts[:depth])] += text

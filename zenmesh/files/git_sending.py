@@ -117,7 +117,7 @@ class _NextTurn:
         before = self._old.record
         known = [before.head, *before.history.refs.values()] if before and before.history else []
         paths = paths_in_history(self._place, head, known)
-        # The agent's own versions are no secret: she may have merged a file that it committed under an ignore rule.
+        # Skip contents that the agent has anyway: the user may have merged an ignored file that the agent committed.
         unseen = {path: paths[path] - {_git_id(self._new.sent(path))} for path in self._rules.refused(paths)}
         with suppress(ManifestError):  # `carry` says what is wrong
             data = self._old.latest(self._result)
@@ -160,7 +160,7 @@ class _NextTurn:
                 work, head=record.branch or tip, refs=refs | ({record.branch: tip} if record.branch else {})
             )
         blobs = {one.file: blob for commit in work.commits for one in commit.changes if (blob := data.blob(one))}
-        # Reading them now shows a damaged one, which must not stop the conversation.
+        # `digest` reads each blob now, so that a damaged one is detected here and does not stop the conversation.
         files = {name: blob.pieces() for name, blob in blobs.items() if name.startswith("blob-") and blob.digest}
         return files | {WORK: [msgspec.json.encode(work)]}
 

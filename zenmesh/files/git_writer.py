@@ -180,7 +180,7 @@ def _with_hash(rows: list[bytes]) -> bytes:
 
 
 def _outer_rules(checkout: Checkout) -> Iterator[bytes]:
-    """Yield the ignore rules from outside that mean the same in the new repository."""
+    """Yield the ignore rules from outside the sent directory that keep their meaning in the new repository."""
     depth = checkout.prefix.count(b"/")
     for level, text in enumerate(checkout.ignores):
         yield from (rule for rule in text.splitlines() if level == depth or b"/" not in rule[:-1])

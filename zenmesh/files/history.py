@@ -30,7 +30,7 @@ _USUAL_DEFAULTS = "refs/remotes/origin/main", "refs/remotes/origin/master", "ref
 
 
 class _Layer(msgspec.Struct):
-    tips: list[str]  # it has the objects of these commits that the layers before it lack
+    tips: list[str]  # the layer has the objects of these commits, except those in earlier layers
     shallow: tuple[str, ...]
     listing: Listing
     chunks: bytes  # the hashes of its pages and contents

@@ -56,7 +56,7 @@ class Ignores:
         self._depth = checkout.prefix.count(b"/")
         self._texts = list(enumerate(checkout.ignores[: self._depth + 1]))  # each with the depth of its directory
         self._outer = len(self._texts)
-        self._rules: list[list[_Rule]] = []  # of the first texts; the others are parsed when they are needed
+        self._rules: list[list[_Rule]] = []  # the texts parsed so far; the others are parsed on demand
         self._steps = 0
         self.submodules = dict(zip(checkout.submodules, checkout.submodule_ignores, strict=False))
 
@@ -114,7 +114,7 @@ def _parse(text: bytes) -> Iterator[_Rule]:
 
 
 def _respell(token: re.Match[str]) -> str:
-    """Return what `fnmatch` writes for an escape, a negation or a character class of git."""
+    """Translate an escape, a negation or a character class from git's syntax to that of `fnmatch`."""
     if token[1]:
         return f"[{token[1]}]" if token[1] in "*?[" else token[1]
     return _CLASSES.get(token[2], "") if token[2] else "[!"

@@ -25,7 +25,7 @@ from zenmesh.files.git_writer import PACKS, index_stamp
 from zenmesh.files.paths import parents
 
 _TICK_MS = 25  # the longest wait for the clock of a file system
-_BLOCK = 4096  # bytes that a name may take beyond its contents
+_BLOCK = 4096  # the assumed disk overhead of each entry, in bytes
 
 
 class Item(msgspec.Struct, array_like=True, gc=False):
@@ -35,7 +35,7 @@ class Item(msgspec.Struct, array_like=True, gc=False):
     digest: bytes = b""  # git's id of a file or link; the SHA-1 of a file in `.git`
     stamp: int = 0
     index_stamp: bytes = b""
-    untouched: bool = False  # of a directory: also all that is below it
+    untouched: bool = False  # a directory is untouched only if all its contents are
 
     def note(self, status: os.stat_result) -> None:
         """Record the current status of the item's file."""
@@ -86,7 +86,7 @@ def prune(directory: Path, inventory: Inventory, discard: Callable[[Path], None]
     with explained(directory), opened(directory) as top:
         for found in walk(top):
             known = items.get(found.path)
-            if found.is_directory:  # nothing can be moved out of a read-only one
+            if found.is_directory:  # it must be writable, or no file can be moved out of it
                 stays = found.status.st_mode & stat.S_IRWXU == stat.S_IRWXU and not found.problem
                 stays = stays and (known.entry.kind is Kind.DIRECTORY if known else found.path in above_packs)
                 untouched = stays and known is not None and _is_untouched(known, found)

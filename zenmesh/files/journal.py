@@ -55,7 +55,6 @@ class Journal(Edits):
 
 
 def file_of(place: Path, task: str) -> Path:
-    """Return where the journal of a task is."""
     return _folder(place) / sha256(task.encode()).hexdigest()[:32]
 
 

@@ -14,7 +14,7 @@ from zenmesh.files.store import Chunks, Entries
 
 _IN_SUMMARY = 8  # names
 _MAX_SEARCH = 100_000  # ignored files that are compared with the deleted ones
-_FEW = 100  # among more files, as in `node_modules`, the same name means nothing
+_FEW = 100  # match moved files by name only up to this many files; in `node_modules`, names repeat by chance
 
 
 def summary(paths: Sequence[bytes]) -> str:

@@ -39,7 +39,7 @@ def move_into(source: Path, target: Path, *, replace: bool) -> None:
                 with _unlocked(name, old) as inner_old, _unlocked(name, new) as inner_new:
                     join(inner_old, inner_new, place / os.fsdecode(name), depth + 1)
             elif kinds[1] is None or replace:
-                remove(place / os.fsdecode(name))  # all above it are real directories
+                remove(place / os.fsdecode(name))  # safe by path: no parent is a link
                 _rename(name, old, new)
 
     with opened(source) as old, opened(target) as new:

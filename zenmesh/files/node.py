@@ -8,7 +8,7 @@ from hashlib import sha256
 from zenmesh._manifest import HASH_SIZE, hashes_of
 
 MISSING, PUT, GET = "files/missing", "files/put", "files/get"
-TOGETHER = 32  # chunks that are asked about at once
+TOGETHER = 32  # chunks are buffered up to this number, then one request finds the missing ones
 _QUESTION = 1024 * HASH_SIZE  # bytes of names in one call
 
 Progress = Callable[[int, int], None]  # the bytes done, and the bytes in all
@@ -29,7 +29,7 @@ class NodeChunks:
             self._done, self._total = 0, total()
 
     def put(self, chunk: bytes) -> bytes:
-        """Send the chunk soon, unless the node has it."""
+        """Queue the chunk for upload, and return its hash. It is not sent if the node has it."""
         name = sha256(chunk).digest()
         self._waiting[name] = chunk
         if len(self._waiting) >= TOGETHER:
@@ -48,7 +48,7 @@ class NodeChunks:
         return chunk
 
     def missing(self, names: bytes) -> set[bytes]:
-        """Return those of the concatenated hashes that the node lacks. It keeps the others as if just stored."""
+        """Return those of the concatenated hashes that the node lacks. The node renews the lifetime of the others."""
         questions = (names[at : at + _QUESTION] for at in range(0, len(names), _QUESTION))
         return {name for question in questions for name in hashes_of(self._call(MISSING, question))}
 

@@ -54,7 +54,7 @@ def copy(root: bytes, other: bytes) -> None:
 
 
 def note_applied(sent: bytes, result: bytes, place: Path, *, applied: bool) -> None:
-    """Remember whether `place` has `result`, if `sent` came from there."""
+    """Record whether `result` is applied in `place`. Do nothing unless `sent` came from `place`."""
     if (origin := recall(sent)) is not None and origin.directory == str(place):
         origin.applied = [one for one in origin.applied if one != result.hex()] + [result.hex()] * applied
         remember(sent, origin)

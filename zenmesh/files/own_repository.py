@@ -12,7 +12,7 @@ from zenmesh.files.errors import DirectoryError
 
 
 class OwnRepository:
-    """Runs git on the repository at `top`, and never on one around it. All methods raise DirectoryError."""
+    """Runs git on the repository at `top`, never on an enclosing one. All methods raise DirectoryError."""
 
     def __init__(self, top: Path) -> None:
         inner = top / ".git"

@@ -27,7 +27,7 @@ from zenmesh.files.errors import explained
 from zenmesh.files.store import Caps, Chunks
 
 _ROW = 24  # bytes that the numbers of an entry count for in a page
-_PENDING = 4096  # entries that wait for the end of a shared chunk at most
+_PENDING = 4096  # the most entries that may wait for a shared chunk to end
 
 
 class ListingWriter:
@@ -35,7 +35,7 @@ class ListingWriter:
 
     def __init__(self, store: Chunks) -> None:
         self._store = store
-        self._waiting: list[Entry] = []  # entries after the first whose chunk is not full yet
+        self._waiting: list[Entry] = []  # entries held back until the current shared chunk is stored
         self._shared = bytearray()  # contents of the small files among them
         self._page: list[Entry] = []
         self._page_size = 0

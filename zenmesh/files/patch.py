@@ -24,8 +24,8 @@ from zenmesh.files.store import Chunks, deleted, entries_of
 
 MAX_DIFF = 1 * GIB  # bytes of the old and new files that git compares
 INCLUDE_TAKES_IT = ". `--include PATTERN` takes it"
-_BATCH = 4 * MIB  # the same measure, for one batch when only the start of a diff is wanted
-_MAX_SHOWN = 64 * MIB  # the same, for a diff that the node makes
+_BATCH = 4 * MIB  # bytes of old and new files in one batch, when only the start of a diff is wanted
+_MAX_SHOWN = 64 * MIB  # bytes of old and new files in a diff that the node makes
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,7 +132,7 @@ def diff(
     Raises DirectoryError.
     """
     with Report(tell) as report, explained():
-        # The start of a diff is only for reading. A whole one may go to `git apply`, which can remove a rule.
+        # Save the current rules only for a whole diff: it may go to `git apply`, which can remove a rule.
         conversation = Conversation(sent, store, directory, required=False, note=limit is None)
         patch = Patch(sent, result, store, report, conversation, include)
         name_other_work(result, store, tell)

@@ -14,7 +14,7 @@ STAGING = ".zenmesh-apply"  # a directory at the top, while an apply runs
 MAX_LINKS = 40  # in a row, as the kernel follows them
 LEADS_OUT = "is a link that leads out of the directory"
 
-_INVISIBLE = re.compile(rb"\xe2\x80[\x8c-\x8f\xaa-\xae]|\xe2\x81[\xaa-\xaf]|\xef\xbb\xbf")  # to HFS+
+_INVISIBLE = re.compile(rb"\xe2\x80[\x8c-\x8f\xaa-\xae]|\xe2\x81[\xaa-\xaf]|\xef\xbb\xbf")  # HFS+ ignores these
 _HEAD = re.compile(rb"ref:|refs/|[0-9a-fA-F]{40}")
 _GIT = re.compile(rb"(?:\A|[/\\])(?:\.git|git~1)[. ]*(?:[/\\:]|\Z)", re.IGNORECASE)
 
@@ -26,7 +26,7 @@ def in_git(path: bytes) -> bool:
 
 
 def is_git_head(path: bytes, pieces: Iterable[bytes]) -> bool:
-    """Return True for a HEAD as git writes it. Git takes a directory with one for a `.git`, whatever its name."""
+    """Return True if the file looks like git's HEAD. Git treats any directory with such a file as a `.git`."""
     return file_name(path) == "head" and _HEAD.match(b"".join(islice(pieces, 2))) is not None
 
 
@@ -49,7 +49,7 @@ def safe_target(link: Entry, prefix: bytes = b"") -> bytes:
 
 
 def inner_target(top: bytes, path: bytes, target: bytes) -> bytes:
-    """Return the target of the link `path` below `top` as version 1 spells it. Empty if it may lead out."""
+    """Return the target of the link `path` below `top` in the form of version 1. Empty if it may point outside."""
     if stays_inside(path, plain_target(target)):
         return plain_target(target)
     start = path.split(b"/")[:-1]

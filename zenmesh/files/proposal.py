@@ -39,7 +39,7 @@ class Proposal:
             patch.edits = {path: edit for path, edit in patch.edits.items() if edit.base != edit.result}
 
     def paths(self) -> list[str]:
-        """Return the paths that change, both of each rename."""
+        """Return the changed paths, including the old and the new path of each rename."""
         return list(map(os.fsdecode, self._patch.edits))
 
     def lines(self) -> tuple[int, int]:
@@ -61,7 +61,8 @@ class Proposal:
     def make_branch(self, top: Path, name: str, *, request: str, asker: str, review: str) -> tuple[str, str]:
         """Make the branch `name` in the repository at `top`. Return its name and its commit.
 
-        If a branch has the commit of `review` already, that one is returned. So a crash never leads to two.
+        If a branch has the commit of `review` already, that one is returned. So a retry after a crash makes no second
+        branch.
         """
         repository, mark = OwnRepository(top), f"Zenmesh-Review: {review}"
         if not repository.commit_of(self.commit):
@@ -78,7 +79,7 @@ class Proposal:
             try:
                 writer.ask("update-ref", "-m", f"zenmesh: accepted from {asker}", f"refs/heads/{name}", commit, "")
             except DirectoryError:
-                if made := self._made(repository, tree, mark):  # the git of a killed node has finished meanwhile
+                if made := self._made(repository, tree, mark):  # a git process from before a crash has just made it
                     return made
                 raise
         return name, commit

@@ -1,4 +1,4 @@
-"""Enforces rule 1: a file is sent only if the user's rules allowed it at the first turn, and at every scan since.
+"""Decides which files are sent: only those that the user's rules allowed at the first turn and at every scan since.
 
 A conversation keeps the contents of each set of rules that it has seen, and only ever adds to them. So it does not
 matter what an agent does to an ignore file, or how its change was applied.
@@ -70,7 +70,7 @@ def matcher(patterns: Sequence[str]) -> Callable[[bytes], bool]:
         return lambda path: False
     from pathspec import GitIgnoreSpec  # slow to import, and the node never needs it
 
-    lines = [pattern[1:] if pattern.startswith("./") else pattern for pattern in patterns]  # as a shell completes it
+    lines = [pattern[1:] if pattern.startswith("./") else pattern for pattern in patterns]  # from shell completion
     try:
         spec = GitIgnoreSpec.from_lines(lines, backend="simple")
     except (ValueError, re.error) as error:

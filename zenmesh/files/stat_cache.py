@@ -26,7 +26,7 @@ from zenmesh.files.packer import Packer
 from zenmesh.files.packing import Reader
 from zenmesh.files.store import Chunks
 
-RACY_NS = 2 * 10**9  # a file this young can change again and keep its times: the coarsest clocks tick that slowly
+RACY_NS = 2 * 10**9  # a younger file can change without new timestamps, because some clocks tick only every 2 s
 SECTION_ENTRIES, SECTION_SIZE = 512, 16 * MIB  # a section ends after about this much
 
 

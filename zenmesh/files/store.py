@@ -79,7 +79,7 @@ def page_of(name: bytes, store: Chunks) -> tuple[Entry, ...]:
 
 
 def listed(listing: Listing, store: Chunks) -> Iterator[Entry]:
-    """Yield the entries of a listing, no more than it claims. Raises ManifestError."""
+    """Yield the entries of a listing. Raises ManifestError if their number or size differs from what it declares."""
     count = size = 0
     for entry in (entry for page in hashes_of(listing.pages) for entry in page_of(page, store)):
         count, size = count + 1, size + entry.size

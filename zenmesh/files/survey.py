@@ -72,7 +72,7 @@ class Survey:
         top = self.place.parents[prefix.count(b"/") - 1] if prefix else self.place
         noted = origins.left_out(top)
         held = under(noted, [prefix + path for path in self.known.untracked])
-        if held:  # a noted directory stands for its files, until git tracks one of them
+        if held:  # a recorded directory covers all its files, until git tracks one of them
             whole = {path for path in noted if path.startswith(prefix)}
             whole -= {parent for path in self.known.tracked for parent in parents(prefix + path)}
             held = sorted({min(whole.intersection(parents(path)), default=path) for path in held})

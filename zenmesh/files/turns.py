@@ -68,7 +68,7 @@ def send_next_turn(
         if not edits:
             return current
         tree = _StoredTree(current, store)
-        with journal.read(journal.file_of(survey.place, task)) as earlier:  # of a checkpoint, or of a killed apply
+        with journal.read(journal.file_of(survey.place, task)) as earlier:  # a checkpoint or killed apply left it
             back = earlier.edits.items() if earlier and not applied else ()
             own = Overlay(tree, Merge(Edits({path: one for path, one in back if tree.get(path)}), tree).writes)
             merge = Merge(Edits(edits, renames), own)
@@ -142,7 +142,7 @@ class _StoredTree:
         at = 0
         while at < len(rows):
             name, page = by_start.get((entry := rows[at]).path, (b"", ()))
-            if page and page == rows[at : at + len(page)]:  # a written entry has no mode, and equals none
+            if page and page == rows[at : at + len(page)]:  # a changed entry has no mode, so it never matches
                 packer.add_section(Listing(len(page), sum(one.size for one in page), name))
                 at += len(page)
                 continue

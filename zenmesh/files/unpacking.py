@@ -19,7 +19,7 @@ from zenmesh.files.errors import DirectoryError, Report, Tell, explained
 from zenmesh.files.paths import LEADS_OUT, in_git, is_git_head, safe_target
 from zenmesh.files.store import Caps, Chunks, Contents, entries_of
 
-_SPARE_LOADS = 4096  # reads of chunks beyond what the size of the files explains
+_SPARE_LOADS = 4096  # chunk reads that are allowed in addition to those that the file sizes justify
 
 
 def restore(root: bytes, store: Chunks, directory: Path, caps: Caps | None = None) -> None:
@@ -70,7 +70,7 @@ def filling(directory: Path) -> Iterator[int]:
 
 
 def contents_in_order(store: Chunks) -> Callable[[Entry], Iterable[bytes]]:
-    """Return a reader of files that refuses a manifest which makes it load a whole chunk for every few bytes."""
+    """Return a function that reads files. It raises ManifestError if it loads far more chunks than the sizes need."""
     contents, size = Contents(store), 0
 
     def read(entry: Entry) -> Iterable[bytes]:

@@ -30,7 +30,7 @@ from zenmesh.files.paths import in_git
 from zenmesh.files.store import WRONG_SIZE, Caps, Chunks, Entries, page_of
 from zenmesh.files.unpacking import contents_in_order
 
-MAX_READ = Caps(entries=50_000)  # of the pages in which two manifests differ: they are in the node's memory
+MAX_READ = Caps(entries=50_000)  # limits the differing pages of two manifests, which the node holds in memory
 
 Contents = Callable[[Entry], Iterable[bytes]]
 
