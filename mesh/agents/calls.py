@@ -32,7 +32,7 @@ class CallServer:
 
 
 class TaskSocket:
-    """The calls of one run. It can be opened again after a move that failed."""
+    """The socket on which one run's agent calls the borrower's node. It can be reopened after a failed move."""
 
     def __init__(self, run: str, server: CallServer, report: Callable[[RunCall], None]) -> None:
         self._run = run

@@ -88,14 +88,14 @@ class Host:
         self.interrupted = Interrupted(self.private / "interrupted", self.trash)
         self.workspaces = KeptWorkspaces(self.private / "workspaces", self.trash)
         self.warm = WarmWorkspaces()
-        self.recovered: list[RunEnded] = []  # runs from before the start: the node may not have listened yet
+        self.recovered: list[RunEnded] = []  # reports of interrupted runs, kept until the node listens
 
     def workspace(self, name: str, keeps: Retention) -> Workspace:
         side = self.private / "agents" / name
         return Workspace(self.directory / name, side, self.chunks, self.trash, keeps)
 
     def clean_up(self, recovering: Container[str] = ()) -> None:
-        """Remove what tasks left when the node last ended, also in pools that it has no more. This blocks.
+        """Remove the files that tasks left before the node restarted, also those of removed pools. This blocks.
 
         The agents in `recovering` save the work of an interrupted run themselves.
         """
@@ -164,11 +164,11 @@ class AgentContext:
         self.workspace = workspace or self.host.workspace(name, self.setup.keeps)
         self.view = self.setup.view(self.workspace)
         self.log = AgentLog(self.host.directory / f"{name}.log")
-        self.changes = Notifier()  # of this context, its agent, its process and its run
+        self.changes = Notifier()  # notified by this context, its agent, its process and its run
         self.retired = False  # it takes no more runs
 
     def retire(self) -> None:
-        """Have the agent end once it has no run."""
+        """Mark the agent as retired, so that it exits after its current run."""
         self.retired = True
         self.changes.notify()
 

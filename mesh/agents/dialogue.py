@@ -47,7 +47,7 @@ from mesh.protocol.agent_io import AgentReady, AnswerEffect, EffectAsked, Effect
 from mesh.protocol.task_events import LINES, OF_AGENTS, TALK, Answered, Said, as_line, decode, encode
 from wire.errors import ZenmeshError
 
-MAX_RESULT = 16 << 20  # bytes, where the borrower takes it as a file: it passes through the node's memory
+MAX_RESULT = 16 << 20  # bytes of a result that travels as a file; the node holds it in memory
 AROUND_RESULT = 4096  # bytes that a line may have beside its result
 NOISY = 100  # lines at once, after which the agent must wait, so that the node can do other things
 PROGRESS_S = 0.1  # between two reports of how far a run is
@@ -75,9 +75,9 @@ class _Line(msgspec.Struct):
     text: Any = ""
     message: Any = ""
     warning: Any = ""
-    command: Any = ""  # of the adapter alone
+    command: Any = ""  # only the ACP adapter sets this
     retry_after_s: Any = 0
-    granted: Any = None  # of the node's answer alone
+    granted: Any = None  # only the node sets this, so it marks an echo of the node's line
 
 
 _ONE_LINE = bytes.maketrans(b"\r\n", b"  ")  # in JSON, line ends occur only between tokens
@@ -131,10 +131,10 @@ class Dialogue:
         self.ended: Ended | None = None  # set once all that it wrote is read
         self.fault = ""  # why the node killed it
         self.asked: list[str] = []  # effects that wait for their answers
-        # `done` messages that are still forwarded: one per answer, and some for an earlier process
+        # how many `done` messages may still be forwarded: one per answer, and some for an earlier process
         self._dones_left = 0
         self.leaving = False  # it was told to drain
-        self._held: list[str] | None = None  # while `drain` is due: effects that the borrower is not asked for
+        self._held: list[str] | None = None  # requests for effects that are held back before a `drain`
         self._context = place
         self._nursery = nursery
         self._given: Run | None = None
@@ -184,7 +184,7 @@ class Dialogue:
             run.stop(f"an attached file cannot be used: {self._context.workspace.without_paths(str(error))}")
 
     def take_back(self) -> None:
-        """Ignore further messages about the answered task: a check may clear the outcome."""
+        """Ignore further messages about the answered task, because a failed check may reopen its run."""
         self._given = None
 
     async def cancel(self) -> None:
@@ -402,7 +402,7 @@ class Dialogue:
         run = self._run
         if run is None or (self._last_task and said.task == self._last_task != run.order.task):
             return None
-        with suppress(OSError):  # what it wrote before belongs to this run
+        with suppress(OSError):  # read pending stderr now, so that it is logged for this run
             self._log("stderr", os.read(self.process.errors.fileno(), READ_BYTES))
         if said.task != run.order.task:
             run.fail(f'its {said.op} does not say "task": "{run.order.task}", the id of its task')

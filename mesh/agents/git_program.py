@@ -71,7 +71,7 @@ def _on_disk(path: str) -> Path:
 
 
 def _restore() -> None:
-    """Bring a repository with one commit to where the borrower and the agent's last turn left it."""
+    """Turn the one-commit repository into the full one: the borrower's history, and the agent's earlier work."""
     sent, work = _read("sent.json"), _read("work.json")
     history, branch = sent.get("history"), sent.get("branch", "refs/heads/main")
     base = _add_history(sent["head"], history) if history else _older_base(sent.get("base", ()))
@@ -118,7 +118,7 @@ def _add_work(work: Record, base: str) -> None:
         return one if one.startswith("refs/") else ids.get(one) or _known(one, base)
 
     for name, tip in work["refs"].items():
-        _git("update-ref", name, now(tip), check=False)  # the borrower may have a branch in its way by now
+        _git("update-ref", name, now(tip), check=False)  # may clash with a new branch of the borrower
     if _git("rev-parse", "-q", "--verify", now(work["head"]), check=False):
         _check_out(now(work["head"]))
     for one, message in work["stashes"]:
@@ -151,7 +151,7 @@ def _adjust_index(history: Record) -> None:
 
 
 def _import_commits(commits: list[Record], base: str) -> dict[str, str]:
-    """Make the commits, and return the id that each has now. It is the old one if nothing has changed."""
+    """Recreate the commits, and return the new id of each. An id stays the same if nothing has changed."""
     marks: dict[str, str] = {}
     base_tree = _git("rev-parse", f"{base}^{{tree}}")
 

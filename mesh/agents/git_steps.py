@@ -34,7 +34,7 @@ class GitSteps:
 
     def __init__(self, context: AgentContext, note: Callable[[list[str]], None]) -> None:
         self._context, self._note = context, note
-        # Such a pool runs what borrowers send anyway.
+        # Running git adds no risk in such a pool, because it runs the borrowers' code anyway.
         self._may_run = context.pool.closed and not keeps_process(context.pool) and shutil.which("git") is not None
         self._collected: int | None = None  # the stamp of the refs when the git data was last up to date
         self._last_note = ""

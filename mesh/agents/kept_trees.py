@@ -30,7 +30,7 @@ from wire.errors import ZenmeshError
 _LOGGER = logging.getLogger("zenmesh.agents")
 
 KEPT_S = 3600.0
-LOOK_S = 5.0  # between two looks at the clock and the disk
+LOOK_S = 5.0  # the interval between checks for expired trees and a full disk
 MAX_TREES = 8
 MAX_SIZE = 4 << 30  # bytes of all trees
 FREE_SHARE = 10  # the trees take at most 1/10 of the free disk
@@ -83,7 +83,7 @@ class KeptTrees:
             await self._discard(tree.path)
 
     async def serve(self) -> None:
-        """Check new trees before a task has to wait for that, and remove old ones, until cancelled."""
+        """Until cancelled, check new trees in the background, so that no task waits for that, and evict old ones."""
         while True:
             with trio.move_on_after(LOOK_S if self._trees else float("inf")):
                 await self._added.wait()

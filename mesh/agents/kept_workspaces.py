@@ -38,7 +38,7 @@ from zenmesh._structs import prepare
 
 _LOGGER = logging.getLogger("zenmesh.agents")
 
-LOOK_S = 60.0  # between two looks at the clock and the disk
+LOOK_S = 60.0  # the interval between checks for expired entries and a full disk
 MAX_ENTRIES = 200  # of one owner
 _SPARE = ".spare"
 
@@ -64,10 +64,10 @@ class EntryInfo(msgspec.Struct):
 
     setup: str = ""  # identifies the set-up that has run in this workspace
     made: list[bytes] = []  # the paths that it created, and that git does not ignore
-    pages: list[bytes] = []  # of the manifest of the last turn's files
+    pages: list[bytes] = []  # the manifest pages of the last turn's files
     newest_ns: int = 0  # the latest modification time of any of them, by the borrower's clock
     changed: list[bytes] = []  # the files that the last turn changed
-    state: bytes | None = None  # the root of the history that it left
+    state: bytes | None = None  # the root of the agent's history after the last turn
 
 
 @dataclass(eq=False)
@@ -169,7 +169,7 @@ class KeptWorkspaces:
             size = await self._measure(key, entry)
             copy = await self._copy(self._path(key), size, self._quota(key))
             with suppress(OSError, ZenmeshError):
-                if copy is not None and self._entries.get(key) is entry:  # else a part may have been removed
+                if copy is not None and self._entries.get(key) is entry:  # else the copy may be incomplete
                     self._put(key.spare, copy, size)
                 elif copy is not None:
                     self._trash.take(copy)

@@ -30,7 +30,7 @@ from zenmesh import files
 
 LOAD_S = 30.0  # a program that is not ready by then may not be an agent
 PROVED_S = 10.0  # a process that was ready this long counts as healthy when it exits
-QUICK_S = 0.01  # a task that ends this soon is not worth setting up limits and live output
+QUICK_S = 0.01  # limits and live output start only after this time, which saves work for very short tasks
 DRAIN_S = 2.0
 MOVE_DRAIN_S = 10.0  # for an agent that goes on elsewhere to end its step
 ANSWER_S = 5.0  # for the borrower to answer an effect before a move
@@ -117,13 +117,13 @@ class LinesAgent:
             failure = context.setup.obstacle() or await self._run_process()
             if failure:
                 context.log.note(failure)
-            if self._last is not None:  # the agent has stayed free, and a run that has come waits for a new process
+            if self._last is not None:  # a warm process ended; the agent stays free, and a new run waits
                 await self._last.put_away()
                 self._last = None
                 await in_thread(context.workspace.reset)
                 continue
             self.ready = None
-            # A task may have ended the process, and must not keep the agent from the next one.
+            # A crash during a run may be the fault of the task, so it resets the backoff.
             proved = self._was_ready() and (self.run is not None or trio.current_time() - began > PROVED_S)
             if self.run is not None:
                 await self._settle(self.run, failure)
@@ -141,7 +141,7 @@ class LinesAgent:
     # while a process lives
 
     async def _run_process(self) -> str:
-        """Start a process and serve it until it has ended. Return why, if the node did not want that."""
+        """Start a process and serve it until it exits. Return the reason for an unexpected exit, or ""."""
         context = self.context
         context.log.begin()
         try:
@@ -197,14 +197,14 @@ class LinesAgent:
             if self._last is not None and not await run.take_over(self._last):
                 return
             self._last = None
-            if self._uses_state and not run.returns_changes:  # else its work is in `task`, which a retry gets anew
+            if self._uses_state and not run.returns_changes:  # changes in `task` cannot be resumed
                 run.attempt = attempt_name(run.order, context.pool.type, dialogue.ready.version)
             await self._work(run, dialogue)
             if run.may_stay_warm and not dialogue.fault and await dialogue.process.pause():
                 await self._settle_paused(run, dialogue)
                 continue
             if run.outcome is None or not keeps_process(context.pool):
-                return  # code of a borrower must not live while its files are read, nor see the next task
+                return  # end the process: a borrower's code must not run during packing, or see the next task
             if space.has_guest and run.outcome.value is not None:
                 space.keep_guest()
             await self._finish(run)
@@ -226,7 +226,7 @@ class LinesAgent:
             self._last = run
             await self._finish(run, in_place=True)
             if self._standbys is not None:
-                self._standbys.ask()  # for another task, which should not wait for a start
+                self._standbys.ask()  # so that an unrelated task does not wait for a process to start
 
     async def _load(self, dialogue: Dialogue) -> None:
         """Wait until the process is ready, has ended, or is not needed any more."""

@@ -15,7 +15,7 @@ from mesh.protocol.agent_io import RunSaved
 from wire.errors import ZenmeshError
 
 SAVE_S = 15.0  # between two checkpoints, at least
-SAVE_SHARE = 10  # and at least this many times as long as the last one took
+SAVE_SHARE = 10  # the interval is also at least this many times the duration of the last checkpoint
 SAVE_TRIES = 4
 
 

@@ -19,7 +19,7 @@ from wire.errors import ZenmeshError
 from zenmesh import files
 
 TELL_S = 1.0  # between two progress reports
-LOOK_S = 5.0  # between two looks for a program that is missing
+LOOK_S = 5.0  # the interval between checks whether a missing program has been installed
 MAX_OUTPUT = 1 << 30  # bytes that travel as a file
 _READY = re.compile(rb'\{"op":\s*"ready"')
 

@@ -74,7 +74,7 @@ def is_installed(path: bytes) -> bool:
 
 
 def install_variables(home: Path) -> dict[str, str]:
-    """The variables that lead package managers into `home`."""
+    """Return the environment variables that make package managers install into `home`."""
     return {name: _below(home, path) for name, path in _LOCATIONS.items()}
 
 

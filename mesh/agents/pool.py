@@ -74,9 +74,9 @@ from mesh.protocol.agent_io import (
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ZenmeshError
 
-DISK_S = 0.25  # between two looks at the machine
+DISK_S = 0.25  # the interval between checks of the machine, such as its free disk
 ROOM = SPARE_DISK * 5 // 4  # free space needed before agents take work again
-INODE_BYTES = 64 * 1024  # that a free inode counts for, so agents leave 4,096
+INODE_BYTES = 64 * 1024  # each free inode counts as this many free bytes, so agents leave 4,096 inodes
 FULL = "the disk of its machine is nearly full"
 RETIRED = "it starts again with new settings"
 
@@ -119,11 +119,11 @@ class Agents:
         self._changes = Notifier()
         self._current: dict[str, _Generation] = {}  # by type
         self._wanted: dict[str, _Generation] = {}  # by agent
-        self._kept: set[str] = set()  # agents that a task of `_keep` looks after
+        self._kept: set[str] = set()  # agents for which `_keep` is running
         self._standby_turns: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)  # generations share a directory
         self._agents: dict[str, OnceAgent | LinesAgent | RayAgent] = {}
         self._gone: dict[str, AgentGone] = {}  # agents that cannot work
-        self._epochs: dict[str, int] = {}  # the highest that each agent was ordered with
+        self._epochs: dict[str, int] = {}  # the highest epoch in the orders for each agent
         self._full = False  # the disk is full: no agent takes work
         self._covered: list[int] = []  # the inodes that the sandboxes of running processes hide
         self._utc_offset_s = time.localtime().tm_gmtoff
@@ -167,7 +167,7 @@ class Agents:
                 self._nursery.start_soon(agent.retire_if_outdated)
 
     def upstream_errors(self) -> dict[str, UpstreamError]:
-        """Return the upstream error of each type whose model has not answered since."""
+        """Return the latest upstream error of each type, unless its model has answered since."""
         gateways = {type_: generation.shared.gateway for type_, generation in self._current.items()}
         return {type_: one.trouble for type_, one in gateways.items() if one and one.trouble}
 
@@ -379,7 +379,7 @@ class Agents:
             agent.begin(order)
             return
         self._report(RunEnded(run=order.run, error=error, lost=True))
-        if agent is not None and agent.ready:  # the node waits for this after each run
+        if agent is not None and agent.ready:  # the node expects a ready report after each run
             self._report(agent.ready)
 
     def _steer_run(self, order: RunOrder) -> None:
@@ -420,8 +420,8 @@ def _free_disk(directory: Path) -> int:
 
 
 def _without_terms(pool: Pool) -> Pool:
-    """Return the pool without the settings that only the node reads, whose change restarts no process."""
-    count = min(pool.count, 2) if pool.standby else 0  # it decides where standbys see their directories
+    """Return the pool without the settings that only the node reads, so that changing them restarts no process."""
+    count = min(pool.count, 2) if pool.standby else 0  # the paths of standbys differ if count is 1
     pool = replace(pool, count=count, cost_milli=0, tags=(), max_duration_s=0, keep_mib=0)
     pool = replace(pool, about="", review_days=0, notify=())
     return replace(pool, lend_to=(), move_to=None, tokens_per_day=0, usd_per_day=0, unpriced_quota=0, available="")

@@ -28,7 +28,7 @@ class Preset:
     apis: Collection[str]  # the APIs that it speaks, the default first
     needs_model: bool = False  # it has no default
     mode: str = ""  # the mode of its sessions, if the default does not fit
-    choose: Callable[[Pool], Environment] = lambda pool: {}  # tells it the pool's model and context window
+    choose: Callable[[Pool], Environment] = lambda pool: {}  # the variables for the model and context window
     takes_window: bool = True
     aliases: Collection[str] = ()  # its short names for models, which the vendor's server does not know
     calls_home: Collection[str] = ()  # hosts that it contacts by itself, but does not need
@@ -51,8 +51,8 @@ def _claude(pool: Pool) -> Environment:
     if any("claude" not in model for model in pool.models):
         variables["CLAUDE_CODE_MODEL_CAPABILITIES"] = "-mid_conv_system"  # chat templates refuse late system messages
     if pool.context_window:
-        variables["CLAUDE_CODE_MAX_CONTEXT_TOKENS"] = str(pool.context_window)  # for a model that it does not know
-        variables["CLAUDE_CODE_AUTO_COMPACT_WINDOW"] = str(pool.context_window)  # for one that it knows
+        variables["CLAUDE_CODE_MAX_CONTEXT_TOKENS"] = str(pool.context_window)  # for models unknown to Claude Code
+        variables["CLAUDE_CODE_AUTO_COMPACT_WINDOW"] = str(pool.context_window)  # for models known to Claude Code
         variables["CLAUDE_CODE_MAX_OUTPUT_TOKENS"] = str(_answer_limit(pool))
     return variables
 
@@ -70,10 +70,10 @@ def _codex(pool: Pool) -> Environment:
 
 
 def _gemini(pool: Pool) -> Environment:
-    return {"GEMINI_MODEL": "$model"}  # if that is empty, it chooses
+    return {"GEMINI_MODEL": "$model"}  # if it is empty, Gemini CLI chooses a model
 
 
-_OPENCODE_PROVIDERS = {  # its name, its library and its path
+_OPENCODE_PROVIDERS = {  # for each API: opencode's provider name, npm library and URL path
     "chat": ("zenmesh", "@ai-sdk/openai-compatible", "/v1"),
     "openai": ("openai", "@ai-sdk/openai", "/v1"),
     "anthropic": ("anthropic", "@ai-sdk/anthropic", "/v1"),
@@ -91,7 +91,7 @@ def _opencode(pool: Pool) -> Environment:
     model: dict[str, Any] = {"modalities": {"input": ["text", "image"], "output": ["text"]}}
     if pool.context_window:
         model["limit"] = {"context": pool.context_window, "output": _answer_limit(pool)}
-    if api in ("chat", "openai"):  # it knows the efforts of the other vendors' models
+    if api in ("chat", "openai"):  # opencode already knows the effort levels of other vendors' models
         model["variants"] = {effort: {"reasoningEffort": effort} for effort in efforts_of(pool)}
     config = {
         "model": f"{name}/$model",
@@ -112,19 +112,19 @@ PRESETS: Mapping[str, Preset] = {
         node=22,
         environment={
             "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1",
-            "CLAUDE_CODE_ENABLE_PROMPT_SUGGESTION": "false",  # it would send the whole history once more
+            "CLAUDE_CODE_ENABLE_PROMPT_SUGGESTION": "false",  # a suggestion would resend the whole history
             "CLAUDE_CODE_ENABLE_TODO_TOOLS": "1",
             "CLAUDE_CODE_EAGER_FLUSH": "1",  # its history is on disk when a turn ends
-            "CLAUDE_CODE_DISABLE_AGENT_PROGRESS_SUMMARIES": "1",  # likewise, for a line that nobody sees
-            "CLAUDE_CODE_DISABLE_BACKGROUND_TASKS": "1",  # it would end its turn, and wait for a notice
-            "CLAUDE_CODE_DISABLE_CRON": "1",  # likewise
-            "CLAUDE_CODE_DISABLE_WORKFLOWS": "1",  # likewise
-            "BASH_DEFAULT_TIMEOUT_MS": "600000",  # a slow build can no longer move to the background
+            "CLAUDE_CODE_DISABLE_AGENT_PROGRESS_SUMMARIES": "1",  # extra requests, for a line that nobody sees
+            "CLAUDE_CODE_DISABLE_BACKGROUND_TASKS": "1",  # the agent would end its turn before they finish
+            "CLAUDE_CODE_DISABLE_CRON": "1",  # scheduled work would also outlive the turn
+            "CLAUDE_CODE_DISABLE_WORKFLOWS": "1",  # workflows would also outlive the turn
+            "BASH_DEFAULT_TIMEOUT_MS": "600000",  # long, since a slow build cannot move to the background
         },
         apis=("anthropic",),
         choose=_claude,
         aliases=("default", "best", "fable", "opus", "opusplan", "sonnet", "haiku"),
-        mode="acceptEdits",  # by default it spends tokens on asking a model for permissions
+        mode="acceptEdits",  # the default mode spends tokens on asking a model for permissions
         settings={"/etc/claude-code/managed-settings.json": '{"useAutoModeDuringPlan": false}'},  # in plan mode too
     ),
     "codex": Preset(
@@ -154,7 +154,7 @@ PRESETS: Mapping[str, Preset] = {
         },
         apis=("gemini",),
         choose=_gemini,
-        mode="default",  # it may have entered plan mode in an earlier turn, and does not tell
+        mode="default",  # an earlier turn may have entered plan mode, which Gemini CLI does not report
         takes_window=False,
         calls_home=("play.googleapis.com",),  # its usage statistics
         aliases=("auto", "pro", "flash", "flash-lite", "auto-gemini-3", "auto-gemini-2.5"),

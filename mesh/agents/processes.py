@@ -29,7 +29,7 @@ READ_BYTES = 64 * 1024
 _FIRST_LINE = re.compile(rb"#![ \t]*(?:\S*/env[ \t]+)?([^ \t\r\n]+)(\r\n)?")  # the interpreter of a script
 _INTERPRETER = re.compile(r"(python|pypy|node|nodejs|bun|ruby|perl|php|lua|Rscript|bash|sh|dash|ksh|zsh)[\d.]*")
 _SCRIPT = re.compile(r"[^-].*\.(py|pyz|js|mjs|cjs|ts|rb|pl|php|lua|R|sh|bash)", re.DOTALL)
-_CODE = ("-c", "-m", "-e", "-r", "--eval")  # no script follows
+_CODE = ("-c", "-m", "-e", "-r", "--eval")  # interpreter options after which no script file follows
 _PYTHON_OPTIONS = ("-I", "-S") if sys.platform == "linux" else ("-I",)  # elsewhere the fork server imports psutil
 END_S = 8.0  # the longest wait for a process that cannot be killed, such as one blocked on a lost disk
 
@@ -214,7 +214,7 @@ class Process:
         with suppress(trio.BrokenResourceError):
             async for part in self._control:
                 self._told += part
-                if self._told.startswith(supervisor.PAUSE):  # no answer in `marshal` begins so
+                if self._told.startswith(supervisor.PAUSE):  # a marshalled answer never starts with this byte
                     del self._told[:1]
                     self.is_paused = True
                     self._stands.set()
@@ -272,7 +272,7 @@ class Launcher:
     async def _hand_over(self, handles: list[int]) -> None:
         attached = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", handles).tobytes())]
         async with self._lock:
-            for _ in range(2):  # the second time with a new fork server
+            for _ in range(2):  # retry once, with a new fork server
                 if self._fork_server is None:
                     self._fork_server = await trio.to_thread.run_sync(_start_fork_server)
                 try:

@@ -109,7 +109,7 @@ class Setup:
 
     @property
     def stays_warm(self) -> bool:
-        """Whether a process may wait for the next turn. In the closed sandbox it cannot replace its directories."""
+        """True if a process may wait for the next turn. Only a closed sandbox stops it replacing its directories."""
         return bool(self.pool.coding_agent and self.pool.warm_s) and self._closed
 
     def obstacle(self) -> str:
@@ -120,11 +120,11 @@ class Setup:
 
     def view(self, space: Workspace) -> View:
         """Return the paths at which the agent sees the directories of `space`."""
-        if self._has_fixed_paths:  # unless programs live there, as those of a user named "agent" do
+        if self._has_fixed_paths:  # move one below /zenmesh if programs live there, as for a user named "agent"
             taken = [fixed for fixed in _FIXED if any(is_below(Path(path), [fixed]) for path in self._readable)]
             return View(*(Path(f"/zenmesh{fixed}" if fixed in taken else fixed) for fixed in _FIXED))
         top = space.top
-        if self.pool.standby and self.sandbox.program:  # its mounts are made before it is any one agent
+        if self.pool.standby and self.sandbox.program:  # a standby is mounted before it becomes a specific agent
             top = self.directory / f"{self.pool.type}-{'1' if self.pool.count == 1 else 'standby'}"
         return View(*(top / directory.name for directory in (space.work, space.task, space.out, space.state)))
 
@@ -222,12 +222,12 @@ class Setup:
             environment["ZENMESH_STATE"] = str(view.state)
         else:
             environment["PYTHONUNBUFFERED"] = "1"  # else an agent that forgets to flush waits for ever
-        if self._closed:  # only a coding agent's home is its history
+        if self._closed:  # a coding agent keeps its history in HOME, so that is `state`
             home = view.state if self.pool.mode is Mode.ACP else Path("/tmp")
             environment |= {"HOME": str(home), "TMPDIR": "/tmp"}
         return environment | launch_of(self.pool).environment
 
 
 def _is_shown(path: str, others: list[str]) -> bool:
-    """Return True if `path` lies in one of `others`. A mount on it would fail if it is a link."""
+    """Return True if `path` lies in one of `others`. It needs no mount then, and one would fail on a link."""
     return path != "/" and is_below(Path(path).parent, others)

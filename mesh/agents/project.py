@@ -91,7 +91,7 @@ class ProjectSteps:
         """Cache the set-up's result for later tasks. Return "" on success, or else the reason for the failure."""
         files, space = self._files, self._context.workspace
         edited = await in_thread(files.edited)
-        if needed := sorted(set(edited).difference(setup_files.chosen(Project(), edited))):  # lock files aside
+        if needed := sorted(set(edited).difference(setup_files.chosen(Project(), edited))):  # except lock files
             return f"it edits {some(list(map(shown, needed)))}, and only new files are saved"
         await in_thread(lambda: space.set_aside(ignored, _names(space.state)))
         saved = await self._context.host.workspaces.keep_copy(key, space.kept, await in_thread(files.describe))
@@ -119,10 +119,10 @@ class ProjectSteps:
         try:
             return paths_in(space.task, space.baseline)
         except DirectoryError:
-            return None  # packing the changes reports that
+            return None  # the error is reported later, when the changes are packed
 
     def _remove_new_files(self, before: set[bytes]) -> None:
-        """Remove the files that the check created. If a path is gone, the check may have renamed it: keep all."""
+        """Remove the files that the check created, unless an earlier file is gone: it may have been renamed."""
         space, found = self._context.workspace, self._paths() or {}
         for path, has_files in _made(found, before).items() if before <= found.keys() else ():
             if has_files:

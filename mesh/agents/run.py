@@ -38,7 +38,7 @@ from wire.errors import ZenmeshError
 from zenmesh import files
 
 MEASURE_S = 0.25  # between two measurements of an agent's files, at least
-MEASURE_SHARE = 10  # and at least this many times as long as the last one took
+MEASURE_SHARE = 10  # the interval is also at least this many times the duration of the last measurement
 FIX_THE_CAUSE = "Fix the cause, and do not weaken the check. Then answer the whole request again."
 
 
@@ -49,7 +49,7 @@ class Run:
         self.order = order
         self.outcome: RunEnded | None = None  # before the files are added
         self.reason = ""  # why the node ends it
-        self.aborted = False  # this machine cannot go on with it; another may do better
+        self.aborted = False  # this machine cannot continue the run, but another one may
         self.has_files = False  # its directories are filled
         self.attempt = ""  # its name in `Interrupted`, if its agent can go on from what it has saved
         self.resumed = False  # another process or attempt began it
@@ -70,8 +70,8 @@ class Run:
         self._spent = NO_USAGE
         self._files = RunFiles(order, place)
         self._project = ProjectSteps(order, place, self._files, self.live, self._step)
-        self._is_complete = False  # an order for the lender's project has got its files and commands
-        self._has_begun = True  # False while it has files from the previous turn that no process of this run has used
+        self._is_complete = False  # True once `_complete_order` has added the project's files and commands
+        self._has_begun = True  # False while it holds the previous turn's files, and no process has used them yet
         self._rounds = 0  # how often a failed check went back to the agent
         self._upstream_error: UpstreamError | None = None
         self._unanswered = ""  # why the model has not finished the turn, whatever the agent says
@@ -220,7 +220,7 @@ class Run:
             await self._open_gateway()
             if not (self.resumed or self.outcome or self.reason):
                 await self._set_up()
-            elif order.checkpoint is not None and not self._files.about.setup:  # its result has moved here too
+            elif order.checkpoint is not None and not self._files.about.setup:  # the checkpoint includes the set-up
                 self._files.about.setup = await self._project.name_of_setup()
             if order.saves:
                 recovery.note_planning(context.workspace.side, self.talk.planning)
@@ -357,7 +357,7 @@ class Run:
             ended = replace(ended, value=None, error=ended.error or why)
         self.note(left_out)
         self.live.flush()
-        before = None if order.works_on else order.changes  # files without a change would withdraw a review
+        before = None if order.works_on else order.changes  # reporting no change would withdraw the open review
         reported = replace(ended, files=before) if self.talk.planning else ended
         if order.saves:
             await in_thread(recovery.note, space.side, reported)

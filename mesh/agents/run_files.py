@@ -83,7 +83,7 @@ class RunFiles:
         return "" if self.about.state in (None, self._order.state) else OTHER_WORKSPACE
 
     def key(self, *name: object) -> Key:
-        """The key of something that is kept for this borrower."""
+        """Return the cache key for `name`, within this borrower and pool."""
         return Key.of(self._order.borrower, self._context.pool.type, self._context.pool.preset, *name)
 
     # before the agent
@@ -139,7 +139,7 @@ class RunFiles:
 
     async def _receive_sent(self) -> None:
         order, context, sent = self._order, self._context, self._order.files
-        # A process that stays could hold a file open, and write to it after the check.
+        # No reuse if the process stays: it could hold a file open, and write to it after the check.
         if sent is not None and order.repo and order.borrower and not keeps_process(context.pool):
             key = order.borrower, read_root(await in_thread(self._store.get, sent)).origin
             async with context.shared.trees.take(key) as used:
@@ -272,7 +272,7 @@ class RunFiles:
             self.hold = None
 
     def _note_sources(self, changes: bytes | None) -> None:
-        """Record the changed files, which ignored files may be built from. The next turn may lack these changes."""
+        """Record the files that this turn changed. If the next turn lacks these changes, ignored builds are stale."""
         entries = () if changes is None else files.entries_of(changes, self._store)
         self.describe().changed = [entry.path for entry in entries if entry.kind in FILES]
 

@@ -100,7 +100,7 @@ class Sandbox:
             hidden += filter(os.path.exists, secrets)
             mounts = [*read_only(system), *mounts]
             covers = dict(_covers(mounts, hidden))
-        else:  # it shows the others already
+        else:  # an open sandbox shows the whole machine, so it needs only writable and otherwise hidden mounts
             mounts = [mount for mount in mounts if mount.writable or is_below(mount.source, (*self.hidden, *hidden))]
             outermost = [path for path in hidden if not is_below(path.parent, hidden)]
             covers = {path: path.is_dir() for path in outermost} | dict(_covers(mounts, hidden))
@@ -111,7 +111,7 @@ class Sandbox:
             words += _gpus()
         for target, how in sorted([*steps, *masks], key=lambda step: len(step[0].parts)):  # parents first
             words += map(str, (*how, target))
-        if closed or pool.memory_mib:  # files in a tmpfs are memory that no process shows
+        if closed or pool.memory_mib:  # make each tmpfs read-only: its files would escape the memory limit
             in_memory = [str(path) for path, is_dir in covers.items() if is_dir] + (["/dev", "/"] if closed else [])
             words += [word for path in in_memory for word in ("--remount-ro", path)]
         if closed and pool.memory_mib and self.limits_namespaces:  # else it could mount a tmpfs of its own
@@ -132,7 +132,7 @@ def is_below(path: Path, tops: Iterable[str | Path]) -> bool:
 
 
 def _covers(mounts: Iterable[Mount], hidden: Sequence[Path]) -> Iterator[tuple[Path, bool]]:
-    """Yield each place where a mount would show something hidden, and whether that is a directory."""
+    """Yield the sandbox path of each hidden path that a mount would expose, and whether it is a directory."""
     for mount in mounts:
         if not mount.writable and not mount.link:
             source = os.path.realpath(mount.source)

@@ -17,7 +17,7 @@ from mesh.agents.workspace import Retention, Workspace
 from wire.errors import ZenmeshError
 
 _READY = b'"ready"'
-_START_S = 5.0  # by then a silent process has started, too
+_START_S = 5.0  # after this time, a process without output is assumed to have started
 
 
 class Standby:

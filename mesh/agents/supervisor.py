@@ -41,20 +41,20 @@ DESCRIPTORS = 4  # input, output, error, and the agent's socket
 
 _SUBREAPER = 36  # PR_SET_CHILD_SUBREAPER
 _SUBREAPS = sys.platform == "linux"
-_MANY = 1 << 16  # descriptors, where there is no limit
+_MANY = 1 << 16  # the assumed number of descriptors if there is no limit
 _NICE = 5  # the node has priority, or its peers would consider it dead
-_LOOK_S = 0.2  # between two looks at what an agent uses
+_LOOK_S = 0.2  # the interval between checks of an agent's resource use
 _PAUSED_LOOK_S = 1.0
 _PAUSE_S = 2.0  # for all processes to stop
 _STILL = (b"T", b"t", b"Z", b"X")  # states in /proc
 
 
 def main() -> None:
-    """Be the fork server: fork a supervisor for each agent, until the node closes standard input."""
+    """Run the fork server: fork a supervisor for each agent, until the node closes standard input."""
     _become_subreaper()
     node = socket.socket(fileno=0)
     wake = _wake_on_child()
-    supervisors: dict[int, int] = {}  # by process id: the agent's socket, which stays open until all of it has gone
+    supervisors: dict[int, int] = {}  # each agent's socket by supervisor pid; open until its processes have exited
     orphaned: list[int] = []  # sockets of supervisors that were killed
     listening = True
     orphans: list[int] = []
@@ -77,14 +77,14 @@ def main() -> None:
         for child, status in ended.items():
             if child in supervisors:
                 control = supervisors.pop(child)
-                if status == 0:  # it left nothing
+                if status == 0:  # a supervisor that exits cleanly leaves no processes
                     os.close(control)
                 else:
                     orphaned.append(control)
         children = _children(os.getpid()) if _SUBREAPS else []
         orphans = [child for child in children if child not in supervisors]
         _kill([*orphans, *(below for orphan in orphans for below in _descendants(orphan))])
-        if not orphans and not ended:  # while some end, the list of children may lack others
+        if not orphans and not ended:  # the list of children may be incomplete while some exit
             while orphaned:
                 os.close(orphaned.pop())
 
@@ -110,7 +110,7 @@ def _supervise(handles: list[int]) -> None:
     """Supervise one agent. Never returns."""
     status = 1
     try:
-        for number, handle in enumerate(handles):  # the fork server's own are 0 to 4, so `handle` is above `number`
+        for number, handle in enumerate(handles):  # safe: each `handle` is above 4, so none is overwritten
             os.dup2(handle, number, inheritable=number < 3)
         most = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         os.closerange(DESCRIPTORS, most if most != resource.RLIM_INFINITY else _MANY)
@@ -118,7 +118,7 @@ def _supervise(handles: list[int]) -> None:
         control = socket.socket(fileno=DESCRIPTORS - 1)
         size = int.from_bytes(control.recv(4, socket.MSG_WAITALL), "big")
         order = control.recv(size, socket.MSG_WAITALL)
-        if size and len(order) == size:  # else the node has gone, or changed its mind
+        if size and len(order) == size:  # else the node has exited, or cancelled the start
             ended = _run(marshal.loads(order), control, _wake_on_child())
             with contextlib.suppress(OSError):
                 control.sendall(marshal.dumps(ended))
@@ -196,7 +196,7 @@ def _become(order: dict[str, object]) -> None:
         most = most if hard == resource.RLIM_INFINITY else min(most, hard)
         resource.setrlimit(kind, (most, most))
     with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "w") as file:
-        file.write("500")  # short of memory, the system ends agents before the node
+        file.write("500")  # so that the OOM killer chooses agents before the node
     os.nice(_NICE)
     os.chdir(str(order["directory"]))
     if seccomp := order["seccomp"]:
@@ -271,7 +271,7 @@ def _end_all(agent: int) -> dict[int, int]:
         below = _descendants(os.getpid())
         if not _SUBREAPS:
             with contextlib.suppress(ProcessLookupError, PermissionError):
-                os.killpg(agent, signal.SIGKILL)  # nobody hands us the orphans
+                os.killpg(agent, signal.SIGKILL)  # orphans are not adopted here, so kill the group
         _kill(below)
         more, left = _reap()
         ended |= more
@@ -281,7 +281,7 @@ def _end_all(agent: int) -> dict[int, int]:
 
 
 def _ask_to_end(agent: int) -> None:
-    """Send SIGTERM to the agent and its descendants, but not to the sandbox, which would kill them all at once."""
+    """Send SIGTERM to the agent and its descendants. Skip bubblewrap, whose exit would kill them all at once."""
     for process in [agent, *_descendants(agent)]:
         if not _is_sandbox(process):
             with contextlib.suppress(OSError):
@@ -357,11 +357,11 @@ def _excess(memory: int, processes: int, disk: int) -> str:
         return f"it ran more than {processes} processes"
     tree = [_living_thread(process) for process in tree]
     in_memory, on_disk = _unnamed_files(tree) if memory or disk else (0, 0)
-    if disk and on_disk > disk:  # the node measures the files that have names
+    if disk and on_disk > disk:  # only deleted files; the node measures the others
         return f"it used more than {disk >> 20} MiB of disk"
     if memory:
         used = [_memory_of(process) for process in tree]
-        shared = max(in_memory, sum(shared for _, shared in used))  # a mapped memfd is in both
+        shared = max(in_memory, sum(shared for _, shared in used))  # both sums count a mapped memfd
         if shared + sum(private for private, _ in used) > memory:
             return f"it used more than {memory >> 20} MiB of memory"
     return ""

@@ -61,7 +61,7 @@ def secrets(shown: Iterable[str], root: str = "") -> Iterator[Path]:
     """Yield what must be hidden among the paths of /etc that are `shown`."""
     yield from (Path(root + path) for path in _KEYS if os.path.exists(root + path))
     for path in shown:
-        if path.startswith(f"{root}/etc/") and path != f"{root}/etc/alternatives":  # it has only links, and many
+        if path.startswith(f"{root}/etc/") and path != f"{root}/etc/alternatives":  # only links, and slow to scan
             yield from _private(os.path.realpath(path))
 
 

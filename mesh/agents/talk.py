@@ -33,7 +33,7 @@ class Talk:
         self._attended = order.attended
         self._words = {words.id: words for words in order.words}
         self._replied: set[str] = set()
-        self._due: deque[Words | Reply | bool] = deque()  # for the present process
+        self._due: deque[Words | Reply | bool] = deque()  # updates that the current process has not received yet
         self._sizes: dict[bytes, int] = {}  # of the attachments
 
     @property

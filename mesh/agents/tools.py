@@ -21,7 +21,7 @@ from pathlib import Path
 from mesh.agents.sandbox import is_below
 from mesh.agents.system import SYSTEM
 
-_MARKS = (  # of an installation whose name has no version
+_MARKS = (  # paths that identify an installation whose directory name has no version
     "lib/rustlib", "lib/python*/os.py", "pyvenv.cfg", "conda-meta", "include/node", "src/runtime", "lib/modules",
     "Cellar",
 )  # fmt: skip
@@ -55,7 +55,7 @@ def needs_of(tools: Iterable[str], readable: Iterable[str] = ()) -> ToolMounts:
     seen: set[Path] = set()
     for tool in map(Path, tools):
         _add(tool, needs, seen)
-        if str(tool.parent) not in os.defpath.split(os.pathsep):  # those would hide the later tools
+        if str(tool.parent) not in os.defpath.split(os.pathsep):  # system paths would shadow later tools
             needs.path.append(str(tool.parent))
         if (tool.parent / "java").exists() and (tool.parent.parent / "release").exists():
             needs.variables.setdefault("JAVA_HOME", str(tool.parent.parent))
@@ -87,7 +87,7 @@ def _add(program: Path, needs: ToolMounts, seen: set[Path]) -> None:
     if not is_below(program, SYSTEM):
         if parts := list(_installation(program)):
             needs.readable += map(str, parts)
-        elif program.is_symlink():  # a mount would hide where it leads, and programs look there for their files
+        elif program.is_symlink():  # keep it a link, because programs find their files through its target
             needs.links[program] = program.resolve()
         else:
             needs.readable.append(str(program))

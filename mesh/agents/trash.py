@@ -30,7 +30,7 @@ class Trash:
             self.filled = True
 
     def take_contents(self, directory: Path) -> None:
-        """Empty a directory that a running agent holds. Raises OSError if it is a link."""
+        """Empty a directory but keep it, because a running agent uses it. Raises OSError if it is a link."""
         handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
         try:
             for name in os.listdir(handle):
@@ -39,10 +39,9 @@ class Trash:
                     self.filled = True
         finally:
             os.close(handle)
-        files.empty(directory)  # what could not be renamed
+        files.empty(directory)  # delete what could not be renamed
 
     def empty(self) -> None:
-        """Delete everything in the trash."""
         self.filled = False
         with suppress(OSError):
             for path in self._directory.iterdir():

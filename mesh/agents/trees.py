@@ -68,7 +68,7 @@ def _write(
     if file is not None:
         with suppress(OSError):
             inventory.save(file)
-            if await_tick(file.parent):  # else this disk could hide what the agent changes
+            if await_tick(file.parent):  # else timestamps are too coarse to detect the agent's changes
                 return baseline, inventory.size
     return baseline, None
 

@@ -45,7 +45,7 @@ class WarmWorkspaces:
         hold.released.set()
 
     async def recall(self, key: Key) -> None:
-        """Make any agent that holds this workspace release it, and wait. Another agent has got its next turn."""
+        """Make the agent that holds this workspace release it, and wait, because another agent has the next turn."""
         for hold in [hold for hold in self._holds if hold.key == key]:
             _recall(hold)
             await hold.released.wait()
@@ -56,7 +56,7 @@ class WarmWorkspaces:
             _recall(hold)
 
     def allow(self, allowed: bool) -> None:
-        """Let agents stay warm from now on, or not."""
+        """Allow or forbid warm agents. Forbidding them also ends all warm processes."""
         self.allowed = allowed
         if not allowed:
             self.recall_all()

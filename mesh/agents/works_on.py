@@ -34,13 +34,13 @@ class OwnProject:
     """The lender's repository that one pool works on. No file in or below `hidden` reaches an agent."""
 
     def __init__(self, pool: Pool, store: ChunkStore, hidden: tuple[Path, ...]) -> None:
-        self.problem = ""  # of the last attempt, for the owner
+        self.problem = ""  # why the last copy of the project failed, for the owner
         self._pool, self._store = pool, store
         self._packer = CommitPacker(Path(os.path.expanduser(pool.works_on)), store, hidden)
         self._packing = trio.Lock()
 
     async def completed(self, order: RunTask) -> RunTask:
-        """Return the order with the files and the commands of its base. Raises ZenmeshError, which names no path."""
+        """Return the order with the project's files and commands added. Raises ZenmeshError, without local paths."""
         try:
             if (base := order.files) is None:
                 async with self._packing:

@@ -45,8 +45,8 @@ class Retention(Enum):
     """The directories that stay from one task to the next."""
 
     WORK = auto()  # `work`, and whatever else is in `top`
-    TOP = auto()  # only what else is in `top`: the lender may have a directory of this name
-    NOTHING = auto()  # code of borrowers holds all of `top`
+    TOP = auto()  # the rest of `top` without `work`, because `top` may be a directory of the lender
+    NOTHING = auto()  # nothing stays, because borrowers' code can write to all of `top`
 
 
 class Workspace:
@@ -151,7 +151,7 @@ class Workspace:
 
     def save_baseline(self) -> None:
         """Record which files are still as the borrower sent them, for the process that resumes the run."""
-        if not self._baseline_file.exists():  # else no process has had them since
+        if not self._baseline_file.exists():  # if it exists, no process has run since it was saved
             self._baseline_file.write_bytes(self.baseline.dump(self.task))
 
     # at any time
@@ -164,7 +164,7 @@ class Workspace:
 
     def begin_attempt(self, attempt: str) -> None:
         """Record which attempt owns the files, so that they are kept even if the node is killed. This is quick."""
-        with suppress(FileExistsError):  # its move failed
+        with suppress(FileExistsError):  # the link exists already after a failed move
             os.symlink(attempt, self._attempt)
 
     def end_attempt(self) -> None:
@@ -219,7 +219,7 @@ class Workspace:
         elif sent is not None:
             self.baseline = files.receive(sent, self._store, self.task)
         if state is not None:
-            self._trash.take_contents(self.state)  # it is the HOME of a process that has loaded
+            self._trash.take_contents(self.state)  # keep the directory: a loaded process uses it as HOME
             files.restore(state, self._store, self.state)
 
     def receive_to_keep(self, sent: bytes, used: Path | None) -> int | None:

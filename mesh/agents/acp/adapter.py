@@ -44,7 +44,7 @@ def main() -> None:
 
 def _say(op: str, **fields: object) -> None:
     line = json.dumps({"op": op, **fields}, ensure_ascii=False)
-    sys.stdout.buffer.write(line.encode(errors="replace") + b"\n")  # JavaScript may send half of a character
+    sys.stdout.buffer.write(line.encode(errors="replace") + b"\n")  # JavaScript may send a lone surrogate
     sys.stdout.buffer.flush()
 
 
@@ -109,7 +109,7 @@ async def _work(session: Session, borrower: Borrower, order: dict[str, Any]) -> 
             borrower=borrower,
             session=session,
         )
-    except Exception as error:  # a task without an answer would wait for its time limit
+    except Exception as error:  # always answer, or the task would hang until its time limit
         _say("error", task=task, message=str(error) if isinstance(error, TurnFailed) else repr(error))
     else:
         more = {"warning": transcript.warning, "command": transcript.command}

@@ -59,7 +59,7 @@ def _blocks(file: Path, accepts: schema.PromptCapabilities, preset: str) -> list
         raise TurnFailed(f"this agent takes no images, such as {file.name}")
     if is_image and not fits:
         raise TurnFailed(f"the image {file.name} has more than {MAX_INLINE >> 20} MiB")
-    if is_image or (type_ and fits and preset == "gemini"):  # beside a resource, it would drop all images
+    if is_image or (type_ and fits and preset == "gemini"):  # it drops images if sent any resource
         image = schema.ImageContentBlock(type="image", mime_type=type_, data=base64.b64encode(data).decode())
         return [text_block(f"{named}:"), image]
     if type_ and fits and accepts.embedded_context and preset not in _SEND_NO_PDF:

@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 
 MAX_NAMED = 3
-MAX_ROUNDS = 20  # of killing: a command may start others meanwhile
+MAX_ROUNDS = 20  # rounds of killing, because a command may start others meanwhile
 MAX_COMMAND = 80  # characters
 
 
@@ -37,7 +37,7 @@ def end_commands(before: Collection[int]) -> None:
 
 
 def running_commands() -> dict[int, str]:
-    """The newest command of each session in the sandbox. Agents start a session for each command."""
+    """Return the newest command of each process session in the sandbox. Agents start one session per command."""
     return {session: command for _, session, command in _processes()}
 
 
@@ -52,7 +52,7 @@ def _processes() -> Iterator[tuple[int, int, str]]:
 
 
 def _is_in_sandbox() -> bool:
-    """Return True inside bubblewrap. Outside, /proc shows foreign processes, and an orphan has the parent 1 too."""
+    """Return True inside bubblewrap. Only there does /proc list just our processes. A parent of 1 is no proof."""
     with suppress(OSError):
         return os.getppid() == 1 and Path("/proc/1/comm").read_text() == "bwrap\n"
     return False

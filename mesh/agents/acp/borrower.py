@@ -17,7 +17,7 @@ class Message(msgspec.Struct, frozen=True):
     id: str
     text: str
     attachments: tuple[str, ...] = ()
-    is_reply: bool = False  # the event `answered` has shown it
+    is_reply: bool = False  # True if the event `answered` has already shown this message
 
 
 class Borrower:

@@ -13,7 +13,7 @@ from mesh.agents.acp.process import TurnFailed
 
 PLAN = "plan"
 _CATEGORIES = {"model": "model", "effort": "thought_level", "mode": "mode"}
-_CODEX_PLAN = "collaboration_mode"  # its `mode` is about permissions
+_CODEX_PLAN = "collaboration_mode"  # Codex's option for plan mode; its option `mode` is about permissions
 
 Opened = schema.NewSessionResponse | schema.LoadSessionResponse | schema.ResumeSessionResponse
 Option = schema.SessionConfigOptionSelect
@@ -71,7 +71,7 @@ class Options:
             mode = "build" if "build" in modes else next((one for one in modes if one != PLAN), "")
         if mode and option:
             await self._set(option, mode)
-        elif mode:  # always: Gemini CLI does not tell when it changes its mode
+        elif mode:  # set it even if unchanged, because Gemini CLI does not report its mode changes
             await self._connection.set_session_mode(session_id=self._session, mode_id=mode)
             self._mode = mode
 

@@ -16,8 +16,8 @@ from typing import IO, cast
 import acp
 from acp.client.connection import ClientSideConnection
 
-LINGER_S = 0.3  # for it to exit when its input ends
-EXIT_S = 2.0  # for it to save its history and exit
+LINGER_S = 0.3  # the time to exit after its input closes, before SIGTERM
+EXIT_S = 2.0  # the time to save its history after SIGTERM, before SIGKILL
 _POLL_S = 0.01
 LOG_BYTES = 2000
 MAX_MESSAGE = 64 * 1024 * 1024

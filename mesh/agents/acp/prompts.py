@@ -11,7 +11,7 @@ from acp import schema
 from acp.client.connection import ClientSideConnection
 
 TITLE = "zenmesh"
-CHOOSING = ("/model", "/effort")  # all that follows them is their argument
+CHOOSING = ("/model", "/effort")  # these commands take the whole rest of the prompt as their argument
 ANNOUNCE_S = 5.0  # for an agent to name its commands, which it does just after it has opened a session
 
 
@@ -30,7 +30,8 @@ class Commands:
     async def message(self, prompt: str, notes: Sequence[str]) -> str:
         """Join the node's notes and the prompt.
 
-        Only a command may begin with a slash: agents would take "/health answers 500" for one too, and drop it.
+        The result begins with a slash only if it is a known command. Otherwise the agent would mistake a prompt such
+        as "/health answers 500" for a command, and drop it.
         """
         self.used = ""
         if prompt.lstrip().startswith("/"):

@@ -21,8 +21,8 @@ class Record(msgspec.Struct):
     model: str = ""  # the borrower's choice. Agents forget the model and the effort when they load a session
     effort: str = ""
     planning: bool = False  # the task `last` is in plan mode
-    owes_plan: bool = False  # the repository requires a plan. Once one exists, the borrower's node keeps plan mode
-    notes: list[str] = []  # for the next prompt, because the last prompt was a slash command that takes no notes
+    owes_plan: bool = False  # the repository requires a first plan; afterwards the borrower's node keeps plan mode
+    notes: list[str] = []  # notes held for the next prompt, because the last one was a slash command that takes none
     heard: dict[str, str] = {}  # by id: the start of each message that the agent received in the task `last`
 
     @classmethod

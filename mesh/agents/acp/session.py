@@ -52,11 +52,11 @@ class Session:
     def __init__(self, agent: Agent) -> None:
         self.agent = agent
         self.id = ""  # empty while it is closed
-        self.is_new = False  # the present turn has begun the history
+        self.is_new = False  # True if the current turn started a new history
         self.commands = Commands()
         self.listener: Listener | None = None
         self._stack = AsyncExitStack()
-        self._inputs: object = None  # all that the process depends on, as of the last turn
+        self._inputs: object = None  # the settings and history that the process had after the last turn
         self._replayed: list[str] = []  # the user's messages in a history that is being loaded
 
     @property
@@ -96,7 +96,7 @@ class Session:
         if not self.steers:
             return False
         prompt = [block.model_dump(by_alias=True, exclude_none=True) for block in blocks]
-        when_idle = {"steering": {"idleBehavior": "promptRequired"}}  # else it starts a turn that nobody follows
+        when_idle = {"steering": {"idleBehavior": "promptRequired"}}  # or it would start an untracked turn
         try:
             answer = await self.connection.ext_method(
                 "session/steering", {"sessionId": self.id, "prompt": prompt, "_meta": when_idle}

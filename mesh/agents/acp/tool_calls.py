@@ -47,7 +47,7 @@ class ToolCall:
         self._pause: asyncio.TimerHandle | None = None
 
     def take(self, update: Update, *, granted: bool = False) -> None:
-        """Take an update. `granted`: it came with a request for permission, so the call runs now."""
+        """Apply an update. `granted` means that it came with a request for permission, so the call runs now."""
         if self._ended:
             return
         self._describe(update)
@@ -64,7 +64,7 @@ class ToolCall:
             self._report()
 
     def refuse(self, why: str) -> None:
-        """End a call that does not run as a tool. If `why` is given, show the call as failed for that reason."""
+        """End a call that was denied or is shown as another event. With `why`, show it as failed for that reason."""
         if self._ended:
             return
         if why and self._start is None:
@@ -138,7 +138,7 @@ class ToolCall:
         if not failed:
             for edit in self._edits[:MAX_DIFFS]:
                 self._emit(self._diff(edit))
-            if self._action == "read":  # the borrower has the file
+            if self._action == "read":  # omit the output, because the borrower has the file
                 output = ""
             elif self._edits:
                 output, lines = "", 0

@@ -18,9 +18,9 @@ from mesh.protocol.task_events import MAX_TODOS, Event, Partial, Plan, Question,
 
 MAX_LINE = 1000  # characters; a longer paragraph is shown in parts
 MAX_ANSWER = 150_000  # characters; as JSON they stay below the limit of a result
-PARTIAL_S = 0.04  # until a line without an end is shown, and shown again
+PARTIAL_S = 0.04  # the interval at which an unfinished line is shown
 
-_MODE_OF_GEMINI = re.compile(r"\[MODE_UPDATE\] \w+")  # it sends this as its words
+_MODE_OF_GEMINI = re.compile(r"\[MODE_UPDATE\] \w+")  # Gemini CLI sends this marker as message text
 
 
 class Transcript:
@@ -34,7 +34,7 @@ class Transcript:
         self._show = show
         self._kind = self._begun = self._answer = ""
         self._new_message = False
-        self._message: str | None = None  # the id of the last one
+        self._message: str | None = None  # the id of the last message
         self._partial: asyncio.TimerHandle | None = None
         self._work = work
         self._calls: dict[str, ToolCall] = {}
@@ -65,7 +65,7 @@ class Transcript:
         self._emit(event)
 
     def skip(self, call: str, why: str = "") -> None:
-        """End a call that does not run as a tool. If `why` is given, show the call as failed for that reason."""
+        """End a call that was denied or is shown as another event. With `why`, show it as failed for that reason."""
         self._call(call).refuse(why)
 
     async def session_update(self, update: object, **_: Any) -> None:
@@ -94,7 +94,7 @@ class Transcript:
         return choice(options, "allow_once", "allow_always")
 
     def flush(self) -> None:
-        """End the turn: show the line that has not ended yet, and nothing more of the calls that are open."""
+        """End the turn: show the unfinished line, and stop the events of all open tool calls."""
         self._end_line()
         for call in self._calls.values():
             call.close()
@@ -154,7 +154,7 @@ class Transcript:
         if update.kind == "switch_mode":  # the event `plan` shows it
             call.refuse("")
         match update.raw_input:
-            case {"questions": list()}:  # likewise, `question`
+            case {"questions": list()}:  # the event `question` shows it
                 call.refuse("")
             case {"todos": list(todos)} if all(isinstance(todo, dict) for todo in todos):  # opencode sends no plan
                 call.close()
@@ -164,7 +164,7 @@ class Transcript:
     def _on_todos(self, rows: list[dict[str, Any]]) -> None:
         items = []
         for row in rows[:MAX_TODOS]:
-            with suppress(msgspec.ValidationError):  # such as an item that was cancelled
+            with suppress(msgspec.ValidationError):  # skip an item with an unknown status, such as cancelled
                 items.append(msgspec.convert(row, Todo))
         if (todos := Todos(items=tuple(items))) != self._todos:
             self._end_line()

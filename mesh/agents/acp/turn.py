@@ -29,7 +29,7 @@ from mesh.protocol.agent_io import Reply
 from mesh.protocol.task_events import Answered, Plan, Question, Said
 
 CANCEL_S = 2.5  # for the agent to end a turn
-REPLY_S = 0.2  # for the agent to read a reply. Claude Code delays earlier messages until its turn ends
+REPLY_S = 0.2  # the time for the agent to read a reply; Claude Code delays a message that comes sooner
 BEGINNING = 200  # characters by which the record recognises a message
 
 UNKNOWN_OUTCOME = (
@@ -84,7 +84,7 @@ async def take_turn(
             record.save(home)
         if left := leftovers(running):
             transcript.warn(left)
-        if left or session is None:  # the agent would look for the commands that end now
+        if left or session is None:  # restart the agent, or it would look for the killed commands
             await used.close()
     finally:
         if not used.id:
@@ -117,8 +117,8 @@ class _Turn:
         self._record, self._home = record, home
         self._answers: list[str] = []  # one for each prompt
         self._asking = asyncio.Lock()  # the borrower sees one question at a time
-        self._open = 0  # questions and plans
-        self._blocking = 0  # those that the agent waits for
+        self._open = 0  # the number of open questions and plans
+        self._blocking = 0  # how many of those the agent waits for
         self._declined: str | None = None  # a plan that was not approved during the present prompt
         self._may_steer = True  # the agent has refused no message since the last question or prompt
 
@@ -154,7 +154,7 @@ class _Turn:
         return value
 
     async def talk(self, prompt: str, notes: Sequence[str], attachments: Sequence[str]) -> str:
-        """Prompt until nothing is left to say. Return why the agent stopped."""
+        """Send the prompt, then all queued messages. Return the agent's stop reason."""
         session, borrower, record = self._session, self._borrower, self._record
         notes = list(dict.fromkeys((*record.notes, *notes)))
         text = await session.commands.message(prompt, notes)
@@ -162,7 +162,7 @@ class _Turn:
         record.notes = [note for note in notes if note != GO_ON and command in CHOOSING]
         before = {name: session.options.value(name) for name in ("model", "effort")}
         blocks = [text_block(text), *self._attached(attachments)]
-        words = [] if command else self._due()  # after a command they would be its arguments
+        words = [] if command else self._due()  # after a slash command, messages would become its arguments
         while (reason := await self._prompt(blocks, words)) == "end_turn":
             await borrower.until(lambda: not self._open)
             if (
@@ -171,7 +171,7 @@ class _Turn:
                 and self.answer
                 and not (command or self._due())
             ):
-                await self._review(self._answers[-1], goes_on=False)  # it has no way to propose a plan
+                await self._review(self._answers[-1], goes_on=False)  # opencode has no plan tool
             if self._declined is not None:
                 self._answers = [self._declined]
             if not (words := self._due()):
@@ -213,7 +213,7 @@ class _Turn:
         text = f"The user adds:\n\n{words.text}" if words.text.lstrip().startswith("/") else words.text
         try:
             attached = self._attached(words.attachments)
-        except TurnFailed as error:  # no reason to end the work
+        except TurnFailed as error:  # a bad attachment must not fail the turn
             self._transcript.warn(f"an attachment was left out: {error}")
             attached = [text_block(f"(An attachment was left out: {error}.)")]
         return [*([text_block(text)] if text.strip() else []), *attached]
@@ -252,7 +252,7 @@ class _Turn:
             transcript.flush()
             transcript.live = False
         self._answers.append(transcript.answer)
-        return "end_turn" if reason == "cancelled" and self._declined is not None else reason  # so Claude Code stops
+        return "end_turn" if reason == "cancelled" and self._declined is not None else reason  # after a declined plan
 
     async def _steer(self, answer: asyncio.Future[Any]) -> None:
         """Pass on messages until the prompt is answered. Refused messages stay queued for the next prompt."""
@@ -309,7 +309,7 @@ class _Turn:
         return {}
 
     async def _review(self, plan: str, *, goes_on: bool = True) -> bool:
-        """Return whether the borrower approves the plan. Unless the agent `goes_on` by itself, tell it to start.
+        """Ask the borrower to approve a plan, and return the verdict. Start the agent unless it `goes_on` by itself.
 
         If no borrower is attached, a plan that nobody asked for counts as approved.
         """

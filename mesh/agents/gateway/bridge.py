@@ -32,7 +32,7 @@ def main(port: str, path: str, *command: str) -> None:
             _serve(listeners, path)
         os._exit(0)
     os.wait()
-    for ignored in (signal.SIGPIPE, signal.SIGXFSZ):  # by Python, and the agent would inherit that
+    for ignored in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores these, and the agent would inherit that
         signal.signal(ignored, signal.SIG_DFL)
     try:
         os.execvp(command[0], command)
@@ -44,7 +44,7 @@ def _serve(listeners: dict[socket.socket, str], path: str) -> None:
     os.setsid()
     os.chdir("/")
     nothing = os.open(os.devnull, os.O_RDWR)
-    for standard in range(3):  # the node waits for the end of these pipes
+    for standard in range(3):  # release the standard pipes, because the node waits until they close
         os.dup2(nothing, standard)
     while True:
         for listener in select.select(listeners, (), ())[0]:

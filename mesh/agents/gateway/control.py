@@ -84,7 +84,7 @@ class Gateway:
     """The gateway of one pool. `serve` must run while the other methods are used."""
 
     def __init__(self, pool: Pool) -> None:
-        # the upstream error of the last run that showed whether the model works
+        # the last upstream error that the lender must fix; cleared when the model answers a later run
         self.trouble: UpstreamError | None = None
         self.refused = RefusedHosts(pool)
         self._pool = pool
@@ -185,7 +185,7 @@ class Gateway:
             api=pool.model_api,
             url=pool.model_url,
             key=key,
-            models=tuple(name.removesuffix("[1m]") for name in models),  # Claude Code sends that as a header
+            models=tuple(name.removesuffix("[1m]") for name in models),  # Claude Code sends "[1m]" as a header
             vendor_tools=pool.vendor_tools,
             hosts=pool.allow_hosts,
             headers=pool.model_headers,

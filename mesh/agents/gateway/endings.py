@@ -10,7 +10,7 @@ _TEXT = ("text", "content", "delta")
 _REASONS = ("stop_reason", "finish_reason", "finishReason", "blockReason", "reason")
 _CALLS = ("tool_calls", "functionCall")
 _CALL = re.compile(r"tool_use|\w+_call")  # the type of a block or an item
-_PARTS = (  # the fields that lead to the above; arguments of tools and echoes of the request are elsewhere
+_PARTS = (  # the fields that are searched for an ending; they exclude tool arguments and echoes of the request
     *("message", "content", "content_block", "delta", "choices"),
     *("response", "output", "item", "incomplete_details", "candidates", "parts", "promptFeedback"),
 )
@@ -57,7 +57,7 @@ class Ending:
 
     @property
     def flaw(self) -> str:
-        """Why an agent cannot end its turn with this answer; empty if it can."""
+        """Return why this answer cannot end a turn, or "" if it can."""
         reason = self.reason.lower()
         if reason in _CUT:
             return "the model's answer reached its length limit"

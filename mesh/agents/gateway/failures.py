@@ -17,7 +17,7 @@ from mesh.agents.gateway.messages import UpstreamError
 from mesh.agents.gateway.meter import as_object
 from wire.text import clean
 
-REPAIR_S = 60  # a person has to fix a key or an account
+REPAIR_S = 60  # the retry delay when a person has to fix a key or an account
 LONGEST_WAIT_S = 3600
 MAX_WORDS = 400  # characters of a server's error
 LARGER_CONTEXT = "give the server a larger context, and name its size with --context-window"
@@ -49,7 +49,7 @@ CUT = UpstreamError(
     reason="the lender's model server broke off its answer", remedy="check --model-url, and read the server's log"
 )
 
-# The status that an error in the middle of a stream would have had before it.
+# The HTTP status that corresponds to each type of error event in a stream.
 _STATUS = {
     "authentication_error": 401,
     "billing_error": 402,
@@ -128,7 +128,7 @@ def is_too_long(error: Mapping[str, Any]) -> bool:
 
 
 def failure_of(status: int, error: Mapping[str, Any], headers: Mapping[str, str], key: str) -> UpstreamError:
-    """Return the effect of a failed request on its run, with the server's message."""
+    """Return the `UpstreamError` for a failed request, with the server's message."""
     words = words_of(error.get("message") or error.get("code") or f"HTTP {status}", key)
     if failure := upstream_error_of(status, error, headers):
         return replace(failure, words=words)

@@ -19,9 +19,9 @@ import trio
 
 from mesh.agents.gateway.connection import Connection, Refused
 
-WEB_PORTS = (80, 443)  # of an entry without a port
+WEB_PORTS = (80, 443)  # the ports that an entry without a port allows
 CONNECT_S = 10.0  # for each address
-MAX_REFUSED = 8  # hosts that are named, of a run and of a pool
+MAX_REFUSED = 8  # the most refused hosts that are reported for a run or a pool
 
 Resolver = Callable[[str], Awaitable[list[str]]]
 
@@ -31,7 +31,7 @@ _NOT_PASSED = (b"host", b"connection", b"proxy-connection", b"content-length", b
 
 
 class NotAllowed(Refused):
-    """The request would pass if `allow_hosts` had the entry `lacks`."""
+    """A request for a host that is not allowed. `lacks` is the entry of `allow_hosts` that would allow it."""
 
     def __init__(self, message: str, host: str, port: int) -> None:
         super().__init__(message, 403)

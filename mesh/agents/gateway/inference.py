@@ -35,9 +35,9 @@ from mesh.agents.gateway.waits import Waits
 from mesh.protocol.spending import NO_USAGE, Usage
 from mesh.protocol.task_events import Wait
 
-MAX_REQUESTS = 8  # under way for one run; more wait
+MAX_REQUESTS = 8  # concurrent requests of one run; further ones wait
 MAX_ANSWER = 128 * 1024 * 1024
-MAX_MODELS = 16  # that are reported for one run
+MAX_MODELS = 16  # the most models that are reported for one run
 USUAL_IMAGE = 1600  # tokens
 USED_UP = UpstreamError(reason="this task has used up its budget", limit=True)
 
@@ -60,7 +60,7 @@ class Inference:
         pace: OutputRate | None = None,
         on_wait: Callable[[Wait], None] = lambda _: None,
     ) -> None:
-        self.models: list[str] = []  # that the run has spent tokens on
+        self.models: list[str] = []  # the models that the run has spent tokens on
         self.progress = Progress(access, on_failed)
         self.waits = Waits(on_wait)
         self._access = access
@@ -81,7 +81,7 @@ class Inference:
             try:
                 upstream = check_request(request, await connection.body(), self._access)
             except Refused as refused:
-                if refused.status != 404:  # agents look for features that they can do without
+                if refused.status != 404:  # a 404 is no failure: agents probe for optional features
                     self.progress.refused(str(refused))
                 raise
             if self.progress.final:
@@ -118,13 +118,13 @@ class Inference:
     async def _forward(self, upstream: Upstream, reserved: Usage, connection: Connection) -> None:
         began, cut, size = trio.current_time(), False, upstream.size
         meter = Meter(size.text_bytes + size.images * USUAL_IMAGE * BYTES_PER_TOKEN, hide_usage=upstream.hide_usage)
-        billed = bool(upstream.most_tokens)  # a request that is cut costs tokens, too
+        billed = bool(upstream.most_tokens)  # an interrupted request costs tokens, too
         asked = self.progress.begin(offers_tools=upstream.offers_tools, model=upstream.model)
         failure: UpstreamError | None = None
 
         def note(result: UpstreamError | Ending) -> None:
             nonlocal failure
-            if not upstream.most_tokens:  # many servers cannot count tokens, and agents do without
+            if not upstream.most_tokens:  # ignore requests that only count tokens: they are optional
                 return
             if isinstance(result, UpstreamError):
                 self.progress.failed(asked, failure := result)
@@ -164,7 +164,7 @@ class Inference:
         def result() -> UpstreamError | Ending:
             return failure_of(200, meter.error, {}, self._access.key) if meter.error else meter.ending
 
-        async def write(data: bytes) -> None:  # only errors: the key of a local server may be a common word
+        async def write(data: bytes) -> None:  # mask only errors: a local server's key may be a common word
             await connection.write(self._without_key(data) if _ERROR.search(data) else data)
 
         meter.streamed = "text/event-stream" in answer.headers.get("content-type", "")

@@ -15,7 +15,7 @@ class UpstreamError(msgspec.Struct, frozen=True, kw_only=True):
     """Why a run could not use its model. The borrower reads `reason`; only the lender reads `words` and `remedy`."""
 
     reason: str
-    limit: bool = False  # a limit of its spending ends the run; otherwise the lender's key or server is at fault
+    limit: bool = False  # True if the run reached a spending limit, False if the lender's key or server is at fault
     retry_after_s: int = 0
     of_task: bool = False  # the lender is not at fault: the model refused or spoiled the turn, and the task fails
     words: str = ""  # the model server's own message; it may name the lender's account
@@ -24,7 +24,7 @@ class UpstreamError(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def told(self) -> str:
-        """The reason, as the lender reads it."""
+        """The text for the lender: the reason, with the server's own message."""
         return f'{self.reason}: "{self.words}"' if self.words else self.reason
 
     def __str__(self) -> str:
@@ -46,7 +46,7 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
     headers: tuple[str, ...] = ()  # "name: value"
     takes_turns: bool = False  # a coding agent: its turn is done only after a whole answer of the model
     preset: bool = False  # the agent is a preset: it works with tools, and chooses some models by itself
-    prices: tuple[str, ...] = ()  # that the lender names
+    prices: tuple[str, ...] = ()  # the lender's own prices, as `named_price` parses them
     premium_tiers: bool = False
 
 

@@ -25,7 +25,7 @@ from mesh.agents.gateway.tiers import tier_in
 from mesh.protocol.spending import MAX_TOKENS, NO_USAGE, Usage
 
 BYTES_PER_TOKEN = 3  # code and English have 3 to 4, so an estimate is rather too high
-TOKENS_PER_SECOND = 100  # the most that a model is taken to write unseen, such as hidden reasoning
+TOKENS_PER_SECOND = 100  # the assumed top speed for output that the gateway cannot see, such as hidden reasoning
 
 _INPUT = (
     ("input_tokens", "cache_creation_input_tokens", "cache_read_input_tokens"),
@@ -51,8 +51,8 @@ class Meter:
         self.streamed = False  # the answer consists of server-sent events
         self.error: dict[str, Any] = {}
         self.ending = Ending()
-        self.tier: dict[str, str] = {}  # that served the request, if the answer says so
-        self.advice: list[tuple[str, Usage]] = []  # the part of the usage that other models had, by their names
+        self.tier: dict[str, str] = {}  # the price tier that served the request, if the answer reports it
+        self.advice: list[tuple[str, Usage]] = []  # the usage of other models within this answer, by model name
         self.media: dict[str, int] = {}  # the part of the output that is not text, by its kind
         self._prompt_bytes = prompt_bytes
         self._hide_usage = hide_usage
@@ -131,7 +131,7 @@ class Meter:
         for event in map(as_object, value if isinstance(value, list) else [value]):  # Gemini streams a list, too
             self.ending.read(event)
             answer = as_object(event.get("message")) or as_object(event.get("response")) or event
-            # Moonshot reports it there
+            # Moonshot reports the usage inside `choices`
             of_choices = (choice.get("usage") for choice in _objects(answer.get("choices")))
             usage = as_object(answer.get("usage") or answer.get("usageMetadata") or next(of_choices, None))
             for counts in (usage, *(as_object(usage[name]) for name in _DETAILS if name in usage)):
@@ -147,7 +147,7 @@ class Meter:
         steps = _objects(usage.get("iterations"))
         for name, count in usage.items():
             if type(count) is int:
-                # Some servers begin with the whole prompt as fresh input, and take the cache out of it at the end.
+                # Some servers first count the whole prompt as input, then subtract the cached part at the end.
                 earlier = 0 if name == "input_tokens" and count > 0 else self._counts.get(name, 0)
                 self._counts[name] = max(earlier, count, sum(_tokens(step, name) for step in steps))
                 self._uncounted_bytes = 0

@@ -37,7 +37,7 @@ class ModelServer:
         return answer
 
     async def refuses_smallest(self, refused: Upstream) -> bool:
-        """Return True if the server also refuses the smallest request. A run asks that only once."""
+        """Return True if the server also refuses a minimal request. Only a run's first call sends one."""
         if self._probed:
             return False
         self._probed = True

@@ -15,9 +15,9 @@ from mesh.agents.gateway.endings import Ending
 from mesh.agents.gateway.failures import CUT
 from mesh.agents.gateway.messages import NOT_ASKED, Access, UpstreamError
 
-MAX_FAILURES = 5  # of the lender's server, one after the other, before the run ends
-MAX_REFUSALS = 8  # of a coding agent's work; Claude Code takes a few to learn what a server accepts
-MAX_HELPER_FAILURES = 50  # without any progress of the work
+MAX_FAILURES = 5  # consecutive failures of the lender's server that end the run
+MAX_REFUSALS = 8  # refused work requests that end a run; Claude Code needs a few to learn what a server accepts
+MAX_HELPER_FAILURES = 50  # failed helper requests that end the run if the work makes no progress
 PATIENCE_S = 30  # the run also ends if the server asks for a longer pause
 
 
@@ -51,7 +51,7 @@ class Progress:
         if self.final or self._answered or self._of_helper is None:
             return self.final or self._of_work
         if self._of_work in (None, NOT_ASKED) or not self._of_helper.of_task:
-            return self._of_helper  # such as a summary that the work needed
+            return self._of_helper  # the work may have needed the helper, as for a summary
         return self._of_work
 
     def begin(self, *, offers_tools: bool, model: str) -> PendingRequest:
@@ -67,13 +67,13 @@ class Progress:
             self._answered, self._of_helper = not ending.calls_tool, None
             self._in_a_row = self._helpers_in_a_row = 0
             ran_beside = asked.failures_before < self._failures and asked.model == self._failed_model
-            # Only a retry shows that the server works.
+            # A request that ran in parallel with the failed one does not show that the server has recovered.
             if self._of_work and (self._of_work.of_task or not ran_beside):
                 self._of_work = None
 
     def failed(self, asked: PendingRequest, failure: UpstreamError) -> None:
         """Record that a request got no usable answer. Give up after too many failures."""
-        if failure.of_task and not self._takes_turns:  # other programs answer for their own requests
+        if failure.of_task and not self._takes_turns:  # other programs handle such errors themselves
             return
         if not asked.is_work:
             self._of_helper = failure

@@ -30,7 +30,7 @@ _QUERIES = ("alt=sse", "beta=true")
 _VERSION = re.compile(r"/v\d\w*(/|$)")
 _ENDPOINT = re.compile(r"/(messages|chat/completions|responses)$")
 
-# Fields of a request that use what the lender's account stores, choose other models, or escape the count.
+# Request fields that use data stored in the lender's account, choose other models, or avoid the token count.
 _ACCOUNT = ("previousresponseid", "conversation", "prompt", "cachedcontent", "container", "thread", "resumption")
 _STORED = ("fileid", "fileids", "vectorstoreids", "filesearchstorenames", "containerid", "skillid")  # at any depth
 _UPLOADED = re.compile(r"(^|/v1\w*/)files/")  # the address of a file that Gemini stores
@@ -93,7 +93,7 @@ def check_request(request: h11.Request, content: bytes, access: Access) -> Upstr
         body["stream_options"] = {"include_usage": True}
     if path.endswith("/responses") or "store" in body:
         body["store"] = False  # the borrower's code stays out of the lender's account
-    _fields(body)  # what was just set has no second spelling
+    _fields(body)  # raises if the body has another spelling of a field that was just set
     headers = {name: value for name, value in request.headers if name in _HEADERS}
     headers |= {b"content-type": b"application/json", b"accept-encoding": b"identity"}
     headers |= {name.encode(): value.encode() for name, value in _lenders_headers(access).items()}
@@ -141,7 +141,7 @@ def _lenders_headers(access: Access) -> dict[str, str]:
 
 
 def _offers_tools(body: Json) -> bool:
-    items = body["input"] if isinstance(body.get("input"), list) else []  # Codex has its tools in one of them
+    items = body["input"] if isinstance(body.get("input"), list) else []  # Codex lists its tools in an input item
     offers = [part.get("tools") for part in (body, *items) if isinstance(part, dict)]
     has_tools = any(any(map(_runs_at_the_agent, tools)) for tools in offers if isinstance(tools, list))
     return has_tools and _fields(_fields(body.get("text")).get("format")).get("type") != "json_schema"

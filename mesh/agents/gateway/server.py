@@ -51,7 +51,7 @@ class _Run:
         self.scope = trio.CancelScope()
         self.budget = Budget(Limits(order.max_tokens, order.max_micro_usd), order.spent, self.report, account)
         self.model: Inference | None = None
-        self._hosts: list[str] = []  # no more than the lender allows
+        self._hosts: list[str] = []  # the hosts that the run reached; bounded, since only allowed ones are added
 
     def reached(self, host: str) -> None:
         if host not in self._hosts:
@@ -76,7 +76,7 @@ async def serve() -> None:
         return accounts[quota.account]
 
     os.chdir("/")  # the directory in which the node started may be removed
-    _client(False)  # the first run does not wait for imports
+    _client(False)  # create it now, so that the first run does not wait for imports
     async with trio.open_nursery() as nursery:
         async for line in json_lines(trio.lowlevel.FdStream(os.dup(0))):
             match order := msgspec.json.decode(line, type=Order):
@@ -103,7 +103,7 @@ def _client(remote: bool) -> httpx.AsyncClient:
 
 
 def _report(report: Report) -> None:
-    with suppress(BrokenPipeError):  # the node has gone, and this process follows
+    with suppress(BrokenPipeError):  # the node has exited, and this process will exit too
         os.write(sys.stdout.fileno(), msgspec.json.encode(report) + b"\n")
 
 

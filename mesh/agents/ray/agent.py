@@ -80,8 +80,8 @@ class RayAgent:
         self._failure = ""  # why the present actor ends
         self._programs = b""  # the root that the worker got
         self._move = Move.NONE
-        self._runs: deque[str] = deque(maxlen=2)  # the answer to a copy may follow the end of its run
-        self._checks: dict[bytes, CheckDependencies] = {}  # without an answer
+        self._runs: deque[str] = deque(maxlen=2)  # the last two: a copy may be reported after its run ended
+        self._checks: dict[bytes, CheckDependencies] = {}  # the checks that wait for the worker's answer
 
     # orders
 
@@ -241,7 +241,7 @@ class RayAgent:
                 self._reports.send_nowait(message)
 
     def _is_its_own(self, report: msgspec.Struct) -> bool:
-        """Return True if the worker may send this report: it is about its own agent or run, and no usage or call."""
+        """Return True if the report is about this agent or its run. A worker may not report usage or calls."""
         match report:
             case AgentReady() | AgentGone():
                 return report.agent == self.context.name
@@ -252,7 +252,7 @@ class RayAgent:
         return False
 
     async def _serve(self, request: msgspec.Struct) -> object:
-        if self.run is None and isinstance(request, Close):  # it was dropped before it had stopped
+        if self.run is None and isinstance(request, Close):  # the run was dropped before it had stopped
             return None
         if self.run is None:
             raise RemoteError(RUN_ENDED)
@@ -281,7 +281,7 @@ class RayAgent:
                 case RunEnded():
                     if not await self._fetch(report.files, report.output_files, report.state):
                         report = RunEnded(run=report.run, error=NOT_COPIED, lost=True, log=report.log)
-                    if self.run is not None:  # the gateway is on this side
+                    if self.run is not None:  # add the refused hosts, which only the node's gateway knows
                         warning = with_refused(report.warning, self.run.refused)
                         report = msgspec.structs.replace(report, warning=warning)
                     await self._forget(report.run)

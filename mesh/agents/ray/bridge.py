@@ -23,8 +23,8 @@ from mesh.agents.ray import actor
 from mesh.agents.ray.messages import READ_BYTES, Lost, Placed, Queued, StartActor, decode, encode, take_frames
 
 LEAVE_S = 2.0  # to end the actors, after the node has gone
-ANSWER_S = 60.0  # for the head. Ray's own processes wait as long for one that restarts with its state
-WATCH_S = 5.0  # between two questions to the head
+ANSWER_S = 60.0  # the timeout for the Ray head; Ray's own processes wait as long for a head that restarts
+WATCH_S = 5.0  # the interval between health checks of the Ray head
 
 
 def main(address: str) -> None:
@@ -40,7 +40,7 @@ def main(address: str) -> None:
     while True:  # Ray tells a driver nothing when its head was replaced: new actors would wait for ever
         time.sleep(WATCH_S)
         with _or_give_up(control):
-            ray.util.list_named_actors()  # with a new head this raises, where `nodes` aborts the process
+            ray.util.list_named_actors()  # raises if the head was replaced; `ray.nodes` would abort the process
             if not any(node["NodeID"] == here and node["Alive"] for node in ray.nodes()):
                 _give_up(control, "the Ray node that zenmesh was connected to has died")
 
@@ -139,7 +139,7 @@ def _copy_to_node(handle: Any, node: socket.socket) -> None:
 def _summary(error: Exception) -> str:
     """Shorten a Ray error to one line. Lines that begin with a tab are ids, and are dropped."""
     lines = [line.strip() for line in str(error).splitlines() if not line.startswith("\t")]
-    if "Traceback (most recent call last):" in lines:  # of Ray Client's server
+    if "Traceback (most recent call last):" in lines:  # keep only the last line of a remote traceback
         lines = list(filter(None, lines))[-1:]
     return " ".join(lines)[:500] or type(error).__name__
 

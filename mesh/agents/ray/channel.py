@@ -22,7 +22,7 @@ from wire.errors import ZenmeshError
 from wire.manifest import CHUNK
 
 BATCH = (4 << 20) // CHUNK  # chunks in one answer
-BACKLOG_BYTES = 4 << 20  # not sent yet, in a congested channel
+BACKLOG_BYTES = 4 << 20  # a channel with this many unsent bytes is congested
 
 Serve = Callable[[msgspec.Struct], Awaitable[object]]
 

@@ -46,7 +46,7 @@ class Cluster:
         self._address = address
         self._bridge: tuple[trio.Process, trio.socket.SocketType] | None = None
         self._started = -math.inf
-        self._said = b""  # by the bridge, when it gave up
+        self._said = b""  # the error that the bridge wrote before it exited
         self._lock = trio.Lock()
         self._refusals: dict[str, tuple[float, str]] = {}  # by Ray node: until when, and why
 
@@ -62,7 +62,7 @@ class Cluster:
         if problem := ray_problem():
             raise RemoteError(problem)
         async with self._lock:
-            if self._bridge is None or self._said or self._bridge[1].is_readable():  # it speaks only when it ends
+            if self._bridge is None or self._said or self._bridge[1].is_readable():  # it writes only before it exits
                 await trio.sleep_until(self._started + RESTART_S)
                 await self._end_bridge()
                 self._started, self._said = trio.current_time(), b""

@@ -40,7 +40,7 @@ _DEVICES = (
     "CUDA_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "ONEAPI_DEVICE_SELECTOR",
     "ZE_AFFINITY_MASK",
 )  # fmt: skip
-_DRIVERS = ("CUDA_DEVICE_ORDER", "LD_LIBRARY_PATH")  # containers name the driver's libraries in the second
+_DRIVERS = ("CUDA_DEVICE_ORDER", "LD_LIBRARY_PATH")  # containers find the GPU driver through LD_LIBRARY_PATH
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -125,7 +125,7 @@ class Worker:
                 order = ReportAgents()
             elif isinstance(order, TellRun) and order.words is not None:
                 self._roots += order.words.attachments
-                with suppress(ZenmeshError):  # the run finds them missing, and says so
+                with suppress(ZenmeshError):  # the run reports missing attachments itself
                     await self._channel.fetch(*order.words.attachments)
             agents.workers[type(order)](order)
 
@@ -191,7 +191,7 @@ async def serve(stream: trio.abc.Stream, directory: Path) -> None:
 
 def main() -> None:
     """Run the worker on descriptor 3. It stays open until the exit, since the actor then reads the last error."""
-    LOGGER.setLevel(logging.ERROR)  # the rest is in the reports
+    LOGGER.setLevel(logging.ERROR)  # the reports already carry everything below errors
     with scratch_directory() as directory:
         trio.run(serve, trio.SocketStream(trio.socket.from_stdlib_socket(socket.socket(fileno=os.dup(3)))), directory)
 
