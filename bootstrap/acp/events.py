@@ -53,7 +53,7 @@ class TurnView:
         self._editor, self._directory = editor, directory
         self._calls: dict[str, _Call] = {}
         self._waits: dict[str, _Wait] = {}
-        self._checks: list[str] = []  # their call ids; the end of a wait does not say if the check passed
+        self._checks: list[str] = []  # call ids of checks; `end` marks the failed ones, since events lack the outcome
         self._has_answer = False
         self._reason = ""
 
@@ -134,11 +134,11 @@ class TurnView:
         if wait := self._waits.get("setup") or self._waits.get("check"):
             wait.lines.append(line)
             self._editor.change_call(wait.id, None, [text_content(markdown.block("\n".join(wait.lines)))])
-        if line.startswith(_NOTE) and not line.endswith(": left out"):  # those are named with the changes
+        if line.startswith(_NOTE) and not line.endswith(": left out"):  # omitted files are listed later
             self._editor.note(line.removeprefix(_NOTE))
 
     def _wait(self, what: str, text: str, *, over: bool) -> None:
-        if what not in self._waits and (text or what != "model"):  # each request is a wait for the model
+        if what not in self._waits and (text or what != "model"):  # show no wait for an ordinary model request
             title = f"{_WAITS[what]}: {text[:200]}" if text else _WAITS[what]
             self._waits[what] = _Wait(self._editor.start_call(title, "other"))
         elif what in self._waits and text and not over:

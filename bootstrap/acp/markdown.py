@@ -12,7 +12,7 @@ from mesh.protocol.task_events import escaped
 
 _FENCE = re.compile(r"(\s*)(?:(`{3,})([^`]*)|(~{3,})(.*))")
 _LANGUAGE = re.compile(r"(?!mermaid)[a-z0-9+#-]{1,20}", re.IGNORECASE)  # a diagram can have links and images
-_FRONT_MATTER = re.compile(r"\s*(?:-{3,}|\+{3,})\s*")  # some editors end such a block inside a fence
+_FRONT_MATTER = re.compile(r"\s*(?:-{3,}|\+{3,})\s*")  # in some editors, its end also ends a code fence
 _SPAN = re.compile(r"(?<![`\\])(`{1,9})(?!`)(.+?)(?<!`)\1(?!`)")
 _LINK = re.compile(r"!?\[([^\[\]]{0,500})\]\(([^()\s]{0,2000})\)")
 _URL = re.compile(r"((?:[a-z][a-z0-9+.-]{0,31}://|www\.)[^\s`|<>\[\]()\"'*\\]*(?<![.,:;!?]))", re.IGNORECASE)
@@ -94,7 +94,7 @@ def _inline(line: str) -> str:
     parts = _SPAN.split(line)
     spans = [f"{marks}{text}{marks}" for marks, text in zip(parts[1::3], parts[2::3], strict=True)]
     if any("|" in span for span in spans) and any(re.search(r"<|\]\(|&#|://|www\.", span) for span in spans):
-        parts, spans = [line], []  # in a table, the bar would end the span
+        parts, spans = [line], []  # inside a table, a `|` would end the code span early
     pieces: list[str] = []
     for prose, span in zip(parts[::3], [*spans, ""], strict=True):
         for number, text in enumerate(_URL.split(_LINK.sub(r"\1 (\2)", prose))):

@@ -108,7 +108,7 @@ async def offer(editor: Editor, work: Task, directory: Path, *, ask: bool = True
     applying = asyncio.ensure_future(in_thread(lambda: work.apply(directory, conflicts=bool(review.conflicts))))
     try:
         await asyncio.wait([applying])
-    finally:  # a cancel does not stop the writing, so the user must hear of it
+    finally:  # the apply continues after a cancel, so always report its outcome
         await _tell_outcome(editor, call, applying)
     return True
 

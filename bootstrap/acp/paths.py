@@ -1,4 +1,4 @@
-"""Checks the paths that an editor is told. It opens them, so none may lead out of the session's directory."""
+"""Checks the paths that are sent to an editor. It opens them, so they must be inside the directory of the session."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from zenmesh.files.paths import in_git
 
 
 def local_path(directory: Path, named: str) -> str | None:
-    """Return the absolute path for one that a lender named. None: it is no valid path of a file in `directory`."""
+    """Return the absolute form of a lender's path, or None unless it is a valid path of a file in `directory`."""
     if not named or escaped(named) != named or "\n" in named or os.path.isabs(named) or ".." in named.split("/"):
         return None
     path = directory / named

@@ -28,7 +28,7 @@ MENU_S = 0.2  # Zed drops an update that comes too soon after the answer that op
 _CAPABILITIES = {
     "loadSession": True,
     "promptCapabilities": {"image": True, "embeddedContext": True},
-    "sessionCapabilities": {"list": {}},  # no `close`: it would have to cancel; Zed sends it as a window closes
+    "sessionCapabilities": {"list": {}},  # no `close`: it must cancel the turn, and Zed sends it on exit
 }
 
 
@@ -136,7 +136,7 @@ class Agent:
         editor = Editor(self._connection, id_, has_forms=self._has_forms, has_labels=self._has_labels)
         session = Session(id_, Path(cwd), note, editor, self._connect)
         options = await session.open()
-        if (earlier := self._sessions.get(id_)) is None or not earlier.is_busy:  # a cancel must find its prompt
+        if (earlier := self._sessions.get(id_)) is None or not earlier.is_busy:  # else a cancel would miss its prompt
             self._sessions[id_] = session
         self._menus.add(menu := asyncio.create_task(_send_menu(editor)))
         menu.add_done_callback(self._menus.discard)

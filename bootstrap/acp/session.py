@@ -36,7 +36,7 @@ class Session:
         self._conversation = Conversation(self._client, repo=directory)
         self._turns = Turns(editor, directory, self._follow_mode)
         self._prompts: set[asyncio.Task[None]] = set()
-        self._acting = asyncio.Lock()  # a send, a review or a command
+        self._acting = asyncio.Lock()  # held during a send, a review or a command
         self._showing = asyncio.Lock()
         self._sent: asyncio.Future[Task] | None = None  # the last send; a cancel must wait for it
         self._stopping: asyncio.Task[None] | None = None  # the last cancel; later messages must wait for it

@@ -74,7 +74,7 @@ class Turns:
     async def _ask(self, turn: Task, question: TaskEvent) -> None:
         try:
             waiting = (await in_thread(turn.refresh)).get("question")
-            if waiting and waiting["id"] == question["id"]:  # a late reader also gets closed questions
+            if waiting and waiting["id"] == question["id"]:  # old events may hold closed questions
                 answer = await questions.ask(self._editor, question)
                 await in_thread(lambda: turn.answer(question["id"], **answer))
         except (ZenmeshError, ConnectionError) as error:

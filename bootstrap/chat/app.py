@@ -25,7 +25,7 @@ from bootstrap.chat.view import View, Warnings
 from bootstrap.chat.wishes import Wishes
 from zenmesh import Client
 
-AGAIN_S = 2.0  # for the second Ctrl-C
+AGAIN_S = 2.0  # a second Ctrl-C within this time leaves the chat
 _SHIFT_ENTER = "\x1b[27;"  # prompt_toolkit reads these codes as a plain Enter
 
 
@@ -44,7 +44,7 @@ class Chat:
         self._actions: asyncio.Queue[Callable[[], Awaitable[None]]] = asyncio.Queue()
         self._unsent: list[str] = []
         self._ctrl_c_at = -AGAIN_S
-        self._is_open = False  # it has a conversation
+        self._is_open = False  # True once the chat has a conversation
         self._bind_keys()
 
     async def run(self, resume: bool, id_: str | None, first: str | None) -> None:
@@ -116,7 +116,7 @@ class Chat:
             self._actions.put_nowait(partial(self._send, line))
 
     async def _command(self, line: str, command: Command, argument: str) -> None:
-        if not (line.startswith(("/plan", "/new", "/clear")) and argument):  # else the turn shows the line
+        if not (line.startswith(("/plan", "/new", "/clear")) and argument):  # else it is shown as the turn's prompt
             self._view.print(BLANK, prompt(line))
         await command.run(self._talk, argument)
 

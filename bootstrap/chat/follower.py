@@ -80,7 +80,7 @@ class Follower:
                 except (NotRunning, Busy):
                     self.offline = True
                     self._view.screen.refresh()
-                except Exception as error:  # it would recur, so wait for the user's next message
+                except Exception as error:  # a retry would fail again, so wait for the user's next message
                     self._view.fail(error)
                     self.transcript, self.turn, self.sent, self._resumes, pause = None, None, [], True, None
                 with suppress(TimeoutError):
@@ -181,7 +181,7 @@ class Follower:
         if is_done and task.info.get("plan"):  # approving or rejecting the plan then begins the next turn
             self._put(task, transcript.open_plan)
         await self.look_at_changes()
-        if self.changes != self._named and not (self.sent or self._view.activity):  # else the user has gone on
+        if self.changes != self._named and not (self.sent or self._view.activity):  # not if the user is already busy
             self._named = self.changes
             self._view.print(BLANK, *change_rows(self.changes, CHANGES))
             self._view.print(note("/diff shows the changes, /apply takes them"))

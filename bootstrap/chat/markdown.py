@@ -67,7 +67,7 @@ class Markdown:
                 if child.type == "softbreak":
                     child.type = "hardbreak"
         lines = console.render_lines(document, options, pad=False, new_lines=True)
-        for line in dropwhile(lambda line: not any(one.text.strip() for one in line), lines):  # as before a list
+        for line in dropwhile(lambda line: not any(one.text.strip() for one in line), lines):  # leading blanks
             yield from line
 
 

@@ -53,7 +53,7 @@ Parts = Callable[[], Sequence[RenderableType]]
 
 
 class _Output(Vt100_Output):
-    """Writes a frame at once: it does not flicker, and pasted text stays bracketed throughout."""
+    """Writes each frame in one flush, so that it does not flicker. Bracketed paste stays on during the frame."""
 
     in_frame = False
 

@@ -32,7 +32,7 @@ class Talk:
         self.conversation = Conversation(client)
         self.follower = Follower(view, client, self.conversation)
         self._following: asyncio.Task[None] | None = None
-        self._left_plan_after: str | None = None  # the id of a turn
+        self._left_plan_after: str | None = None  # the id of the turn after which the user left plan mode
 
     @property
     def plans(self) -> bool:

@@ -32,7 +32,7 @@ class Transcript:
         self.has_words = False
         self.open_plan: TaskEvent | None = None  # neither approved nor rejected yet
         self._unread: dict[str, str] = {}  # by id: messages that the agent has, but that its model has not read yet
-        self._call_ended = False  # since those messages came; before that, the model may have acted without them
+        self._call_ended = False  # a tool call has ended since they came, so the model's next action has seen them
         self._interrupt_view()
 
     def take(self, event: TaskEvent) -> list[RenderableType]:

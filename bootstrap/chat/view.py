@@ -72,7 +72,7 @@ class View:
 
     @contextmanager
     def busy(self, text: str) -> Iterator[None]:
-        """Show what the user waits for."""
+        """Show `text` as the current activity while the block runs."""
         self.activity = Activity(text, time.time())
         self.screen.refresh()
         try:

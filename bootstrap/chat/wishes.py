@@ -17,7 +17,7 @@ class Wishes:
     options: TaskOptions = field(default_factory=TaskOptions)  # `repo` only if the user has named it
     plan: bool = False
     attach: list[Path] = field(default_factory=list)
-    only_words: bool = False  # the agents of `type` work on their lender's project
+    only_words: bool = False  # True if the agents of `type` work on their lender's project, and so take no files
 
     def new(self, client: Client, type_: str) -> Conversation:
         """Return a conversation that has no turn yet."""
@@ -29,7 +29,7 @@ class Wishes:
     def resumed(self, client: Client, id_: str) -> Conversation:
         """Return an existing conversation.
 
-        If the node has lost its files, send `directory` instead, if that has the repository's name.
+        If the node has lost its files and `directory` has the same name as its repository, use `directory`.
         """
         conversation = Conversation(client, id_, type=self.type, **self.options)
         info = conversation.info()

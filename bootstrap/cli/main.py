@@ -183,7 +183,7 @@ _TAKE_NUMBERS = ("memory put", "memory add", "memory discard", "memory incr")
 def build(paths: Iterable[str] = COMMANDS) -> typer.Typer:
     """Build the command line, with only the commands of `paths`."""
     root = _typer(_HELP, add_completion=paths is COMMANDS)
-    root.callback()(_no_command)  # keeps the command's name even if it is the only one
+    root.callback()(_no_command)  # without a callback, Typer would treat a single command as the program
     groups: dict[str, typer.Typer] = {}
     for path in paths:
         group, _, name = path.rpartition(" ")
@@ -221,7 +221,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     refused = write_out() or refused
     if refused is None:
         return code
-    if not isinstance(refused, BrokenPipeError):  # a reader that closed the pipe, such as `head`, has what it wanted
+    if not isinstance(refused, BrokenPipeError):  # a closed pipe, as after `head`, is no error
         sys.stderr.write(f"zenmesh: standard output: {refused.strerror}\n")
     return code or int(FailureKind.FAILED)
 

@@ -7,7 +7,7 @@ from typer.exceptions import TyperException
 from bootstrap.cli.failures import Complaint
 from mesh.protocol.commands import FailureKind
 
-_OF_COMMANDS = ("--home", "--json")  # other programs accept these before the command
+_OF_COMMANDS = ("--home", "--json")  # users may wrongly put these before the command, as other programs allow
 _VALIDATOR = "Value error, "  # the validator's prefix for the messages of our own checks
 
 

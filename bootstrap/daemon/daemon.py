@@ -430,7 +430,7 @@ async def _stop_on_signal(signals: AsyncIterator[int], scope: trio.CancelScope) 
 
 def _raise_first(group: BaseExceptionGroup[BaseException]) -> NoReturn:
     """Raise the one error of an exception group that the user can act on."""
-    expected = group.subgroup((ZenmeshError, Halted)) or group.subgroup(KeyboardInterrupt)  # before it listens
+    expected = group.subgroup((ZenmeshError, Halted)) or group.subgroup(KeyboardInterrupt)  # an early Ctrl-C
     if expected is None:
         raise group
     error: BaseException = expected

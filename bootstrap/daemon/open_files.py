@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from bootstrap.home.config import Config
 
-_OWN = 768  # clients of the control socket and of the metrics, files, what libraries open
+_OWN = 768  # descriptors for the node itself: control and metrics clients, files, libraries
 _OF_AN_AGENT = 8
 
 _LOGGER = logging.getLogger("zenmesh")

@@ -38,7 +38,7 @@ from zenmesh import files
 from zenmesh.results import PoolStatus
 
 CALL_SERVER = CallServer(sockets.listen, serve_calls)
-# The project's set-up and check run around a program that does nothing. `zenmesh lend` may change its limits.
+# The checker pool: its program does nothing, so only the set-up and check run. `zenmesh lend` may change its limits.
 BUILT_IN = Pool(
     type=CHECKER,
     command=("true",),
@@ -159,7 +159,7 @@ def sandbox_of(home: Home, config: Config | None = None) -> Sandbox:
     """Return the sandbox that hides `home`, its socket and all key files from agents, if this machine has one."""
     pools = config.agents if config else ()
     keys = sorted(Path(os.path.expanduser(pool.key_file)) for pool in pools if pool.key_file)
-    if any(pool.engine is Engine.RAY for pool in pools):  # a user of the cluster can run code as this node
+    if any(pool.engine is Engine.RAY for pool in pools):  # with Ray's credentials, an agent could run any code
         keys += ray_secrets()
     return find_sandbox(*dict.fromkeys((home.path, socket_directory(home.path), *keys)))
 

@@ -17,7 +17,7 @@ from mesh.runtime.relay_server.server import RelayConfig, RelayServer, open_rela
 from mesh.runtime.reporting import configure_logging
 from wire.errors import ZenmeshError
 
-_SPARE_FILES = 256  # for strangers, dials back and scrapers
+_SPARE_FILES = 256  # descriptors for unadmitted peers, dial-back tests and metrics clients
 
 Started = Callable[[RelayServer, list[str]], None]  # gets the addresses of the metrics
 

@@ -49,7 +49,7 @@ class Bridge:
         self._requests = Requests(node, journal, hive.directory, votes, say)
         self._problems: set[str] = set()
         self._last_problems: set[str] = set()
-        self._voted: set[str] = set()  # the chain shows a vote a little later
+        self._voted: set[str] = set()  # proposals that we voted on; the chain shows a vote only later
 
     def run(self) -> NoReturn:
         """Work until the process is stopped."""
@@ -58,7 +58,6 @@ class Bridge:
             time.sleep(ROUND_S)
 
     def step(self) -> None:
-        """Do one round."""
         self._last_problems, self._problems = self._problems, set()
         try:
             self._round()

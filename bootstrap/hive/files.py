@@ -67,7 +67,6 @@ def parse(path: Path, raw: bytes | None, kind: type[T]) -> T:
 
 
 def read_json(path: Path, kind: type[T]) -> T:
-    """Read and `parse` a file."""
     return parse(path, read_bytes(path), kind)
 
 

@@ -12,7 +12,7 @@ from zenmesh import Busy, StorageError
 
 Answer = dict[str, Any]
 
-KEEP_S = 90 * 24 * 3600  # after the hive has deleted a request, since it may still cancel or continue the task
+KEEP_S = 90 * 24 * 3600  # how long a deleted request is kept: the hive may still cancel or continue its task
 
 
 class Journal:

@@ -110,7 +110,7 @@ class Store(ABC):
 class Schema:
     """The statements for one kind of table. `select` gives the fields of an `Entry`."""
 
-    tables: Mapping[str, str]  # and the columns that the statements need
+    tables: Mapping[str, str]  # the columns that the statements need, by table
     select: str
     delete: Sequence[str]
     insert: Sequence[str]
@@ -128,7 +128,7 @@ REASONING_BANK = Schema(
         "DELETE FROM patterns WHERE rowid = ?",
     ),
     # `memory query` shows ten entries, and only those with a vector. The bridge has no model, so its vectors are zero
-    # and the confidence decides. That rises with time, so the newest entries come first.
+    # and entries rank by confidence. We raise the confidence with time, so the newest entries come first.
     insert=(
         """INSERT INTO patterns (id, type, confidence, pattern_data)
         VALUES (:id, 'reasoning_memory', 0.5 + :ms / 1e14,

@@ -37,7 +37,7 @@ MANIFEST = "MANIFEST"
 _KIND = "home archive"
 _LEFT_OUT = re.compile(
     r"lock|restored|access|service\.env|lost\+found|control\..*|.*\.damaged|[^/]*\.tar"
-    r"|(?!agents/)(.*/)?\..*"  # hidden: what was being written, and what editors and desktops leave
+    r"|(?!agents/)(.*/)?\..*"  # hidden files: unfinished writes, and files of editors and desktops
     r"|agents/(\.private|[^/]+(/(work|task|out)|-standby/\d+|\.log(\.1)?))"
 )
 _PART = r"(?!\.\.?(?:/|$))[^/\x00-\x1f\ud800-\udfff]+"

@@ -55,12 +55,12 @@ MAX_TYPE = 56  # characters; the agents are called TYPE-NUMBER
 MAX_COST = 1_000_000  # units an hour
 MAX_ABOUT = 200  # characters
 ANY_SWARM = "*"
-ASK = "ask"  # the operator, or the hook
+ASK = "ask"  # the voting rule that leaves the vote to the operator or the hook
 CHOICES: dict[str, Choice | None] = {**{choice.name.lower(): choice for choice in Choice}, ASK: None}
 
 _LABEL = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 _LABEL_RULE = "1 to 64 of a-z A-Z 0-9 . _ -, beginning with a letter or digit"
-MAX_PROJECT = 128  # bytes of UTF-8: an entry of mDNS has to hold it
+MAX_PROJECT = 128  # bytes of UTF-8; the name must fit into an mDNS entry
 _PROJECT_RULE = f"letters, digits and . _ - with a letter or digit first, at most {MAX_PROJECT} bytes"
 
 _NEWER = ("relays", "map_port")  # written as comments until they are set: older versions refuse these fields
@@ -715,7 +715,7 @@ def check_config(values: Mapping[str, object]) -> Config:
 def _no_such_field(place: str, value: object, name: str, known: Iterable[str]) -> ConfigError:
     near = difflib.get_close_matches(name.lower(), known, n=1)
     last = name.rpartition(".")[2]
-    if last in FIELDS and place != last:  # written at the end of the file, it belongs to the table before it
+    if last in FIELDS and place != last:  # TOML puts a field that follows a table into that table
         hint = f"{last} belongs above the first [table] of the file"
     else:
         hint = f"did you mean {near[0]}?" if near else "known are " + ", ".join(known)

@@ -30,7 +30,7 @@ class ConfigFile:
             self._text = saved_text(self._original).replace("\r\n", "\n")
             self._tables()
         except (OSError, ValueError, TypeError):
-            load_config(path)  # it explains what is wrong
+            load_config(path)  # raises a ConfigError that explains the problem
             raise
 
     def pool(self, type_: str) -> dict[str, Any]:
@@ -55,7 +55,7 @@ class ConfigFile:
             for name in table.keys() - fields.keys():
                 del table[name]
             table.update({name: value for name, value in fields.items() if table.get(name) != value})
-            if not fields:  # tomlkit would remove the comments above the next table with this one
+            if not fields:  # remove the table as text, or tomlkit would also drop the next table's comments
                 table.comment(_REMOVED)
         self._text = "".join(line for line in document.as_string().splitlines(True) if _REMOVED not in line)
 

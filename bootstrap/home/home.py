@@ -188,7 +188,7 @@ class Home:
     def _is_unfinished(self) -> bool:
         try:
             return self.format == UNFINISHED
-        except ConfigError:  # none is here, or another program's file
+        except ConfigError:  # there is no `format` file, or it belongs to another program
             return False
 
     # the files

@@ -56,7 +56,7 @@ def out_of_reach(home: Path) -> Iterator[Path]:
         for name in sorted((*directories, *files)):
             path = Path(directory) / name
             try:
-                theirs = path.lstat().st_uid != os.geteuid()  # a program may well be read-only
+                theirs = path.lstat().st_uid != os.geteuid()  # the user's own files may be read-only on purpose
             except OSError:  # the node has removed it meanwhile
                 continue
             if theirs and not path.is_symlink() and not os.access(path, os.R_OK | os.W_OK):

@@ -40,7 +40,7 @@ def order_alone(home: Home, genesis: Genesis, cert: MemberCert, root: SigningKey
         else:  # the creator orders its own terms until the queens govern, and needs no exception
             block, proof = chain.propose([encode_tx(bump)], wall_ms, read_key(home.keys, queen(cert.term)))
         store.append([Record(RecordKind.BLOCK, cbor.encode_struct(BlockRecord(block=block, certificate=proof)))])
-        # Lost data cannot be recovered, and the new queen has signed nothing yet.
+        # Clear the marker of lost data: nobody can restore that data, and the new queen has signed nothing yet.
         store.save_file(FORGOTTEN_FILE, save_doubt(False))
         store.settle()
         mark = b""

@@ -114,7 +114,7 @@ def _open_files(pid: int) -> list[str]:
 
 def free_port(host: str = "127.0.0.1") -> int:
     """Return a TCP port that was free a moment ago.
-    It is below the ephemeral range, where an outgoing connection could take it while a node restarts.
+    It is below the ephemeral range, so that no outgoing connection takes it while a node restarts.
     """
     while True:
         port = SystemRandom().randrange(10_000, 32_000)

@@ -32,6 +32,6 @@ def quoted(value: object, offset: int | None = None, max_bytes: int = MAX_BYTES)
 
 def _visible(character: str) -> str:
     """Replace an invisible character by "?", so that a person who reads along sees all that the model sees."""
-    if "\ufe00" <= character <= "\ufe0d" or "\U000e0000" <= character <= "\U000e0fff":  # selectors can carry bytes
+    if "\ufe00" <= character <= "\ufe0d" or "\U000e0000" <= character <= "\U000e0fff":  # these can hide data
         return "?"
     return "?" if unicodedata.category(character) in ("Cc", "Cf", "Cs") and character not in "\t\n" else character

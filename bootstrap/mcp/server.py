@@ -32,7 +32,7 @@ _READ_ONLY = (
     "memory_get",
     "memory_list",
 )
-_RECONNECT_S = 15.0  # within the patience of MCP clients
+_RECONNECT_S = 15.0  # shorter than the timeouts of MCP clients
 _NOTE_BYTES = 2000  # of an error, or of warnings
 
 _warnings: ContextVar[list[str]] = ContextVar("warnings")  # of one call

@@ -22,7 +22,7 @@ from bootstrap.system.service_variables import FILE
 from mesh.storage.files import replace_file
 from wire.errors import UsageError, ZenmeshError
 
-MANAGER_S = 150  # systemd gives a start 90 s, and a stop comes before it
+MANAGER_S = 150  # the timeout of a manager's command; a restart is a stop, then a start of up to 90 s
 _START = 'set -a; [ ! -e "$0" ] || . "$0"; exec "$@"'
 
 

@@ -28,7 +28,7 @@ from bootstrap.web.certificates import issue_server
 from bootstrap.web.grants import Grants
 
 MAX_CONNECTIONS = 256
-MAX_HANDSHAKES = 256  # counted apart, so that silent strangers cannot lock clients out
+MAX_HANDSHAKES = 256  # a separate limit, so that stalled handshakes cannot lock clients out
 _HANDSHAKE_S = 10.0
 _IDLE_S = 30.0
 _TLS_HANDSHAKE = b"\x16"  # the first byte of every ClientHello
@@ -66,7 +66,7 @@ class Connections:
         self._config = Config()
         self._config.include_server_header = False
         self._config.keep_alive_timeout = _IDLE_S
-        # With a full queue, Hypercorn never closes a request that was refused unread. All others are read at once.
+        # If this queue is full, Hypercorn never closes a refused, unread request. All other bodies are read at once.
         self._config.max_app_queue_size = sys.maxsize
         self._handshakes: dict[trio.CancelScope, None] = {}  # the oldest first
         self._slots = trio.CapacityLimiter(MAX_CONNECTIONS)

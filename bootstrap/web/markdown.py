@@ -91,7 +91,7 @@ def _opened(token: Token) -> list[Any]:
     match token.type:
         case "link_open":
             return _link(str(token.attrs["href"]))
-        case "heading_open":  # h1 and h2 are the page's
+        case "heading_open":  # h1 and h2 are reserved for the page itself
             return [f"h{min(int(token.tag[1]) + 2, 6)}", {}]
         case "ordered_list_open":
             return ["ol", {"start": token.attrs.get("start", 1)}]

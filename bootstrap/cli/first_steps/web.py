@@ -38,7 +38,7 @@ def web(
         sys.stdout.flush()
 
     def link_used(next_link: str) -> None:
-        if on_terminal() and not as_json:  # a log would always hold a link that works
+        if on_terminal() and not as_json:  # never write a valid login link to a log
             say(f"A browser logged in. For another one: {next_link}")
 
     trio.run(serve, home_of(home), listen, names or [], token_s, started, link_used)

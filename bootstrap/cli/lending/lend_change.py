@@ -31,7 +31,7 @@ from mesh.protocol.work.check_io import CHECKER
 from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
 from zenmesh.files import DirectoryError
 
-LIMITS = {"memory_mib": 4096, "disk_mib": 10240, "max_processes": 512}  # new closed pools; enough for a build
+LIMITS = {"memory_mib": 4096, "disk_mib": 10240, "max_processes": 512}  # defaults for new closed pools
 _PROGRAM = ("preset", "command", "mode", "readable", "efforts")
 _KEY = ("key_file", "key_env")
 _MODEL = ("model_api", "model_url", "models", "model_headers", "context_window", "prices")

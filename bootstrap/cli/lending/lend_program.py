@@ -23,7 +23,7 @@ from wire.errors import UsageError
 
 ASK_S = 30.0
 _PYTHON = re.compile(r"(python|pypy)[\d.]*")
-# Interpreters are asked where they are, because the PATH may lead to a shim of pyenv, asdf or Volta.
+# Scripts that make an interpreter print its real paths, because the PATH may lead to a shim of pyenv, asdf or Volta.
 _ASK_PYTHON = """
 import site, sys
 venv = [sys.prefix + name for name in ("/bin", "/pyvenv.cfg") if sys.prefix != sys.base_prefix]

@@ -33,7 +33,7 @@ def migrate(
     """Move an agent's task or last conversation to another swarm."""
     node = node_of(home, credentials)
     result = node.call("migrate", {"agent": agent} | ({} if to is None else {"swarm": to}))
-    while wait and result["state"] == "MOVING":  # for hours, if there is much to copy
+    while wait and result["state"] == "MOVING":  # no timeout: a large copy may take hours
         time.sleep(LOOK_S)
         (result,) = node.call("migrations", {"move": result["id"]})["migrations"]
     hand_over(result, as_json, _show_started)
@@ -94,7 +94,7 @@ def drain(
     node = node_of(home, credentials)
     result = node.call("drain", {"undo": undo})
     told: list[str] = []
-    while wait and result["draining"] and (result["working"] or result["moving"]):  # hours, if a task cannot move
+    while wait and result["draining"] and (result["working"] or result["moving"]):  # this may take hours
         for line in [_stays(row) for row in result["staying"] if row["agent"]]:
             if line not in told and not as_json:
                 told.append(line)

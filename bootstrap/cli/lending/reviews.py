@@ -106,7 +106,7 @@ def send_back(
 
 
 def _diff_of(node: Client, row: Result) -> tuple[bytes, bool]:
-    """Return a review's diff, and whether it is truncated. Chunks are preferred: `row` has only a prefix, as text."""
+    """Return a review's diff, and whether it is truncated. Build it from chunks if possible: `row` may be cut."""
     if not (row["base"] and row["files"]):
         return (row["diff"] or "").encode(), row["diff_cut"]
     from zenmesh.files.proposal import Proposal

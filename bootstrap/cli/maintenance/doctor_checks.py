@@ -71,7 +71,7 @@ class Check:
 class _Subject:
     home: Home
     status: dict[str, Any] | None  # of the running node
-    silence: str = ""  # the reason, if it runs but does not answer
+    silence: str = ""  # the error if the node runs but does not answer
 
 
 def examine(path: Path, *, models: bool = False) -> list[Check]:

@@ -15,7 +15,7 @@ def health_text(health: dict[str, Any] | None, now_ms: float) -> str | None:
     words = str(health["state"])
     if health["since_ms"] is not None:
         words += f" for {duration_text(max(0.0, now_ms - health['since_ms']) / 1000)}"
-    # for a member that answers us, an accusation is only a claim
+    # name no accusers for an active member, because an accusation alone proves nothing
     if health["accused_by"] and health["state"] != "active":
         words += f", by {', '.join(health['accused_by'])}"
     return words

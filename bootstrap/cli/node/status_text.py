@@ -13,7 +13,7 @@ from zenmesh import Client
 from zenmesh.errors import UsageError
 
 MAX_TASKS = 200  # running tasks that are searched for a question
-MAX_NAMED = 12  # members that are online, and offers
+MAX_NAMED = 12  # the most online members, and the most offers, that are listed
 MAX_WAITING = 3  # queued tasks whose reason is shown
 BRIEF = 100  # characters of a question
 

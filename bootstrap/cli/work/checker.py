@@ -66,7 +66,7 @@ def lacks_of(pool: Pool | None, setup: str, check: str) -> Iterator[str]:
             continue
         if not shutil.which(program, path=os.pathsep.join(search)):
             lacking.append(program)
-    for tool in (*tools, *lacking) if lacking else ():  # --tool replaces the list
+    for tool in (*tools, *lacking) if lacking else ():  # repeat the old tools: --tool replaces them
         yield f"--tool {shlex.quote(tool)}"
     if _DOWNLOAD.search(setup) and not (pool and pool.allow_hosts):
         yield "--allow-host HOST"

@@ -238,7 +238,7 @@ def _show_list(result: Result) -> None:
 def _most_usd(file: PlanFile, plan: Result) -> float | None:
     """Return the most dollars that this run can spend, or None if only the lenders' quotas limit it."""
     limits = {step.name: step.fields.get("max_usd") for step in file.steps}
-    dearest = None if None in limits.values() else max(filter(None, limits.values()))  # the limit of a merge step
+    dearest = None if None in limits.values() else max(filter(None, limits.values()))  # assumed for merge steps
     open_ = [limits.get(step["name"], dearest) for step in plan["steps"] if step["state"] != "DONE"]
     left = None if plan["max_usd"] is None else max(0.0, plan["max_usd"] - plan["usd"])
     steps = None if None in open_ else float(sum(filter(None, open_)))

@@ -6,7 +6,7 @@ from bootstrap.cli.asking import Result
 from bootstrap.cli.console import say, table
 from bootstrap.cli.work.usage import cost_text
 
-NAMED = 2  # tests in a row of the table
+NAMED = 2  # the most test files that one table row names
 
 _VERDICTS = {
     "own_tests": "passed only with its tests",
@@ -54,7 +54,7 @@ def _tests(one: Result) -> str | None:
 
 
 def _why(one: Result, has_logs: bool) -> str:
-    """Explain a verdict without blame: a flaky test, or one that needs the lender's tools, looks like a lie."""
+    """Explain a verdict neutrally: a check may fail only here because it is flaky or needs the lender's tools."""
     is_refuted = one["verdict"] == "failed" and one["lender_says_passed"]
     parts = ["its lender said that it passed" * bool(is_refuted), one["why"]]
     if has_logs and one["why"] and one["checks"] and one["verdict"] != "no_result":

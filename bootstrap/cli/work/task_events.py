@@ -113,7 +113,7 @@ class EventView:
                 self._cost += [f"about {usd}"] if (usd := usd_text(event["usd"])) else []
             case "said" | "question" | "plan" | "answered":
                 yield from self._talk(event)
-            case "review" if event["state"] != "waiting":  # the task's final output reports a wait
+            case "review" if event["state"] != "waiting":  # a pending review is shown with the final output
                 yield from self._begin(event["seq"])
                 state = " ".join(filter(None, [event["state"].replace("_", " "), event["branch"]]))
                 yield self._remark("review", state)
@@ -125,7 +125,7 @@ class EventView:
 
     def _of_call(self, event: TaskEvent) -> Iterator[Row]:
         name, kind = event["call"], event["kind"]
-        if kind == "tool_start" or name not in self._calls:  # its start may not have been kept
+        if kind == "tool_start" or name not in self._calls:  # the start event may have been dropped
             title = event["text"] if kind in ("tool_start", "tool_end") else "tool"
             self._calls[name] = _Call(title, event.get("command", ""))
             if len(self._calls) > MAX_OPEN:
@@ -176,7 +176,7 @@ class EventView:
         yield from self._below([(f"{mark[0 if self._styled else 1]} {text}", mark[2]) for mark, text in items])
 
     def _wait(self, what: str, text: str, over: bool) -> Iterator[Row]:
-        if (text or what != "model") and self._waits.get(what) != text:  # a late reader gets only the end of a wait
+        if (text or what != "model") and self._waits.get(what) != text:  # the start event may be missing
             yield from self._begin(what)
             yield self._remark("wait", f"waiting for {_AWAITED[what]}{': ' * bool(text)}{text}")
         self._waits[what] = text
@@ -223,7 +223,7 @@ class LastWords:
                 self.lines.clear()
             self.lines.append(event["text"])
             self._has_ended = False
-        elif event["kind"] == "plan":  # it is the answer if nobody approves it
+        elif event["kind"] == "plan":  # an unapproved plan is the turn's answer
             self.lines, self._has_ended = deque(event["text"].splitlines(), maxlen=1000), True
         elif event["kind"] in ("tool", "tool_start", "said", "question") or event.get("what") == "check":
             self._has_ended = True
@@ -237,7 +237,7 @@ def is_note(event: TaskEvent) -> bool:
 def _output(event: TaskEvent | None, most: int) -> list[tuple[str, str]]:
     if event is None:
         return []
-    most += event["lines"] == most + 1  # one more line takes no more room than its count
+    most += event["lines"] == most + 1  # show a single extra line instead of saying that one is hidden
     lines = event["output"].split("\n")[-most:] if event["output"] else []
     hidden = event["lines"] - len(lines)
     count = f"… {_count(hidden, 'earlier line')}" if lines else _count(hidden, "line")

@@ -36,7 +36,7 @@ from zenmesh._target import StrPath
 if TYPE_CHECKING:
     from zenmesh.results import TaskEvent
 
-SILENT_S = 10.0  # before a script is told why its task waits
+SILENT_S = 10.0  # without a terminal, print why a task waits after this time
 PAGE = 50  # tasks of a list on a terminal
 
 
@@ -136,7 +136,7 @@ def submit(
             check_own_files(before)
         if apply and not (sent or (before and before.info.get("sent_files"))):
             raise UsageError("--apply needs files that the agent can change: add --repo DIR")
-        if branch is not None and key is None:  # a known key returns a task that may have made the branch
+        if branch is not None and key is None:  # with a key, the task and its branch may exist already
             check_branch(branch, options["repo"], before)
         value, data = _json_input(input_), _exact_input(text, input_file, opened)
         task = node.submit(types, value, data=data, key=key, continues=continues, **options)
@@ -407,7 +407,7 @@ def _deliver(task: Task, delivery: _Delivery, bar: Bar, sent_from: str | None, *
 
 
 def _on_screen(result: object, last_words: str) -> bool:
-    """Return True if standard error has just shown the result as the agent's last message, in the same stream."""
+    """Return True if the result was just shown as the agent's last message, and stdout and stderr are one file."""
     return (
         streams.share_a_file()
         and isinstance(result, str)

@@ -77,7 +77,7 @@ class PortMapper:
         port = _port_at(route.local, self._listening())
         if self._router is not None and (self._router.route, self._router.port) != (route, port):
             self._announce(())
-            await _unmap(self._router)  # from the old address, if this machine still has it; else the lease ends
+            await _unmap(self._router)  # works only from the old address; otherwise the mapping expires
             self._router, self._outside_port = None, 0
         routers = [protocol(route, port) for protocol in self._protocols]
         if last := self._router:  # prefer the last protocol: another one would make a second mapping

@@ -46,7 +46,7 @@ class NatPmp(Router):
             raise
 
     async def map(self, wanted: int) -> Mapping:
-        self._asked = True  # the router may do it even if its answer is lost
+        self._asked = True  # set first: the router may map the port even if its answer is lost
         _, port, lifetime_s = _PORTS.unpack(await self._ask_mapping(wanted, LEASE_S))
         if not port or not lifetime_s:
             raise RouterError("the answer by NAT-PMP has no port or no lifetime")
@@ -75,7 +75,7 @@ class NatPmp(Router):
                             if len(found) >= size and found.startswith(begins):
                                 return found[:size]
         except OSError:
-            pass  # as a rule ICMP says that nobody listens there
+            pass  # usually ICMP "port unreachable": the router has no NAT-PMP
         raise NoAnswer
 
 

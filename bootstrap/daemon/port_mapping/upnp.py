@@ -28,7 +28,7 @@ MAX_BYTES = 256 * 1024
 MAX_DESCRIPTIONS = 4
 MAX_LISTED = 64  # services of a description that are read
 MAX_SERVICES = 4
-OTHER_PORTS = 8  # that are tried if the wanted one is taken
+OTHER_PORTS = 8  # the number of other ports to try if the wanted one is taken
 _DEVICES = [f"urn:schemas-upnp-org:device:InternetGatewayDevice:{version}" for version in (1, 2)]
 _SERVICE = re.compile(r"urn:schemas-upnp-org:service:WAN(IP|PPP)Connection:[12]")
 _ENVELOPE = (
@@ -36,7 +36,7 @@ _ENVELOPE = (
     's:encodingStyle="http://schemas.xmlsoap.org/soap/encoding/"><s:Body>'
     '<u:{action} xmlns:u="{service}">{arguments}</u:{action}></s:Body></s:Envelope>'
 )
-_ONLY_PERMANENT = (402, 725)  # some routers call any lease an invalid argument
+_ONLY_PERMANENT = (402, 725)  # UPnP errors of routers that accept only permanent mappings
 _TRY_ANOTHER = (501, 606, 718, 729)  # failed, not allowed, taken by UPnP, taken otherwise
 _FAULTS = {606: "it is not allowed", 718: "the ports are taken", 728: "the router has no free port"}
 
@@ -94,7 +94,7 @@ class Upnp(Router):
                     if fault.code not in _TRY_ANOTHER:
                         raise
                     refusal = fault
-                    if not ours:  # some routers refuse to renew; the mapping is made anew when it has ended
+                    if not ours:  # some routers refuse a renewal; our mapping is made again after it expires
                         continue
             self._held = port
             return Mapping(port, LEASE_S / 2)
