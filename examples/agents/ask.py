@@ -17,7 +17,7 @@ from transformers import pipeline
 from zenmesh.agent import Failed, Task, agent
 
 MODEL = sys.argv[1]
-MOST_TOKENS = 500  # of an answer
+MOST_TOKENS = 500  # the longest answer
 
 chat = pipeline("text-generation", model=MODEL)
 

@@ -80,7 +80,7 @@ def places_of(text: Path, kept: Path) -> Places:
 
 
 def words_of(data: bytes) -> Iterator[str]:
-    """The words of a text, spelled one way. Files that are no text have none."""
+    """Yield the words of a text, normalized and in lower case. Yield nothing for a binary file."""
     if b"\0" not in data:
         text = unicodedata.normalize("NFC", data.decode(errors="ignore"))
         for match in WORD.finditer(text):
@@ -88,7 +88,7 @@ def words_of(data: bytes) -> Iterator[str]:
 
 
 def write(index: dict[str, dict[str, list[int]]], file: Path) -> str:
-    """Write the index; its SHA-256."""
+    """Write the index, and return its SHA-256."""
     digest = hashlib.sha256()
     with file.open("wb") as out:
         for word in sorted(index):

@@ -8,7 +8,7 @@ import sys
 
 
 def say(op: str, **members: object) -> None:
-    """Tell the node something."""
+    """Send one JSON line to the node."""
     print(json.dumps({"op": op, **members}), flush=True)
 
 

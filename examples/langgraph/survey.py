@@ -52,7 +52,7 @@ def report(state: State) -> State:
 
 
 def next_step(state: State) -> str:
-    """Read until no file is left."""
+    """Choose the next step: `read` until no file is left, then `report`."""
     return "read" if state["done"] < len(state["files"]) else "report"
 
 

@@ -1,9 +1,9 @@
-"""An agent that works on a plan which several swarms share. It speaks to the node of its own swarm alone.
+"""An agent that works on a plan which several swarms share. It connects only to its own swarm's node.
 
     python examples/shared/agent.py HOME
 
-The plan says which swarm does what. Each agent does the steps of its swarm, tells what it found, and counts. It ends
-when the count says that all is done, whoever did it. `plan.sh` has agents of three swarms do so.
+The plan says which swarm does what. Each agent does its swarm's steps, shares its findings, and increments a shared
+counter. It exits when the counter shows that all steps are done. `plan.sh` runs it in three swarms.
 """
 
 from __future__ import annotations
