@@ -10,6 +10,8 @@ import sys
 import time
 import traceback
 
+from benchmarks.report import Figure
+
 QUICK = (
     *("commands", "federations", "meeting", "idle", "growth", "detection", "under_attack", "consensus"),
     *("full_sync", "newcomers", "transfers", "relay", "lending", "task_queues", "plans", "moves"),
@@ -25,13 +27,18 @@ def main(names: list[str]) -> int:
     if unknown := [name for name in names if name not in MODULES]:
         print(f"no benchmark {unknown[0]}; there are: {', '.join(MODULES)}", file=sys.stderr)
         return 2
-    failed = [name for name in names if not _holds(name)]
+    began = time.monotonic()
+    left_out: list[Figure] = []
+    failed = [name for name in names if not _holds(name, left_out)]
+    print(f"{(time.monotonic() - began) / 60:.1f} minutes in all")
+    if left_out:
+        print("not measured on this machine:", *left_out, sep="\n")
     if failed:
         print(f"failed, or over a limit: {', '.join(failed)}")
     return 1 if failed else 0
 
 
-def _holds(name: str) -> bool:
+def _holds(name: str, left_out: list[Figure]) -> bool:
     """Run one benchmark, and return True if it keeps its limits. Errors are caught, so that the others still run."""
     print(name, flush=True)
     holds, began = True, time.monotonic()
@@ -39,6 +46,8 @@ def _holds(name: str) -> bool:
         for figure in importlib.import_module(f"benchmarks.{name}").run():
             print(figure, flush=True)
             holds &= not figure.failure
+            if figure.lack:
+                left_out.append(figure)
     except Exception:
         traceback.print_exc()
         holds = False

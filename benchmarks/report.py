@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -20,6 +21,7 @@ class Figure:
     aim: str = ""
     limit: float | None = None
     broken: str = ""
+    lack: str = ""  # why it was left out
 
     @property
     def failure(self) -> str:
@@ -27,10 +29,22 @@ class Figure:
         return self.broken or (over(self.ratio, self.limit, "×") if self.ratio and self.limit else "")
 
     def __str__(self) -> str:
-        ratio = "" if self.ratio is None else f"   {self.ratio:.1f} × baseline"
+        if self.lack:
+            return f"  {self.name}: left out, because {self.lack}"
+        ratio = "" if self.ratio is None else f"   {self.ratio:.2f} × baseline"
         aim = f"   (aim: {self.aim})" if self.aim else ""
         limit = f"   (limit: {self.limit:g} ×)" if self.limit and self.ratio else ""
-        return f"  {self.name:<44} {self.value:>22}{ratio}{aim}{limit}   {self.failure}".rstrip()
+        return f"  {self.name:<52} {self.value:>22}{ratio}{aim}{limit}   {self.failure}".rstrip()
+
+
+def left_out(name: str, why: str) -> Figure:
+    """Stand in for a figure that this machine cannot measure. That does not fail the run."""
+    return Figure(name=name, value="", lack=why)
+
+
+def lacks(program: str, package: str) -> str:
+    """Say how to install a program, given its Debian package. The text is empty if it is installed."""
+    return "" if shutil.which(program) else f"{program} is not installed (on Debian: apt install {package})"
 
 
 def over(measured: float, limit: float, unit: str) -> str:
