@@ -1,6 +1,8 @@
 """Counts and traces offences, which add up to a ban. A banned stranger is disconnected.
 
-A new term ends a member's ban: its swarm's root key signed the term, and the others approved it.
+A new term ends a member's ban: its swarm's root key signed the term, and the others approved it. But the member must
+sync before it can submit the term, and a ban prevents that. So a ban already ends when its HELLO names a later term.
+HELLO proves nothing, so this happens only once in each term.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ class Penalties(Service):
     def __init__(self, context: Context) -> None:
         self._context = context
         self._banned: dict[SwarmId, int] = {}  # banned members, with the term of the ban
+        self._forgiven: set[SwarmId] = set()  # those of them whose HELLO has ended a ban
 
     def notices(self) -> Mapping[type, OnNotice]:
         return {StreamOffence: lambda event, now, out: out.blame(event.peer, event.offence, event.detail)}
@@ -32,6 +35,13 @@ class Penalties(Service):
     def end_step(self, now: Instant, out: Outbox) -> None:
         for peer, offence, detail in out.blamed:
             self.book(peer, offence, detail, now, out)
+        for swarm, term in self._banned.items():
+            link = self._context.links.of_swarm(swarm)
+            if link is None or link.hello is None or link.hello.term <= term:
+                continue
+            if swarm not in self._forgiven and self._context.scores.banned(link.peer, now):
+                self._forgiven.add(swarm)
+                self._context.scores.forgive(link.peer)
 
     def book(self, peer: PeerId | None, offence: Offence, detail: str, now: Instant, out: Outbox) -> None:
         """Record an offence: something no honest node does. `peer` is None if unknown."""
@@ -56,5 +66,6 @@ class Penalties(Service):
             member = self._context.chain.member(swarm)
             if member is None or member.term != term:
                 del self._banned[swarm]
+                self._forgiven.discard(swarm)
                 if member is not None:
                     self._context.scores.forgive(PeerId(member.peer))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import pytest
+from msgspec.structs import replace
 
 from crdt import batch, fork
 from crdt.ops import Author, Op, OpKind
@@ -62,6 +63,10 @@ class ThreeSwarms:
 
     def charges(self, name: str = "gamma") -> float:
         return self.alpha.context.scores.score(self.sim[name].peer, self.sim.world.now)
+
+    def term_in_hello(self) -> int:
+        link = self.alpha.context.links.of_swarm(self.author.swarm)
+        return link.hello.term if link and link.hello else 0
 
     def counted(self, offence: Offence) -> int:
         return self.alpha.context.counters[f"offence_{offence}"]
@@ -124,14 +129,39 @@ def test_a_fork_bans_its_author_and_not_the_messenger(swarms: ThreeSwarms) -> No
     assert swarms.charges("beta") == 0
 
 
-def test_a_new_term_ends_the_ban_of_the_one_that_forked(swarms: ThreeSwarms) -> None:
-    sim, gamma = swarms.sim, swarms.sim["gamma"]
-    swarms.say([swarms.batches(value)[0] for value in ("a", "b")])
-    assert swarms.alpha.context.scores.banned(gamma.peer, sim.world.now)
-    sim.world.run(SECOND)  # gamma gets the proof too. Without it, gamma is out of sync until its ban ends.
-    sim.begin_term("gamma")
-    sim.world.run_until(lambda: not swarms.alpha.context.scores.banned(gamma.peer, sim.world.now), 60 * SECOND)
-    assert swarms.alpha.context.author_of(swarms.author.swarm).term == 2
+@pytest.mark.parametrize("banned_first", [True, False], ids=["fork found before the start", "after it"])
+def test_a_new_term_ends_the_ban_of_the_one_that_forked(swarms: ThreeSwarms, banned_first: bool) -> None:
+    """gamma lacks a write and the proof of its fork, so it must sync before it can submit its new term."""
+    sim, gamma, context = swarms.sim, swarms.sim["gamma"], swarms.alpha.context
+    forked = [swarms.batches(value)[0] for value in ("a", "b")]
+    sim.world.crash(gamma)
+    sim.world.ask(sim["alpha"], MemoryPut(key="k", value=b"1"))
+    if not banned_first:
+        sim.begin_term("gamma")
+        sim.world.run_until(lambda: swarms.term_in_hello() == 2, SECOND)
+    swarms.say(forked, sender="beta")
+    assert context.counters["bans"] == 1
+    if banned_first:
+        sim.begin_term("gamma")
+    sim.world.run_until(lambda: context.author_of(swarms.author.swarm).term == 2, 60 * SECOND)
+    assert not context.scores.banned(gamma.peer, sim.world.now)
+
+
+def test_to_claim_a_new_term_ends_only_one_ban(swarms: ThreeSwarms) -> None:
+    gamma, context = swarms.sim["gamma"], swarms.alpha.context
+    link = context.links.get(gamma.peer)
+    assert link is not None
+    assert link.hello is not None
+    claim = pack_message(MessageType.HELLO, cbor.encode_struct(replace(link.hello, term=2)))
+    banned = []
+    for _ in range(2):
+        swarms.say([b"no batch"] * 5)
+        swarms.sim.world.deliver(
+            swarms.sim["alpha"], MessageReceived(peer=gamma.peer, channel=Channel.PRIORITY, message=claim)
+        )
+        banned.append(context.scores.banned(gamma.peer, swarms.sim.world.now))
+    assert context.counters["bans"] == 2
+    assert banned == [False, True]
 
 
 def test_a_chunk_that_nobody_asked_for_is_an_offence_but_on_a_young_link(swarms: ThreeSwarms) -> None:
