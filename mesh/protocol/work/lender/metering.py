@@ -36,6 +36,7 @@ class Metering:
     """Tracks the spending of each run that the runtime works on."""
 
     def __init__(self, context: Context, ledger: Ledger, availability: Availability) -> None:
+        del context  # programs that were written for an earlier release pass it
         self._ledger = ledger
         self._availability = availability
         self._meters: dict[str, _Meter] = {}
