@@ -15,9 +15,12 @@ from benchmarks.report import Figure
 QUICK = (
     *("commands", "federations", "meeting", "idle", "growth", "detection", "under_attack", "consensus"),
     *("full_sync", "newcomers", "transfers", "relay", "lending", "task_queues", "plans", "moves"),
-    *("repositories", "workspaces", "coding", "talking", "web_page"),
+    *("repositories", "workspaces", "coding", "talking"),
 )
-LONG = ("hundred", "long_run", "ended_tasks", "ageing", "false_alarms", "healing", "applying", "many_voters", "world")
+LONG = (
+    *("hundred", "long_run", "ended_tasks", "ageing", "false_alarms", "healing", "applying", "many_voters"),
+    *("world", "web_page"),
+)
 MODULES = (*QUICK, *LONG)
 
 

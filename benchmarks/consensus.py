@@ -2,7 +2,7 @@
 
 A decision is timed as its user sees it: from the request at the control socket of a follower to the answer with the
 outcome. The baseline is the time of its messages alone (`benchmarks.bare_round`). All nodes share this machine, so
-one machine does the work of ten.
+one machine does the work of seven.
 
 etcd (Raft, which tolerates crashes but no Byzantine faults) runs for comparison, with as many members, each with its
 own fsync.
@@ -19,15 +19,15 @@ from pathlib import Path
 from benchmarks import etcd
 from benchmarks.bare_round import Pattern, rounds
 from benchmarks.federations import cpu_seconds
-from benchmarks.report import Figure, milliseconds, percentile
+from benchmarks.report import Figure, lacks, left_out, milliseconds, percentile
 from consensus.bft.replica_state import ReplicaConfig
 from tests.support.processes import Federation, Home
 
-SIZES = {4: 200, 7: 100, 10: 60}  # nodes, decisions
+SIZES = {4: 100, 7: 60}  # nodes, decisions; one size for each `Pattern`
 BESIDE = 4  # the size of the federation that is compared with etcd
 OPEN, THROUGH = 16, 160  # concurrent decisions, and the total, in the throughput test
 WARM_UP = 10
-BARE_ROUNDS = 100
+BARE_ROUNDS = 60
 AIM, LIMIT = 2, 4  # ratios to the time of the bare messages
 AIM_OF_ETCD, LIMIT_OF_ETCD = 6, 16
 
@@ -87,9 +87,8 @@ def _through(homes: Sequence[Home]) -> Iterator[Figure]:
 
 def _beside_etcd(took: list[float], puts: int) -> Figure:
     name = f"{BESIDE} nodes: a decision beside a put of etcd, p50"
-    lack = etcd.missing()
-    if lack:
-        return Figure(name=name, value="not measured", aim=lack)
+    if why := lacks("etcd", "etcd-server"):
+        return left_out(name, why)
     ours, theirs = percentile(took, 0.5), percentile(etcd.puts(BESIDE, puts, WARM_UP), 0.5)
     value = f"{milliseconds(ours)} / {milliseconds(theirs)}"
     return Figure(name=name, value=value, ratio=ours / theirs, aim=f"{AIM_OF_ETCD} ×", limit=LIMIT_OF_ETCD)

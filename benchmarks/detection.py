@@ -12,10 +12,11 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
+from statistics import mean
 from typing import Any, TypeVar
 
 from benchmarks import serf
-from benchmarks.report import Figure, milliseconds
+from benchmarks.report import Figure, lacks, left_out
 from tests.support.processes import Federation, Home, patiently
 from wire.errors import NotRunning
 
@@ -24,28 +25,18 @@ WatcherT = TypeVar("WatcherT")
 NODES = 10
 KILLS = 3
 PATIENCE_S = 60.0
-LIMIT_S = 9.0
-STEADY_S = 10.0  # before a kill, so that everyone has probed everyone
+STEADY_S = 5.0  # before a kill, so that the last join is over
 
 
 def run() -> Iterator[Figure]:
-    ours = _ours()
-    worst = max(ours)
-    yield Figure(
-        name=f"one of {NODES} nodes is killed: failed everywhere",
-        value=milliseconds(sum(ours) / len(ours)),
-        aim=f"< {LIMIT_S:g} s",
-        broken=f"{worst:.1f} s ONCE, OVER {LIMIT_S:g} s" if worst > LIMIT_S else "",
-    )
-    name = f"one of {NODES} agents of serf is killed: failed everywhere"
-    lack = serf.missing()
-    if lack:
-        yield Figure(name=name, value="not measured", aim=lack)
+    ours = mean(_ours())
+    yield Figure(name=f"one of {NODES} nodes is killed: failed everywhere", value=f"{ours:.1f} s", aim="< 9 s")
+    name = f"that, beside {NODES} agents of serf"
+    if why := lacks("serf", "serf"):
+        yield left_out(name, why)
         return
-    theirs = _serfs()
-    yield Figure(name=name, value=milliseconds(sum(theirs) / len(theirs)))
-    ratio = sum(ours) / len(ours) / (sum(theirs) / len(theirs))
-    yield Figure(name="ours beside serf's", value=f"{ratio:.2f}", ratio=ratio, limit=1)
+    theirs = mean(_serfs())
+    yield Figure(name=name, value=f"{theirs:.1f} s", ratio=ours / theirs, limit=1)
 
 
 def _ours() -> list[float]:

@@ -6,7 +6,6 @@ import base64
 import contextlib
 import http.client
 import json
-import shutil
 import subprocess
 import tempfile
 import time
@@ -17,11 +16,6 @@ from bootstrap.live_chaos.relays import free_port
 from tests.support.processes import patiently
 
 START_S = 30.0
-
-
-def missing() -> str:
-    """Say why it cannot be measured here; empty when it can."""
-    return "" if shutil.which("etcd") else "etcd is not installed (Debian: etcd-server)"
 
 
 def puts(members: int, count: int, warm_up: int) -> list[float]:

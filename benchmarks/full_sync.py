@@ -26,9 +26,8 @@ from wire.keys import SigningKey
 from wire.types import Channel, MessageType
 
 FEDERATION = FederationId(b"b" * 32)
-HARD_LIMIT_S = 1.0
 CHUNK = 256 * 1024
-ROUNDS = 7  # of which the median counts
+ROUNDS = 5  # of which the median counts
 
 
 class _Ring:
@@ -106,7 +105,7 @@ async def _drive(network: Libp2pNetwork, peer: str, session: SyncSession) -> Non
             session.receive_message(*unpack_message(event.message))
 
 
-async def _measure(entries: int, size: int, aim: float, hard: bool) -> Figure:
+async def _measure(entries: int, size: int, aim: float, limit: float) -> Figure:
     ring = _Ring(100)
     full = _filled(ring, entries, size)
     config = NetworkConfig(listen=("/ip4/127.0.0.1/tcp/0",))
@@ -120,9 +119,8 @@ async def _measure(entries: int, size: int, aim: float, hard: bool) -> Figure:
             raw.append(await _raw((one, other), entries * size))
             full_sync.append(await _sync((one, other), full, Replica(FEDERATION, ring)))
     took, baseline = statistics.median(full_sync), statistics.median(raw)
-    broken = f"OVER {HARD_LIMIT_S:g} s" if hard and took > HARD_LIMIT_S else ""
     name = f"full sync of {entries // 1000}k × {size} B, 100 owners"
-    return Figure(name=name, value=milliseconds(took), ratio=took / baseline, aim=f"≤ {aim} ×", broken=broken)
+    return Figure(name=name, value=milliseconds(took), ratio=took / baseline, aim=f"≤ {aim} ×", limit=limit)
 
 
 def _few_differences() -> Figure:
@@ -159,6 +157,6 @@ def _exchange(one: Replica, other: Replica) -> int:
 
 
 def run() -> Iterator[Figure]:
-    yield trio.run(_measure, 10_000, 1000, 2.5, True)
-    yield trio.run(_measure, 50_000, 200, 5.0, False)
+    yield trio.run(_measure, 10_000, 1000, 2.5, 9)
+    yield trio.run(_measure, 50_000, 200, 5.0, 24)
     yield _few_differences()

@@ -2,7 +2,7 @@
 
 The machines are network namespaces, which need root. Both sides write while they are apart, and the two that are a
 quorum decide; the clock runs from the moment at which packets pass again until all three show one state root and one
-height, over IPv4 and over IPv6.
+height, over IPv4 and over IPv6. The baseline is the time in which a node notices the partition.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from benchmarks.consensus import decide
-from benchmarks.report import Figure, milliseconds
+from benchmarks.report import Figure, left_out, milliseconds
 from bootstrap.live_chaos import netns
 from bootstrap.live_chaos.netns import Lan
 from tests.support.processes import Federation, Home, agree
@@ -23,7 +23,7 @@ PARTITION_S = 60.0
 ANYWHERE = {4: "/ip4/0.0.0.0/tcp/0", 6: "/ip6/::/tcp/0"}
 KEYS = 50  # that each side writes
 DECISIONS = 10  # of the side with a quorum
-AIM_S = 3.0
+LIMIT = 1.5
 
 
 def run() -> Iterator[Figure]:
@@ -31,14 +31,14 @@ def run() -> Iterator[Figure]:
     for version in ANYWHERE:
         name = f"equal after {PARTITION_S:g} s of partition, IPv{version}"
         if lack is not None:
-            yield Figure(name=name, value="not measured", aim=lack)
+            yield left_out(name, lack)
             continue
-        took = _healed(version)
-        broken = f"OVER {AIM_S:g} s" if took > AIM_S else ""
-        yield Figure(name=name, value=milliseconds(took), aim=f"< {AIM_S:g} s", broken=broken)
+        noticed, took = _healed(version)
+        yield Figure(name=name, value=milliseconds(took), ratio=took / noticed, aim="< 3 s", limit=LIMIT)
 
 
-def _healed(version: int) -> float:
+def _healed(version: int) -> tuple[float, float]:
+    """Return the seconds to notice the partition, and to converge after it."""
     with (
         tempfile.TemporaryDirectory() as directory,
         Lan(3, ipv4=version == 4, ipv6=version == 6) as lan,
@@ -47,18 +47,19 @@ def _healed(version: int) -> float:
         homes = [group.home(name, functools.partial(lan.exec, number)) for number, name in enumerate(("a", "b", "c"))]
         _form(homes, ANYWHERE[version])
         lan.partition([0], [1, 2])
-        ends = time.monotonic() + PARTITION_S
+        began = time.monotonic()
         homes[0].wait_until(lambda status: status["lifecycle"] == "RECOVERING", "notice the partition")
+        noticed = time.monotonic() - began
         for number in range(KEYS):
             homes[0].put(f"here{number}", number)
             homes[1].put(f"there{number}", number)
         for number in range(DECISIONS):
             decide(homes[1], f"there{number}")
-        time.sleep(max(0.0, ends - time.monotonic()))
+        time.sleep(max(0.0, began + PARTITION_S - time.monotonic()))
         lan.heal()
         start = time.perf_counter()
         agree(homes)
-        return time.perf_counter() - start
+        return noticed, time.perf_counter() - start
 
 
 def _form(homes: list[Home], listen: str) -> None:

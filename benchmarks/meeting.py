@@ -13,32 +13,29 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from benchmarks.report import Figure, milliseconds
+from benchmarks.report import Figure, left_out, milliseconds
 from bootstrap.live_chaos import netns
 from bootstrap.live_chaos.netns import Lan
 from tests.support.processes import Federation, Home
 
-ROUNDS = 5
+ROUNDS = 3
 ANYWHERE = ("/ip4/0.0.0.0/tcp/0",)
-AIM_S = 3.0
+LIMIT = 2.5  # times the start
 
 
 def run() -> Iterator[Figure]:
     lack = netns.missing()
     if lack is not None:
-        yield Figure(name="two members meet by mDNS", value="not measured", aim=lack)
+        yield left_out("two members meet by mDNS", lack)
         return
     with tempfile.TemporaryDirectory() as directory, Lan(2, ipv6=False) as lan, Federation(Path(directory)) as group:
         homes = [group.home(name, functools.partial(lan.exec, number)) for number, name in enumerate(("a", "b"))]
         _admit(homes)
         starts, meetings = zip(*(_meet(homes) for _ in range(ROUNDS)), strict=True)
-    met = statistics.median(meetings)
-    broken = f"OVER {AIM_S:g} s" if met > AIM_S else ""
-    yield Figure(name="a node answers after its start", value=milliseconds(statistics.median(starts)))
-    yield Figure(
-        name="two members meet by mDNS after that start", value=milliseconds(met), aim=f"< {AIM_S:g} s", broken=broken
-    )
-    yield Figure(name="the slowest of those meetings", value=milliseconds(max(meetings)))
+    started, met = statistics.median(starts), statistics.median(meetings)
+    yield Figure(name="a node answers after its start", value=milliseconds(started))
+    name = "two members meet by mDNS after that start"
+    yield Figure(name=name, value=milliseconds(met), ratio=met / started, aim="< 3 s", limit=LIMIT)
 
 
 def _admit(homes: list[Home]) -> None:

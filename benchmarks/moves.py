@@ -1,24 +1,28 @@
 """The pause of an agent that moves between real nodes, with a standby process at its destination.
 
 The agent measures the pause: it writes the time into a file at every step, and its next process reads that file.
+The baseline is a new task with as many bytes of files.
 """
 
 from __future__ import annotations
 
+import os
 import sys
 import tempfile
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from statistics import median
 
-from benchmarks.report import Figure, milliseconds, over
+from benchmarks.report import Figure, milliseconds
 from tests.support.processes import Federation, Home
 from wire.types import MIB
+from zenmesh import Client
 
-MOVES = 10
+MOVES = 5
 LOAD_S = 1.0  # the time that a process needs until it is ready
 FILES = 10 * MIB
-MAX_PAUSE_S = 0.3
+LIMIT = 1.5
 
 # An agent that writes a large file once, then the time at every step, until it is told to stop.
 AGENT = """
@@ -48,16 +52,28 @@ def run() -> Iterator[Figure]:
     command = [sys.executable, "-c", AGENT, str(LOAD_S), str(FILES)]
     pool = {"type": "worker", "mode": "lines", "command": command, "standby": 1}
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
-        borrower, *lenders = federation.form("alpha", "beta", "gamma", agents=dict.fromkeys(("beta", "gamma"), pool))
-        borrower.wait_until(lambda _: _free(borrower) == len(lenders), "agents are free")
-        pauses = [move(borrower, lenders) for _ in range(MOVES)]
-    typical, longest = median(pauses), max(pauses)
+        pools = {"beta": pool, "gamma": pool, "delta": {"type": "nothing", "command": ["true"]}}
+        borrower, *lenders, _ = federation.form("alpha", *pools, agents=pools)
+        (tree := Path(directory, "tree")).mkdir()
+        pauses, tasks = zip(
+            *((move(borrower, lenders), _new_task(borrower, tree)) for _ in range(MOVES)), strict=True
+        )
     yield Figure(
         name=f"pause of an agent that moves with {FILES // MIB} MiB",
-        value=f"{milliseconds(typical)}, {milliseconds(longest)} at most",
+        value=f"{milliseconds(median(pauses))}, {milliseconds(max(pauses))} at most",
+        ratio=median(pauses) / median(tasks),
         aim="< 300 ms",
-        broken=over(typical, MAX_PAUSE_S, "s"),
+        limit=LIMIT,
     )
+
+
+def _new_task(borrower: Home, tree: Path) -> float:
+    """Return the seconds of a task that only takes as many new bytes to another node."""
+    (tree / "state").write_bytes(os.urandom(FILES))
+    with Client(borrower.directory) as node:
+        start = time.perf_counter()
+        node.submit("nothing", text="", dir=tree).result()
+        return time.perf_counter() - start
 
 
 def _free(borrower: Home) -> int:

@@ -13,7 +13,7 @@ from tests.support.newcomers import Arrival
 
 LINE = 1_250_000  # bytes a second: 10 Mbit/s
 KEYS = 270  # of 10 kB
-AIM = 1.5
+LIMIT = 1.5
 
 
 def run() -> Iterator[Figure]:
@@ -30,8 +30,10 @@ def _figure(name: str, members: int, busy: bool = False) -> Figure:
             arrival.write({"now": b"%d" % arrival.took})
             if arrival.ratio > 0.5:
                 arrival.world.crash(arrival.sim["m3"])
-    broken = f"OVER {AIM:g} x" if arrival.ratio > AIM else f"{arrival.blamed} BLAMED" if arrival.blamed else ""
-    took = f"{arrival.took / 1_000_000:.1f} s"
     return Figure(
-        name=f"newcomer, {name}", value=took, ratio=arrival.ratio, aim=f"\u2264 {AIM:g} \u00d7", broken=broken
+        name=f"newcomer, {name}",
+        value=f"{arrival.took / 1_000_000:.1f} s",
+        ratio=arrival.ratio,
+        limit=LIMIT,
+        broken=f"{arrival.blamed} BLAMED" if arrival.blamed else "",
     )

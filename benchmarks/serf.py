@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,11 +12,6 @@ from bootstrap.live_chaos.relays import free_port
 from tests.support.processes import patiently
 
 START_S = 60.0
-
-
-def missing() -> str:
-    """Say why it cannot be measured here; empty when it can."""
-    return "" if shutil.which("serf") else "serf is not installed (Debian: serf)"
 
 
 class Agent:

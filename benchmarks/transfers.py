@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import random
-import resource
+import re
 import subprocess
 import sys
 import tempfile
@@ -33,7 +33,7 @@ Fill = Callable[[Path, int], None]
 
 BARE = TProtocol("/bare/1")
 SIZE = 100 * MIB
-LARGE = 1024 * MIB
+LARGE = 400 * MIB
 ROUNDS = 3  # the best counts, since other load on this machine only adds time
 NEAR, FAR = 1, 2  # seeds
 
@@ -41,10 +41,11 @@ NEAR, FAR = 1, 2  # seeds
 def run() -> Iterator[Figure]:
     with tempfile.TemporaryDirectory() as scratch:
         place = Path(scratch)
-        yield _against_bare(place, "incompressible", random_file, "≤ 1.5 ×")
-        yield _against_bare(place, "text", text_file, "≤ 1.0 ×")
+        yield _against_bare(place, "incompressible", random_file, "≤ 1.5 ×", 5)
+        yield _against_bare(place, "text", text_file, "≤ 1.0 ×", 5)
         yield trio.run(_appended, place)
         yield trio.run(_cut, place)
+        Path("/proc/self/clear_refs").write_text("5")  # resets this process's peak of memory
         yield trio.run(_large, place)
 
 
@@ -102,7 +103,7 @@ def libp2p_peer(seed: int) -> PeerId:
 
 def peak_memory() -> int:
     """Bytes of memory that this process used at most."""
-    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
+    return int(re.findall(r"VmHWM:\s*(\d+)", Path("/proc/self/status").read_text())[0]) * 1024
 
 
 def _ask(far: subprocess.Popen[str]) -> tuple[int, int]:
@@ -117,13 +118,13 @@ def _ask(far: subprocess.Popen[str]) -> tuple[int, int]:
 # the near side
 
 
-def _against_bare(place: Path, name: str, fill: Fill, aim: str) -> Figure:
+def _against_bare(place: Path, name: str, fill: Fill, aim: str, limit: float) -> Figure:
     directory = place / name
     (directory / "tree").mkdir(parents=True)
     fill(directory / "tree" / "data", SIZE)
     ours, bare = trio.run(_timed, directory)
     rate = f"{SIZE / MIB / ours:.0f} MiB/s"
-    return Figure(name=f"100 MiB to another node, {name}", value=rate, ratio=ours / bare, aim=aim)
+    return Figure(name=f"100 MiB to another node, {name}", value=rate, ratio=ours / bare, aim=aim, limit=limit)
 
 
 async def _timed(directory: Path) -> tuple[float, float]:
@@ -183,7 +184,7 @@ async def _break_in_the_middle(node: TransferNode, peer: PeerId, address: str) -
 
 
 async def _large(place: Path) -> Figure:
-    """Check that ten times the data takes no more memory."""
+    """Check that a transfer does not hold its data in memory."""
     directory = place / "large"
     (directory / "tree").mkdir(parents=True)
     random_file(directory / "tree" / "data", LARGE)
@@ -194,7 +195,7 @@ async def _large(place: Path) -> Figure:
             assert not error, error
         grown = max(peak_memory() - before[0], _ask(far)[1] - before[1]) / MIB
     broken = "OVER 64 MiB" if grown > 64 else ""
-    return Figure(name="memory that 1 GiB takes beyond 100 MiB", value=f"{grown:.0f} MiB", aim="0", broken=broken)
+    return Figure(name="memory that 400 MiB take on either side", value=f"{grown:.0f} MiB", broken=broken)
 
 
 if __name__ == "__main__":

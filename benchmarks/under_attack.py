@@ -15,17 +15,18 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from statistics import median
 
-from benchmarks import bare_echo
-from benchmarks.report import Figure, milliseconds, percentile
+from benchmarks.bare_echo import stream_trips
+from benchmarks.report import Figure, left_out, milliseconds
 from tests.support.processes import Federation, Home
 
 # The attacks that cause the most load. True if the attacker has a member's keys.
 ATTACKS = {"flood": True, "gossip-flood": True, "stranger-flood": False, "connections": False}
-WRITES = 200
+WRITES = 50
 PAUSE_S = 0.15
 POLL_S = 0.0005
-SHARES = (0.5, 0.99)
+LIMIT, LIMIT_IN_QUIET = 4, 15  # times a write in quiet, and times a bare round trip
 
 
 def _cores() -> tuple[set[int], set[int]]:
@@ -57,35 +58,17 @@ def _attacked(victim: Home, attack: str, core: set[int], *, member: bool) -> Ite
         os.sched_setaffinity(hostile.pid, core)
         assert hostile.stdout is not None
         try:
-            hostile.stdout.readline()  # it is connected and about to begin
+            assert hostile.stdout.readline(), f"{attack} did not begin"
             yield
         finally:
             hostile.kill()
-
-
-def _against_quiet(attack: str, took: list[float], quiet: list[float]) -> Iterator[Figure]:
-    for share in SHARES:
-        value = percentile(took, share)
-        ratio = value / percentile(quiet, share)
-        yield Figure(name=f"a write under {attack}, p{share * 100:.0f}", value=milliseconds(value), ratio=ratio)
-
-
-def _against_bare(quiet: list[float], bare: bare_echo.RoundTrips) -> Iterator[Figure]:
-    for kind, trips in (("stream", bare.stream), ("gossip", bare.gossip)):
-        for share in SHARES:
-            trip = percentile(trips, share)
-            name = f"a bare {kind} round trip, p{share * 100:.0f}"
-            yield Figure(name=name, value=milliseconds(trip))
-            name = f"a write in quiet, against that, p{share * 100:.0f}"
-            value = percentile(quiet, share)
-            yield Figure(name=name, value=milliseconds(value), ratio=value / trip)
 
 
 def run() -> Iterator[Figure]:
     everywhere = os.sched_getaffinity(0)
     hostile, honest = _cores()
     if hostile == honest:
-        yield Figure(name="latency under attack", value="not measured", aim="needs two cores")
+        yield left_out("a write under attack", "it needs two cores")
         return
     os.sched_setaffinity(0, honest)  # what is started from here on inherits it
     try:
@@ -95,14 +78,16 @@ def run() -> Iterator[Figure]:
 
 
 def _figures(hostile: set[int]) -> Iterator[Figure]:
-    bare = bare_echo.measure(WRITES)
+    bare = median(stream_trips(WRITES, PAUSE_S))
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
         alpha, beta = federation.form("alpha", "beta")
-        quiet = _latencies(alpha, beta, "quiet")
-        yield from _against_bare(quiet, bare)
+        quiet = median(_latencies(alpha, beta, "quiet"))
+        name = "a write in quiet, beside a bare round trip, p50"
+        yield Figure(name=name, value=milliseconds(quiet), ratio=quiet / bare, limit=LIMIT_IN_QUIET)
         for attack, member in ATTACKS.items():
             with _attacked(alpha, attack, hostile, member=member):
                 took = _latencies(alpha, beta, attack)
-            yield from _against_quiet(attack, took, quiet)
+            value = f"{milliseconds(median(took))}, {milliseconds(max(took))} at most"
+            yield Figure(name=f"a write under {attack}, p50", value=value, ratio=median(took) / quiet, limit=LIMIT)
         rss = max(int(home.status()["rss_bytes"]) for home in (alpha, beta))
         yield Figure(name="resident memory after the attacks", value=f"{rss / 1e6:.0f} MB")

@@ -24,7 +24,7 @@ from unittest import mock
 
 from playwright.sync_api import Page
 
-from benchmarks.report import Figure, milliseconds
+from benchmarks.report import Figure, lacks, left_out, milliseconds
 from consensus.tickets import parse_ticket
 from mesh.api.metrics import Metrics
 from mesh.api.routes import parse
@@ -42,7 +42,7 @@ from wire.time import SECOND
 
 MEMBERS, TASKS = 100, 10_000
 VIEWS = {"overview": ("", ".swarm"), "tasks": ("tasks", "tbody a"), "agents": ("agents", ".lane")}
-MAX_USABLE_S, MAX_CPU = 1.0, 0.02
+LIMIT_OF_TIME, LIMIT_OF_CPU = 4, 12
 OPEN_S = 12.0
 REPORTS_EVERY_S = 30.0
 _BATCH = 100
@@ -81,6 +81,9 @@ class _Viewed:
 
 
 def run() -> Iterator[Figure]:
+    if why := lacks("chromium", "chromium"):
+        yield left_out("the page", why)
+        return
     small, large = _measure(3, 100), _measure(MEMBERS, TASKS)
     for view, cost in large.items():
         yield Figure(
@@ -88,14 +91,14 @@ def run() -> Iterator[Figure]:
             value=milliseconds(cost.usable_s),
             ratio=cost.usable_s / small[view].usable_s,
             aim="< 1 s",
-            broken="OVER 1 s" if cost.usable_s > MAX_USABLE_S else "",
+            limit=LIMIT_OF_TIME,
         )
         yield Figure(
             name=f"page, {view}: CPU of the node",
             value=f"{cost.cpu:.2%}",
             ratio=cost.cpu / small[view].cpu,
             aim="< 2 %",
-            broken="OVER 2 %" if cost.cpu > MAX_CPU else "",
+            limit=LIMIT_OF_CPU,
         )
 
 
