@@ -73,7 +73,7 @@ def rounds(nodes: int, pattern: Pattern, count: int) -> list[float]:
     """Seconds of `count` rounds among `nodes` processes, one round after the other."""
     with ExitStack() as stack:
         command = [sys.executable, "-m", "benchmarks.bare_round", str(nodes)]
-        far = []
+        far: list[subprocess.Popen[str]] = []
         for number in range(nodes):
             process = subprocess.Popen(
                 [*command, str(number), pattern, str(count)],
@@ -81,9 +81,8 @@ def rounds(nodes: int, pattern: Pattern, count: int) -> list[float]:
                 stdout=subprocess.PIPE,
                 text=True,
             )
-            stack.enter_context(process)
-            stack.callback(process.kill)
-            far.append(process)
+            far.append(stack.enter_context(process))
+            stack.callback(_kill, far)
         addresses = json.dumps([_line(process) for process in far])
         for process in far:
             _tell(process, addresses)
@@ -92,6 +91,12 @@ def rounds(nodes: int, pattern: Pattern, count: int) -> list[float]:
         _tell(far[ASKER], "begin")
         took: list[float] = json.loads(_line(far[ASKER]))
         return took
+
+
+def _kill(processes: list[subprocess.Popen[str]]) -> None:
+    """Kill all at once, so that none complains of a lost link."""
+    for process in processes:
+        process.kill()
 
 
 def _line(process: subprocess.Popen[str]) -> str:

@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator
 
 from benchmarks.report import Figure, milliseconds
-from tests.support.processes import ZENMESH
+from tests.support.processes import ZENMESH, zenmesh
 
 TURNS = 11
 AIM = 2.0
@@ -20,6 +20,7 @@ IMPORTS = [sys.executable, "-c", "import typer, rich"]
 
 def run() -> Iterator[Figure]:
     with tempfile.TemporaryDirectory() as home:
+        zenmesh("init", "--swarm", "alpha", "--project", "demo", "--home", home)
         commands = {  # with the exit code, and the limit
             "zenmesh version": ([*ZENMESH, "version"], 0, 4),
             "zenmesh status, without a node": ([*ZENMESH, "status", "--home", home], 3, 4),
