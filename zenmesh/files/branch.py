@@ -18,13 +18,13 @@ from zenmesh._manifest import ManifestError, shown
 from zenmesh.files import git
 from zenmesh.files.base_tree import BaseTree
 from zenmesh.files.branch_files import BranchFiles, Changes
+from zenmesh.files.branch_names import check_name
 from zenmesh.files.commit_writer import CommitWriter, plain_message, subject_of
 from zenmesh.files.commits import BASE, GitData, Work
 from zenmesh.files.conversation import Conversation
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained
 from zenmesh.files.other_work import other_work, tell_other_work
 from zenmesh.files.patch import edits_of
-from zenmesh.files.paths import parents
 from zenmesh.files.store import Chunks
 
 _HERS = "Add the uncommitted changes that were sent"
@@ -43,22 +43,7 @@ class Branch:
 def check_branch(directory: Path, name: str, conversation: str = "") -> str:
     """Raise DirectoryError unless a task of `conversation` may write the branch. Return its commit, if it exists."""
     ref, told = f"refs/heads/{name}", shown(os.fsencode(name))
-    if (
-        name.startswith("-")
-        or name == "HEAD"
-        or "\0" in name
-        or git.run(directory, "check-ref-format", ref, codes=(0, 1)).returncode
-    ):
-        raise DirectoryError(f"'{told}' is not a valid branch name")
-    if os.fsencode(f"branch {ref}") in git.run(directory, "worktree", "list", "--porcelain").stdout.splitlines():
-        raise DirectoryError(
-            f"the branch {told} is checked out: name another one, or apply the task without --branch"
-        )
-    taken = git.run(directory, "for-each-ref", "--format=%(refname:strip=2)", "refs/heads").stdout.splitlines()
-    own = os.fsencode(name)
-    if clash := next((other for other in taken if own in parents(other) or other in parents(own)), None):
-        raise DirectoryError(f"git cannot have a branch {told} beside {shown(clash)}: name another one")
-    if own not in taken:
+    if not check_name(directory, name, "name another one, or apply the task without --branch", may_exist=True):
         return ""
     tip = git.commit_of(directory, ref)
     last = git.run(

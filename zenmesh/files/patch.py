@@ -92,12 +92,7 @@ class Patch(Edits):
 
     def lines(self) -> tuple[int, int]:
         """Return how many lines it adds and removes."""
-        rows = [
-            row.split(b"\t")
-            for part in self._batches()
-            for row in _compare(part, b"", "--numstat", "-M").splitlines()
-        ]
-        added, removed = (sum(int(row[side]) for row in rows if row[side].isdigit()) for side in (0, 1))
+        added, removed = map(sum, zip(*(count_lines(part, binary=0) for part in self._batches()), strict=True))
         return added, removed
 
     def _batches(self) -> Iterator[dict[bytes, Edit]]:
@@ -159,12 +154,12 @@ def diff_of(edits: dict[bytes, Edit], prefix: bytes, limit: int) -> bytes:
     return _compare(shown_edits, prefix, "--patch", "--find-renames", limit=limit) if shown_edits else b""
 
 
-def count_lines(edits: dict[bytes, Edit]) -> tuple[int, int]:
-    """Return the lines that edits add and remove. A binary file counts as one line. Raises DirectoryError."""
+def count_lines(edits: dict[bytes, Edit], binary: int = 1) -> tuple[int, int]:
+    """Return the lines that edits add and remove. A binary file adds `binary` lines. Raises DirectoryError."""
     if _size(edits) > MAX_DIFF:
         raise DirectoryError(f"the changed files have over {MAX_DIFF // GIB} GiB")
     table = _compare(edits, b"", "--numstat", "--find-renames") if edits else b""
-    rows = [(1, 0) if row.startswith(b"-") else tuple(map(int, row.split()[:2])) for row in table.splitlines()]
+    rows = [(binary, 0) if row.startswith(b"-") else tuple(map(int, row.split()[:2])) for row in table.splitlines()]
     return sum(row[0] for row in rows), sum(row[1] for row in rows)
 
 

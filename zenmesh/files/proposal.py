@@ -11,6 +11,7 @@ from pathlib import Path
 
 from zenmesh._manifest import shown
 from zenmesh.files import git
+from zenmesh.files.branch_names import check_name
 from zenmesh.files.commit_writer import CommitWriter, plain_message, subject_of, why_git_refuses
 from zenmesh.files.commits import GitData
 from zenmesh.files.conversation import Conversation
@@ -18,7 +19,6 @@ from zenmesh.files.errors import DirectoryError, Report, Tell, explained, some
 from zenmesh.files.line_endings import normalized
 from zenmesh.files.own_repository import OwnRepository
 from zenmesh.files.patch import INCLUDE_TAKES_IT, Change, Patch, describe
-from zenmesh.files.paths import parents
 from zenmesh.files.store import Chunks
 
 
@@ -74,7 +74,7 @@ class Proposal:
             self._check_tree(repository, tree)
             if made := self._made(repository, tree, mark):
                 return made
-            _check_name(repository, name)
+            check_name(top, name, "name another one with --branch", may_exist=False, variables=repository.variables)
             commit = writer.commit(tree, [self.commit], f"{_message(request)}\n\nRequested-by: {asker}\n{mark}")
             try:
                 writer.ask("update-ref", "-m", f"zenmesh: accepted from {asker}", f"refs/heads/{name}", commit, "")
@@ -102,24 +102,6 @@ class Proposal:
             if contents == [tree, self.commit]:
                 return branch, commit
         return None
-
-
-def _check_name(repository: OwnRepository, name: str) -> None:
-    told, own = shown(os.fsencode(name)), os.fsencode(name)
-    is_plain = not name.startswith("-") and name != "HEAD" and "\0" not in name
-    if not (
-        is_plain
-        and repository.run("check-ref-format", "--normalize", f"refs/heads/{name}", may_fail=True).strip()
-        == b"refs/heads/" + own
-    ):
-        raise DirectoryError(f"'{told}' is not a valid branch name")
-    taken = repository.run("for-each-ref", "--format=%(refname:strip=2)", "refs/heads").splitlines()
-    if own in taken:
-        raise DirectoryError(f"the branch {told} exists: name another one with --branch")
-    if os.fsencode(f"branch refs/heads/{name}") in repository.run("worktree", "list", "--porcelain").splitlines():
-        raise DirectoryError(f"the branch {told} is checked out: name another one with --branch")
-    if clash := next((other for other in taken if own in parents(other) or other in parents(own)), None):
-        raise DirectoryError(f"git cannot have a branch {told} beside {shown(clash)}: name another one with --branch")
 
 
 def _message(request: str) -> str:
