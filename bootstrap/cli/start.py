@@ -7,6 +7,7 @@ command handles it. Programmers often have their project in $PYTHONPATH, and a p
 
 from __future__ import annotations
 
+import gc
 import signal
 import sys
 from importlib import import_module
@@ -18,11 +19,14 @@ def start(module: str, *arguments: str) -> int:
     handler = signal.getsignal(signal.SIGINT)
     plain = signal.SIG_IGN if handler is signal.SIG_IGN else signal.SIG_DFL  # background jobs ignore SIGINT
     signal.signal(signal.SIGINT, plain)
+    gc.disable()  # loading makes little garbage
     _find_own_packages()
     run = import_module(f"bootstrap.cli.{module}").main
+    gc.enable()
     signal.signal(signal.SIGINT, handler)
     code: int = run(*arguments)
     signal.signal(signal.SIGINT, plain)  # nothing is left to clean up
+    gc.freeze()  # or Python would search all objects for garbage before it exits
     return code
 
 

@@ -1,4 +1,4 @@
-"""Skips Pydantic for options that need no validation: plain strings and missing values.
+"""Skips Pydantic for options that need no validation: plain strings, defaults and missing values.
 
 typer hands every value to Pydantic, whose import takes longer than most commands.
 """
@@ -10,7 +10,7 @@ from typing import Any
 
 
 class _Value:
-    """Returns a plain string unchanged, and lets typer convert any other value."""
+    """Returns plain strings and defaults unchanged, and lets typer convert any other value."""
 
     def __init__(self, usual: Callable[[], Any]) -> None:
         self._usual = usual
@@ -23,6 +23,10 @@ class _Value:
         if value is None:
             return () if several else None
         if not several and isinstance(value, str) and param.type_descriptor.annotation is str:
+            return value
+        if param.type_descriptor.annotation == list[str] and {*map(type, value)} <= {str} and type(value) is not str:
+            return list(value)
+        if value is param.default and type(value) is param.type_descriptor.annotation:
             return value
         return self._usual().coerce(value, param=param, ctx=ctx)
 

@@ -148,6 +148,13 @@ def test_a_short_command_imports_little(tmp_path: Path, line: str) -> None:
     }
 
 
+def test_submitting_a_task_loads_no_pydantic(tmp_path: Path) -> None:
+    watch = "import sys; from bootstrap.cli.main import main; main(sys.argv[1:]); print(*sys.modules)"
+    line = ["task", "submit", "--type=coder", "--text=work", "--repo=.", "--exclude=a", "--apply", "--home"]
+    done = subprocess.run([sys.executable, "-c", watch, *line, tmp_path], capture_output=True, text=True, timeout=60)
+    assert {"bootstrap.cli.work.tasks", "pydantic"}.intersection(done.stdout.split()) == {"bootstrap.cli.work.tasks"}
+
+
 def test_the_version_is_that_of_the_package() -> None:
     with (Path(__file__).parents[3] / "pyproject.toml").open("rb") as file:
         assert tomllib.load(file)["project"]["version"] == VERSION
