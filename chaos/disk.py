@@ -141,6 +141,9 @@ class SimulatedDisk:
         if room < len(data):
             raise OSError(errno.ENOSPC, "no space left on device")
 
+    def start_sync(self, handle: int) -> None:
+        """Do nothing: a crash may keep any part of what was not synced."""
+
     def sync(self, handle: int) -> None:
         inode = self._handles[handle]
         try:

@@ -116,6 +116,7 @@ class ChunkStore:
                 self._handles[name] = handle
                 try:
                     self._fs.write(handle, chunk)
+                    self._fs.start_sync(handle)
                 except OSError:
                     self._give_up([name])
                     raise

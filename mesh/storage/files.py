@@ -84,6 +84,10 @@ class FileSystem(Protocol):
         """Write all of `data`; it may be torn by a crash."""
         ...
 
+    def start_sync(self, handle: int) -> None:
+        """Hint that `sync` will follow, so that the disk can work meanwhile. This promises nothing."""
+        ...
+
     def sync(self, handle: int) -> None:
         """Return once everything written to the file is on the disk itself."""
         ...
@@ -139,6 +143,11 @@ class PosixFileSystem:
         view = memoryview(data)
         while view:
             view = view[os.write(handle, view) :]
+
+    def start_sync(self, handle: int) -> None:
+        if hasattr(os, "posix_fadvise"):  # Linux starts to write the dirty pages, and keeps them in its cache
+            with contextlib.suppress(OSError):
+                os.posix_fadvise(handle, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def sync(self, handle: int) -> None:
         begun = self._clock()
