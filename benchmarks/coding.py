@@ -16,7 +16,7 @@ from statistics import median
 
 import psutil
 
-from benchmarks.report import Figure, milliseconds, percentile
+from benchmarks.report import Figure, lacks, left_out, milliseconds, percentile
 from mesh.agents.gateway import bridge
 from mesh.agents.launch import launch_of
 from mesh.agents.presets import PRESETS
@@ -50,15 +50,22 @@ for _ in range(int(sys.argv[2])):
 def run() -> Iterator[Figure]:
     with tempfile.TemporaryDirectory() as directory:
         yield from _first_token(Path(directory))
-        try:
-            npm.node_directory()
-        except AssertionError as missing:
-            yield Figure(name="a turn of a coding agent", value=f"not measured: {missing}")
+        if why := lacks_agents():
+            yield left_out("a turn of a coding agent", why)
             return
         with ScriptedModel(KEY) as model, Federation(Path(directory)) as federation:
             alice, bob = federation.form("alice", "bob")
             yield from _idle_memory(alice, model)
             yield from _turns(alice, bob, model, Path(directory))
+
+
+def lacks_agents() -> str:
+    """Say what this machine lacks to run a coding agent. The text is empty if it lacks nothing."""
+    try:
+        npm.node_directory()
+    except AssertionError as missing:
+        return str(missing)
+    return lacks("bwrap", "bubblewrap")
 
 
 def _first_token(directory: Path) -> Iterator[Figure]:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import os
 import random
-import shutil
 import subprocess
 import tempfile
 import time
@@ -19,7 +18,7 @@ from pathlib import Path
 from statistics import median
 from unittest import mock
 
-from benchmarks.report import Figure
+from benchmarks.report import Figure, lacks, left_out
 from bootstrap.home.socket_path import find_socket
 from mesh.api.client import Client
 from tests.support.processes import Federation, Home
@@ -34,6 +33,8 @@ PAUSE_S = 3.0  # between turns, as a person reads the answer
 
 
 def run() -> Iterator[Figure]:
+    if why := lacks("rsync", "rsync"):
+        yield left_out("a turn beside rsync", why)
     pool = {"type": "editor", "command": ["sh", "-c", "echo more >> README"]}
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
         home, lender = federation.form("alpha", "beta", agents={"beta": pool})
@@ -69,7 +70,7 @@ def _turns(home: Home, top: Path, count: int) -> Iterator[Figure]:
         subprocess.run(["rsync", "-a", "--exclude=.git", f"{top}/", f"{top}.copy"], check=True)
 
     def measure() -> tuple[float, float]:
-        return _timed(rsync) if shutil.which("rsync") else 0, _timed(turn)
+        return _timed(rsync) if not lacks("rsync", "rsync") else 0, _timed(turn)
 
     def figure(when: str, base: float, took: float, aim: str = "", limit: float | None = LIMIT) -> Figure:
         name = f"a turn on {count:,} files, {when}"

@@ -20,7 +20,8 @@ from typing import Any
 from unittest import mock
 
 import zenmesh
-from benchmarks.report import Figure, milliseconds, over
+from benchmarks.coding import lacks_agents
+from benchmarks.report import Figure, left_out, milliseconds, over
 from benchmarks.repositories import make_repository
 from mesh.agents.launch import launch_of
 from mesh.agents.presets import PRESETS
@@ -102,10 +103,8 @@ class _Editor:
 
 
 def run() -> Iterator[Figure]:
-    try:
-        npm.node_directory()
-    except AssertionError as missing:
-        yield Figure(name="a warm conversation", value=f"not measured: {missing}")
+    if why := lacks_agents():
+        yield left_out("a warm conversation", why)
         return
     with tempfile.TemporaryDirectory() as name, ScriptedModel(KEY) as model, Federation(Path(name)) as federation:
         alice, bob = federation.form("alice", "bob")

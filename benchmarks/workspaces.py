@@ -21,7 +21,7 @@ from unittest import mock
 import psutil
 
 import zenmesh
-from benchmarks.report import Figure, over
+from benchmarks.report import Figure, lacks, left_out, over
 from benchmarks.repositories import make_repository
 from tests.support.coding import wait_idle
 from tests.support.processes import Federation, Home, patiently
@@ -70,6 +70,9 @@ class _Project:
 
 
 def run() -> Iterator[Figure]:
+    if why := lacks("bwrap", "bubblewrap"):
+        yield left_out("a turn with installed packages", why)
+        return
     pool = {"type": "shell", "command": ["sh"], "closed": True, "runs_code": True, "lend_to": ["bob"]}
     pool["disk_mib"] = 10_240  # as `zenmesh lend` sets it: the lender then measures the files
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
