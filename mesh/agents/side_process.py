@@ -5,6 +5,7 @@ Both ends are the node's own code, joined by private pipes, so they can use pick
 
 from __future__ import annotations
 
+import gc
 import os
 import pickle
 import subprocess
@@ -34,6 +35,7 @@ def in_process(work: Callable[[], Result]) -> Result:
 
 
 def _serve() -> None:
+    gc.disable()  # it ends soon
     work = pickle.load(sys.stdin.buffer)
     threading.Thread(target=_end_with_input, daemon=True).start()
     try:

@@ -1,7 +1,8 @@
 """Writes the repository of a task, and checks it afterwards so that the next task can reuse it (`kept_trees.py`).
 
 Both steps need about 1.3 KB of memory for each file, and Python returns little of it to the system. So a separate
-process handles a large tree. That process takes a tenth of a second to start. All functions block.
+process handles a large tree. That process takes a tenth of a second to start. For a new tree it starts a second
+one, which writes git's packs meanwhile. All functions block.
 """
 
 from __future__ import annotations
@@ -15,11 +16,11 @@ import msgspec
 from mesh.agents.side_process import in_process
 from mesh.agents.trash import Trash
 from mesh.storage.chunks import ChunkStore, MissingChunk
-from zenmesh._manifest import read_root
+from zenmesh._manifest import Entry, read_root
 from zenmesh.files.errors import explained
 from zenmesh.files.inventory import Inventory, await_tick, prune
 from zenmesh.files.lending import Baseline, receive_repository
-from zenmesh.files.repository import UsedTree
+from zenmesh.files.repository import PackJob, Packs, UsedTree, write_packs_in
 
 LARGE = 8_000  # entries
 _ITEM_BYTES = 180  # in an inventory's file, about
@@ -38,7 +39,7 @@ def write(
     if entries < LARGE and not (kept and _is_large(kept / "inventory")):
         return work()
     try:
-        return in_process(work)
+        return in_process(partial(work, partial(_pack_in_process, directory, store)))
     except MissingChunk as error:
         store.get(error.name)  # this removes a damaged chunk, so that the next attempt fetches it
         raise
@@ -57,14 +58,23 @@ def _is_large(inventory: Path) -> bool:
     return inventory.exists() and inventory.stat().st_size >= LARGE * _ITEM_BYTES
 
 
+def _pack_in_process(directory: Path, store: ChunkStore, pages: dict[bytes, list[Entry]]) -> Packs:
+    return in_process(partial(write_packs_in, directory, store, pages))
+
+
 def _write(
-    root: bytes, store: ChunkStore, directory: Path, kept: Path | None, file: Path | None
+    root: bytes,
+    store: ChunkStore,
+    directory: Path,
+    kept: Path | None,
+    file: Path | None,
+    packer: PackJob | None = None,
 ) -> tuple[Baseline, int | None]:
     used = None
     if kept is not None:
         with suppress(OSError, msgspec.DecodeError):
             used = UsedTree(kept / "tree", Inventory.load(kept / "inventory"))
-    baseline, inventory = receive_repository(root, store, directory, used=used)
+    baseline, inventory = receive_repository(root, store, directory, used=used, packer=packer)
     if file is not None:
         with suppress(OSError):
             inventory.save(file)

@@ -12,6 +12,7 @@ from zenmesh._manifest import shown
 from zenmesh.files import git, origins
 from zenmesh.files.disk import READ, Found, opened, walk
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained, some
+from zenmesh.files.memo import remembering
 from zenmesh.files.node import NodeChunks
 from zenmesh.files.packer import Packer
 from zenmesh.files.packing import RelocatingReader
@@ -43,7 +44,7 @@ def send_repository(
 
     Raises DirectoryError.
     """
-    with explained(directory):
+    with explained(directory), remembering():
         git.top_of(directory)  # called first, so that an error shows the path as the user gave it
         survey = Survey(Path(os.path.realpath(directory)), repo=True)
     return send(survey, survey.rules.joined(Rules(tuple(exclude), tuple(include))), store, tell)
@@ -61,11 +62,19 @@ def send(survey: Survey, rules: Rules, store: Chunks, tell: Tell) -> bytes:
                 if found.enter:
                     yield found
 
+        listed: list[Found] = []
+
+        def total() -> int:
+            """Count the bytes for a progress bar. A repository is packed by path, so this walk serves it too."""
+            if checkout is not None:
+                listed.extend(chosen())
+            return sum(found.status.st_size for found in listed or chosen() if not found.is_directory)
+
         if isinstance(store, NodeChunks):
-            store.expect(lambda: sum(found.status.st_size for found in chosen() if not found.is_directory))
+            store.expect(total)
         digest = origins.digest_of(rules)
         if checkout is not None:
-            root = pack_repository(place, top, chosen(), store, report, checkout, rules=digest)
+            root = pack_repository(place, top, listed or chosen(), store, report, checkout, rules=digest)
         else:
             reader = RelocatingReader(place, packer := Packer(store), report)
             for found in chosen():
@@ -111,12 +120,12 @@ class _Repository:
             report(path, _STAYS)
         self._directories = {path.rpartition(b"/")[0] for path in self._paths}
         self._directories.update([parent for path in self._directories for parent in parents(path)])
-        self._tracked, self._secrets = known.tracked, set[bytes]()
+        self._untracked, self._secrets = self._paths - known.tracked, set[bytes]()
 
     def takes(self, found: Found) -> bool:
         if found.is_directory:
             return found.path in self._directories
-        if found.path in self._paths and found.path not in self._tracked and _looks_secret(found):
+        if found.path in self._untracked and _looks_secret(found):
             self._secrets.add(found.path)
         return found.path in self._paths
 

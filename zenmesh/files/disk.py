@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,6 +22,8 @@ DIRECTORY = READ | os.O_DIRECTORY
 CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
 UNREADABLE = "may not be read"
 REPLACED = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENXIO, errno.EINVAL)  # the file changed after listing
+
+Skip = Callable[[bytes, os.stat_result], bool]  # gets a path and its status
 
 
 @dataclass(slots=True)
@@ -75,46 +77,54 @@ def names_in(handle: int) -> list[bytes]:
     return sorted(os.fsencode("/".join(names)).split(b"/"), reverse=True) if names else []
 
 
-def walk(top: int, prefix: bytes = b"") -> Iterator[Found]:
-    """Yield everything below `top` in the order of a manifest, with `prefix` before each path."""
+def walk(top: int, prefix: bytes = b"", skip: Skip | None = None) -> Iterator[Found]:
+    """Yield everything below `top` in the order of a manifest, with `prefix` before each path.
+
+    `skip` chooses files and links that are not yielded. That takes half the time of passing over them afterwards.
+    """
     stack = [(names_in(top), os.dup(top), prefix)]
     try:
         while stack:
             names, parent, above = stack[-1]
-            if not names:
+            while names:
+                path = above + (name := names.pop())
+                try:
+                    status = os.lstat(name, dir_fd=parent)
+                    if stat.S_ISDIR(status.st_mode) or len(path) > MAX_PATH:
+                        found = _entered(Found(path, parent, name, status))
+                    elif skip is None or not skip(path, status):
+                        found = Found(path, parent, name, status)
+                    else:
+                        continue
+                except OSError as error:
+                    if error.errno not in REPLACED:
+                        raise
+                    continue
+                if found.inner is None:
+                    yield found
+                    continue
+                stack.append(([], found.inner, path + b"/"))
+                yield found
+                if found.enter:
+                    stack[-1][0].extend(names_in(found.inner))
+                break
+            else:
                 os.close(stack.pop()[1])
-                continue
-            name = names.pop()
-            found = _look(parent, name, above + name)
-            if found is None:
-                continue
-            if found.inner is not None:
-                stack.append(([], found.inner, found.path + b"/"))
-            yield found
-            if found.inner is not None and found.enter:
-                stack[-1][0].extend(names_in(found.inner))
     finally:
         for _, handle, _ in stack:
             os.close(handle)
 
 
-def _look(parent: int, name: bytes, path: bytes) -> Found | None:
-    """Return what `name` is, or None if it is gone. The caller closes `inner`."""
-    try:
-        found = Found(path, parent, name, os.lstat(name, dir_fd=parent))
-        if len(path) > MAX_PATH:
-            found.problem = f"has a path of over {MAX_PATH} bytes"
-        elif stat.S_ISDIR(found.status.st_mode):
-            if path.count(b"/") >= MAX_DEPTH - 1:
-                found.problem = f"lies more than {MAX_DEPTH} directories deep"
-            elif not os.access(name, os.R_OK | os.X_OK, dir_fd=parent, effective_ids=True, follow_symlinks=False):
-                found.problem = UNREADABLE
-            else:
-                found.inner = os.open(name, DIRECTORY, dir_fd=parent)
-    except OSError as error:
-        if error.errno not in REPLACED:
-            raise
-        return None
+def _entered(found: Found) -> Found:
+    """Open a directory, or note why it cannot travel. The caller closes `inner`."""
+    if len(found.path) > MAX_PATH:
+        found.problem = f"has a path of over {MAX_PATH} bytes"
+    elif found.path.count(b"/") >= MAX_DEPTH - 1:
+        found.problem = f"lies more than {MAX_DEPTH} directories deep"
+    elif not os.access(found.name, os.R_OK | os.X_OK, dir_fd=found.parent, effective_ids=True, follow_symlinks=False):
+        found.problem = UNREADABLE
+    else:
+        found.inner = os.open(found.name, DIRECTORY, dir_fd=found.parent)
     return found
 
 

@@ -21,6 +21,7 @@ from zenmesh.files.disk import CREATE, opened, parent_of, write_pieces
 PACKS = b".git/objects/pack/"
 
 _MODES = {Kind.FILE: 0o100644, Kind.PROGRAM: 0o100755, Kind.LINK: 0o120000, Kind.DIRECTORY: 0o40000}
+_ROWS = {kind: b"%o %%s\0%%s" % mode for kind, mode in _MODES.items()}  # of a tree
 _TYPES = {b"commit": 1, b"tree": 2, b"blob": 3}
 _BLOCK = 0xFFFF  # bytes of an uncompressed block of deflate at most
 _INDEX_STAMP = struct.Struct(">10I")
@@ -131,13 +132,17 @@ class GitWriter(PackWriter):
                 stack[-1][1].append(b"40000 %s\0%s" % (directory[len(stack[-1][0]) : -1], object_id))
             return object_id
 
+        last, rows = stack[0]
         for path in sorted(blobs):  # whole paths sort as git sorts the rows of a tree
-            while not path.startswith(stack[-1][0]):
-                close()
-            while end := path.find(b"/", start := len(stack[-1][0])) + 1:
-                stack.append((path[:end], []))
+            above, _, name = path.rpartition(b"/")
+            if above != last:
+                while not path.startswith(stack[-1][0]):
+                    close()
+                while end := path.find(b"/", len(stack[-1][0])) + 1:
+                    stack.append((path[:end], []))
+                last, rows = above, stack[-1][1]
             kind, object_id = blobs[path]
-            stack[-1][1].append(b"%o %s\0%s" % (_MODES[kind], path[start:], object_id))
+            rows.append(_ROWS[kind] % (name, object_id))
         while len(stack) > 1:
             close()
         return close()

@@ -11,7 +11,6 @@ import os
 import stat
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from hashlib import sha1
 from pathlib import Path
 
@@ -111,9 +110,15 @@ def _is_untouched(item: Item, found: Found) -> bool:
     if not stat.S_ISREG(status.st_mode):
         return True
     digest = sha1(b"" if found.path.startswith(PACKS) else b"blob %d\0" % status.st_size, usedforsecurity=False)
-    with suppress(PermissionError), opened(found.name, found.parent, READ) as handle:
+    try:  # `with` would make this a third slower
+        handle = os.open(found.name, READ, dir_fd=found.parent)
+    except PermissionError:
+        return False
+    try:
         for piece in read_pieces(handle, status.st_size):
             digest.update(piece)
+    finally:
+        os.close(handle)
     return digest.digest() == item.digest
 
 

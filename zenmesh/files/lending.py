@@ -16,7 +16,7 @@ import msgspec
 
 from zenmesh._manifest import MAX_PATH, Checkout, Entry, Kind, Listing, read_root, shown
 from zenmesh._structs import prepare
-from zenmesh.files.disk import READ, Found, opened, stamp, walk
+from zenmesh.files.disk import READ, Found, Skip, opened, stamp, walk
 from zenmesh.files.errors import DirectoryError, Report, Tell, explained
 from zenmesh.files.git_lending import is_worktree, pack_work
 from zenmesh.files.ignoring import MAX_TEXT, Ignores
@@ -25,7 +25,7 @@ from zenmesh.files.left_behind import moved_into, summary
 from zenmesh.files.packer import Packer
 from zenmesh.files.packing import Reader
 from zenmesh.files.paths import in_git, parents
-from zenmesh.files.repository import RepositoryWriter, UsedTree
+from zenmesh.files.repository import PackJob, RepositoryWriter, UsedTree
 from zenmesh.files.store import Caps, Chunks, entries_of
 from zenmesh.files.unpacking import contents_in_order, filling, write_tree
 
@@ -87,17 +87,22 @@ def receive(root: bytes, store: Chunks, directory: Path, repo: bool = False, cap
 
 
 def receive_repository(
-    root: bytes, store: Chunks, directory: Path, caps: Caps | None = None, used: UsedTree | None = None
+    root: bytes,
+    store: Chunks,
+    directory: Path,
+    caps: Caps | None = None,
+    used: UsedTree | None = None,
+    packer: PackJob | None = None,
 ) -> tuple[Baseline, Inventory]:
     """Write `root` as a new git repository, moving unchanged files from `used`. Return baseline and inventory."""
     try:
         with filling(directory) as top:
             checkout = read_root(store.get(root)).checkout or Checkout()
-            inventory = RepositoryWriter(top, store, used).write(root, checkout, caps or Caps())
+            inventory = RepositoryWriter(top, store, used, packer).write(root, checkout, caps or Caps())
     except DirectoryError:
         if used is None:
             raise
-        return receive_repository(root, store, directory, caps)
+        return receive_repository(root, store, directory, caps, packer=packer)
     stamps = {item.entry.path: item.stamp for items in inventory.pages.values() for item in items if item.index_stamp}
     return Baseline(stamps, checkout, root), inventory
 
@@ -121,10 +126,12 @@ def pack_changes(
         above: list[Found] = []  # unchanged directories, packed only if something in them has changed
         commits, forced = pack_work(top, store, tell, caps or Caps()) if baseline.checkout else (Listing(), set())
         staying: list[bytes] = []
-        for found in _candidates(top, baseline, forced, staying.append):
+
+        def is_unchanged(path: bytes, status: os.stat_result) -> bool:
+            return unseen.pop(path, None) == stamp(status)
+
+        for found in _candidates(top, baseline, forced, staying.append, is_unchanged):
             changed = unseen.pop(found.path, None) != stamp(found.status) or found.problem
-            if not changed and found.inner is None:
-                continue
             while above and not found.path.startswith(above[-1].path + b"/"):
                 above.pop()
             if changed:
@@ -152,16 +159,23 @@ def paths_in(
     directory: Path, baseline: Baseline, ignored: Callable[[bytes], object] = lambda path: None
 ) -> dict[bytes, bool]:
     """Return all paths that may come back, each with False if it is a directory. Raises DirectoryError."""
+    paths: dict[bytes, bool] = {}
+
+    def was_sent(path: bytes, _status: os.stat_result) -> bool:
+        return path in baseline.stamps and paths.setdefault(path, True)
+
     with explained("the task's directory"), opened(directory) as top:
-        return {found.path: not found.is_directory for found in _candidates(top, baseline, set(), ignored)}
+        for found in _candidates(top, baseline, set(), ignored, was_sent):
+            paths[found.path] = not found.is_directory
+    return paths
 
 
 def _candidates(
-    top: int, baseline: Baseline, forced: set[bytes], ignored: Callable[[bytes], object]
+    top: int, baseline: Baseline, forced: set[bytes], ignored: Callable[[bytes], object], skip: Skip
 ) -> Iterator[Found]:
     """Yield the paths that may be returned to the borrower. As in git, a sent file counts even if it is ignored."""
     if baseline.checkout is None:
-        yield from walk(top)
+        yield from walk(top, skip=skip)
         return
     ignores, directories = Ignores(baseline.checkout), {b"": False}
     ignores.enter(b"", _gitignore(top))
@@ -186,7 +200,7 @@ def _candidates(
         return False
 
     forced = forced.union(*map(parents, forced))
-    for found in walk(top):
+    for found in walk(top, skip=skip):
         if found.path not in baseline.stamps and found.path not in forced and stays(found):
             found.enter = False
             continue

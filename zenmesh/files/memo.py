@@ -15,7 +15,7 @@ _MEMO: ContextVar[dict[Hashable, Any] | None] = ContextVar("memo", default=None)
 @contextmanager
 def remembering() -> Iterator[None]:
     """Cache values until the block ends. The block must not change the repository that it reads."""
-    token = _MEMO.set({})
+    token = _MEMO.set({} if (outer := _MEMO.get()) is None else outer)
     try:
         yield
     finally:

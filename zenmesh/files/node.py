@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from hashlib import sha256
 
 from zenmesh._manifest import HASH_SIZE, hashes_of
+from zenmesh.files.background import in_background
 
 MISSING, PUT, GET = "files/missing", "files/put", "files/get"
-TOGETHER = 32  # chunks are buffered up to this number, then one request finds the missing ones
+TOGETHER = 16  # chunks are buffered up to this number, then one request finds the missing ones
 _QUESTION = 1024 * HASH_SIZE  # bytes of names in one call
 
 Progress = Callable[[int, int], None]  # the bytes done, and the bytes in all
@@ -22,6 +24,7 @@ class NodeChunks:
         self._progress = progress
         self._done = self._total = 0
         self._waiting: dict[bytes, bytes] = {}
+        self._sending: Callable[[], list[int]] = list  # waits for the chunks on their way, and returns their sizes
 
     def expect(self, total: Callable[[], int]) -> None:
         """Start reporting progress. `total` returns the number of bytes; it is called only if there is a callback."""
@@ -33,12 +36,12 @@ class NodeChunks:
         name = sha256(chunk).digest()
         self._waiting[name] = chunk
         if len(self._waiting) >= TOGETHER:
-            self._send()
+            self._sending = in_background(partial(self._send, self._next_batch()))
         return name
 
     def settle(self) -> None:
         """Return once the node holds everything durably."""
-        self._send()
+        self._send(self._next_batch())
         self._call(MISSING, b"")
         self._count(self._total)
 
@@ -52,13 +55,20 @@ class NodeChunks:
         questions = (names[at : at + _QUESTION] for at in range(0, len(names), _QUESTION))
         return {name for question in questions for name in hashes_of(self._call(MISSING, question))}
 
-    def _send(self) -> None:
-        missing = self.missing(b"".join(self._waiting))
-        for name, chunk in self._waiting.items():
+    def _next_batch(self) -> dict[bytes, bytes]:
+        """Wait until the last batch is sent, and take the waiting chunks."""
+        sending, self._sending = self._sending, list
+        batch, self._waiting = self._waiting, {}
+        for size in sending():
+            self._count(size)
+        return batch
+
+    def _send(self, batch: dict[bytes, bytes]) -> list[int]:
+        missing = self.missing(b"".join(batch))
+        for name, chunk in batch.items():
             if name in missing:
                 self._call(PUT, chunk)
-            self._count(len(chunk))
-        self._waiting.clear()
+        return list(map(len, batch.values()))
 
     def _count(self, size: int) -> None:
         if self._progress is not None and self._total:

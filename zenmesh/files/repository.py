@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import heapq
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
@@ -28,12 +29,16 @@ from zenmesh._manifest import (
     read_root,
     shown,
 )
-from zenmesh.files.disk import parent_of
+from zenmesh.files.background import in_background
+from zenmesh.files.disk import opened, parent_of
 from zenmesh.files.git_writer import GitWriter, PackWriter
 from zenmesh.files.inventory import Inventory, Item
 from zenmesh.files.paths import in_git, parents
 from zenmesh.files.store import WRONG_SIZE, Caps, Chunks
 from zenmesh.files.unpacking import contents_in_order, write_tree
+
+Packs = dict[bytes, tuple[list[Item], list[bytes]]]  # of each page: its pack and index, and the id of each entry
+PackJob = Callable[[dict[bytes, list[Entry]]], Packs]
 
 
 class UsedTree(NamedTuple):
@@ -44,15 +49,18 @@ class UsedTree(NamedTuple):
 
 
 class RepositoryWriter:
-    """Fills the empty directory `top`. Raises ManifestError and OSError."""
+    """Fills the empty directory `top`. Raises ManifestError and OSError.
 
-    def __init__(self, top: int, store: Chunks, used: UsedTree | None = None) -> None:
+    `packer` runs `write_packs_in` in another process. For a new tree, this one writes the files meanwhile.
+    """
+
+    def __init__(self, top: int, store: Chunks, used: UsedTree | None = None, packer: PackJob | None = None) -> None:
         self._top = top
+        self._packer = None if used else packer  # `_compare` needs the ids from the packs
         self._store = store
         self._source = os.fsencode(used.directory) + b"/" if used else b""
         self._old = used.inventory if used else Inventory()
         self._new = Inventory()
-        self._blob_contents = contents_in_order(store)
         self._items: dict[bytes, Item] = {}  # in the order of the manifest
 
     def write(self, root: bytes, checkout: Checkout, caps: Caps) -> Inventory:
@@ -63,11 +71,21 @@ class RepositoryWriter:
         checked = in_order(item.entry for item in items)
         self._items = {entry.path: item for entry, item in zip(checked, items, strict=True)}
         with GitWriter(self._top, checkout) as git:
-            for page in self._new.pages:
-                self._place_pack(page)
-            self._compare()
-            contents = contents_in_order(self._store)
-            write_tree(self._top, self._outermost(), contents, written=self._note, moved=self._move)
+            missing = {
+                page: [item.entry for item in part]
+                for page, part in self._new.pages.items()
+                if not (page in self._old.packs and all(file.untouched for file in self._old.packs[page]))
+            }
+            if self._packer is None:
+                self._place_packs(_write_packs(self._top, self._store, missing))
+                self._compare()
+                self._write_files()
+            else:
+                packs = in_background(partial(self._packer, missing))
+                try:
+                    self._write_files()
+                finally:  # it must not write while a failure is cleaned up
+                    self._place_packs(packs())
             files = [item for item in items if item.digest]
             blobs = {item.entry.path: (item.entry.kind, item.digest) for item in files}
             git.commit(blobs, {item.entry.path: item.index_stamp for item in files})
@@ -90,27 +108,24 @@ class RepositoryWriter:
             raise ManifestError(WRONG_SIZE)
         return [item for item in items if item.entry.kind is not Kind.DELETED]
 
-    def _place_pack(self, page: bytes) -> None:
-        files = self._old.packs.get(page)
-        if not files or not all(file.untouched for file in files):
-            files = self._write_pack(page)
-        for file in files:
-            with parent_of(self._top, file.entry.path) as (parent, name):
-                if file.untouched:
-                    os.rename(self._source + file.entry.path, name, dst_dir_fd=parent)
-                file.note(os.lstat(name, dir_fd=parent))
-        self._new.packs[page] = files
+    def _write_files(self) -> None:
+        write_tree(self._top, self._outermost(), contents_in_order(self._store), written=self._note, moved=self._move)
 
-    def _write_pack(self, page: bytes) -> list[Item]:
-        with PackWriter(self._top, page.hex()[:40]) as pack:
-            for item in self._new.pages[page]:
-                entry = item.entry
-                if entry.kind is Kind.LINK:
-                    target = entry.target or entry.content
-                    item.digest = pack.add(len(target), [target])
-                elif entry.kind in FILES:
-                    item.digest = pack.add(entry.size, self._blob_contents(entry))
-        return [Item(Entry(path, Kind.FILE), digest) for path, digest in pack.files.items()]
+    def _place_packs(self, written: Packs) -> None:
+        """Record the packs that were written, and move the others here."""
+        for page, items in self._new.pages.items():
+            if page in written:
+                files, digests = written[page]
+                for item, digest in zip(items, digests, strict=True):
+                    item.digest = digest
+            else:
+                files = self._old.packs[page]
+            for file in files:
+                with parent_of(self._top, file.entry.path) as (parent, name):
+                    if file.untouched:
+                        os.rename(self._source + file.entry.path, name, dst_dir_fd=parent)
+                    file.note(os.lstat(name, dir_fd=parent))
+            self._new.packs[page] = files
 
     def _compare(self) -> None:
         """Keep `untouched` set only on items that the used tree has exactly as the new manifest lists them."""
@@ -141,6 +156,28 @@ class RepositoryWriter:
 
     def _note(self, entry: Entry, status: os.stat_result) -> None:
         self._items[entry.path].note(status)
+
+
+def _write_packs(top: int, store: Chunks, pages: dict[bytes, list[Entry]]) -> Packs:
+    contents = contents_in_order(store)
+
+    def add(pack: PackWriter, entry: Entry) -> bytes:
+        if entry.kind is Kind.LINK:
+            return pack.add(len(target := entry.target or entry.content), [target])
+        return pack.add(entry.size, contents(entry)) if entry.kind in FILES else b""
+
+    packs = {}
+    for page, entries in pages.items():
+        with PackWriter(top, page.hex()[:40]) as pack:
+            digests = [add(pack, entry) for entry in entries]
+        packs[page] = [Item(Entry(path, Kind.FILE), digest) for path, digest in pack.files.items()], digests
+    return packs
+
+
+def write_packs_in(directory: Path, store: Chunks, pages: dict[bytes, list[Entry]]) -> Packs:
+    """Write a pack for each page to the `.git` in `directory`. Raises ManifestError and OSError."""
+    with opened(directory) as top:
+        return _write_packs(top, store, pages)
 
 
 def _only_in(one: Inventory, other: Inventory) -> dict[bytes, Item]:

@@ -5,12 +5,15 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from zenmesh._manifest import Checkout
 from zenmesh.files import git, origins
+from zenmesh.files.background import in_background
 from zenmesh.files.disk import opened, parent_of, walk
 from zenmesh.files.git_rules import GitRules
+from zenmesh.files.memo import remembering
 from zenmesh.files.paths import parents
 from zenmesh.files.rules import Rules, ignore_file_of, matcher, under
 
@@ -30,9 +33,11 @@ class Survey:
         self.rules.exclusion()  # a broken pattern must not become a rule of the conversation
         self._ignored: list[bytes] = []  # untracked files and whole directories
         if repo:
-            self.known = git.known_in(place)
-            self.checkout = self._checkout(travels=True)
-            self.git = self._git_rules(self._checkout(travels=False))
+            with remembering():
+                ignored = in_background(partial(git.ignored_in, place))  # git lists the whole tree for each answer
+                self.known = git.known_in(place)
+                self.checkout = self._checkout(travels=True)
+                self.git = self._git_rules(self._checkout(travels=False), ignored())
             self.rules = replace(self.rules, git=(self.git,), held=self._held(self.checkout.prefix, note))
 
     def included(self, patterns: Sequence[str]) -> list[bytes]:
@@ -53,15 +58,15 @@ class Survey:
         own, *inner = (git.checkout_of(self.place / os.fsdecode(top), travels=travels) for top in (b"", *tops))
         return Checkout(own.prefix, own.ignores, tuple(tops), tuple(one.ignores[0] for one in inner))
 
-    def _git_rules(self, checkout: Checkout) -> GitRules:
+    def _git_rules(self, checkout: Checkout, ignored: tuple[list[bytes], list[bytes]]) -> GitRules:
         texts, tracked = [], []
         for top in (b"", *self.known.submodules):
-            directory = self.place / os.fsdecode(top)
-            matched, others = git.ignored_in(directory)
+            matched, others = git.ignored_in(self.place / os.fsdecode(top)) if top else ignored
             tracked += [top + path for path in matched]
             self._ignored += [top + path for path in others]
-        for path in sorted((*self.known.tracked, *self.known.untracked, *self._ignored)):
-            if path.endswith(b".gitignore") and os.path.basename(path) == b".gitignore":
+        paths = *self.known.tracked, *self.known.untracked, *self._ignored
+        for path in sorted([path for path in paths if path.endswith(b".gitignore")]):
+            if os.path.basename(path) == b".gitignore":
                 file = self.place / os.fsdecode(path)
                 if os.path.realpath(file) == str(file) and file.is_file():  # git follows no link to its rules
                     texts.append((path.removesuffix(b".gitignore"), file.read_bytes()))

@@ -13,6 +13,7 @@ from mesh.agents import trees
 from mesh.agents.side_process import in_process
 from mesh.storage.chunks import ChunkStore, MissingChunk, missing
 from tests.support.processes import patiently
+from tests.support.trees import sh, write
 from wire.errors import StoreError
 from zenmesh import files
 
@@ -32,6 +33,12 @@ def test_chunks_that_are_being_stored_stay(tmp_path, store):
     store.settle()
     assert ((tmp_path / "task/a").read_bytes(), list(baseline.stamps)) == (b"sent", [b"a"])
     assert store.get(other) == b"not settled"
+
+
+def test_the_packs_of_a_second_process_match_the_files(tmp_path, store):
+    write(tmp_path / "sent", {f"part{number % 7}/file{number}": str(number) for number in range(2000)})
+    trees.write(files.pack(tmp_path / "sent", store), store, task := tmp_path / "task")
+    assert sh(task, "git fsck --strict 2>&1; git status --short; git show HEAD:part3/file1998").strip() == "1998"
 
 
 def test_a_damaged_chunk_is_fetched_again(tmp_path, store):

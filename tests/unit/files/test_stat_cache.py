@@ -11,7 +11,7 @@ from mesh.api.files import carry_out
 from mesh.storage.chunks import ChunkStore, missing
 from tests.support.trees import MemoryChunks, repository, scramble, sh
 from zenmesh import files
-from zenmesh.files import origins, stat_cache
+from zenmesh.files import node, origins, stat_cache
 from zenmesh.files.inventory import await_tick
 from zenmesh.files.store import Entries
 
@@ -38,6 +38,28 @@ def send(source, chunks, tell=pytest.fail):
     assert root == files.send_repository(source, MemoryChunks(), lambda _: None)
     assert missing(root, chunks) == []
     return b"".join(packed).count(b"text")
+
+
+def test_a_progress_bar_changes_no_root_and_reaches_its_end(source, chunks, monkeypatch):
+    monkeypatch.setattr(node, "TOGETHER", 2)
+    shown = []
+    store = files.NodeChunks(partial(carry_out, chunks), lambda done, total: shown.append((done, total)))
+    root = files.send_repository(source, store, pytest.fail)
+    assert root == files.send_repository(source, MemoryChunks(), pytest.fail)
+    assert (missing(root, chunks), shown[-1], len(set(shown)) > 1) == ([], (120, 120), True)
+
+
+def test_one_chunk_that_is_refused_in_the_background_fails_the_sending(source, chunks, monkeypatch):
+    monkeypatch.setattr(node, "TOGETHER", 2)
+    errors = [files.DirectoryError("the disk is full")]
+
+    def call(operation, body):
+        if operation == node.PUT and errors:
+            raise errors.pop()
+        return carry_out(chunks, operation, body)
+
+    with pytest.raises(files.DirectoryError, match="the disk is full"):
+        files.send_repository(source, files.NodeChunks(call), pytest.fail)
 
 
 def test_only_the_section_of_an_edit_is_read_even_with_the_old_size_and_time(source, chunks):
