@@ -22,7 +22,7 @@ WARY, WARIEST = 16, 1024  # the first and the largest number of writes that use 
 
 
 class Disk:
-    """Writes to one store, inline or in a thread. Only one task may use it."""
+    """Writes to one store, inline or in a thread. Only one task may use it. No write can be cancelled."""
 
     def __init__(self, store: Store, clock: Callable[[], float] = time.perf_counter) -> None:
         self._store = store
@@ -39,7 +39,7 @@ class Disk:
         """Make `records` durable. Raises StoreError when the store is poisoned."""
         if not self.quick:
             self._wary -= 1
-            await trio.to_thread.run_sync(self._store.append, records)
+            await _in_thread(self._store.append, records)
         elif self._timed(records) > QUICK_S:
             self._wary, self._pause = self._pause, min(2 * self._pause, WARIEST)
         else:
@@ -51,13 +51,18 @@ class Disk:
         return self._clock() - began
 
     async def compact(self, snapshots: Mapping[str, bytes]) -> None:
-        await trio.to_thread.run_sync(self._store.compact, snapshots)
+        await _in_thread(self._store.compact, snapshots)
 
     async def save_file(self, name: str, data: bytes, durable: bool) -> None:
-        await trio.to_thread.run_sync(self._store.save_file, name, data, durable)
+        await _in_thread(self._store.save_file, name, data, durable)
 
     async def settle(self) -> None:
-        await trio.to_thread.run_sync(self._store.settle)
+        await _in_thread(self._store.settle)
 
     def close(self, mark: bytes) -> None:
         self._store.close(mark)
+
+
+async def _in_thread(write: Callable[..., None], *arguments: object) -> None:
+    with trio.CancelScope(shield=True):
+        await trio.to_thread.run_sync(write, *arguments)

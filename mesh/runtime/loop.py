@@ -1,9 +1,9 @@
-"""The node loop: one task that owns the machine and carries out its effects, strictly in order.
+"""The node loop: one task that owns the machine and carries out its effects in order.
 
 Events from the network, the control API, discovery and the clock meet in one bounded inbox. The loop takes what has
 gathered, hands each event to the machine, and interprets the effects. The records of one round are written with a
 single fsync (group commit) before any later effect of the round is released. Durability rests on this rule. While a
-slow disk works, the other tasks go on (`mesh.runtime.disk`).
+slow disk works, the other tasks go on (`mesh.runtime.disk`). Trace records come last, so nobody waits for the log.
 
 After a pause (a laptop slept, a process was stopped, the disk hung) many deadlines are over at once, and what came in
 time is still unread. So the loop reads for a while before it lets the machine check its timeouts.
@@ -15,6 +15,7 @@ time is still unread. So the loop reads for a while before it lets the machine c
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any, Protocol
@@ -121,6 +122,7 @@ class NodeLoop:
         self._deliberation = deliberation
         self._workers = workers or {}
         self._inbox: deque[InEvent] = deque()
+        self._traces: list[tuple[TraceRecord, Instant]] = []  # released, and not reported yet
         self._wake = trio.Event()
         self._drained = trio.Event()
         self._waiting: dict[int, tuple[trio.Event, list[Outcome]]] = {}
@@ -168,7 +170,7 @@ class NodeLoop:
         """Carry out `first`, then run until cancelled.
 
         A round that has begun is always finished: the machine has already taken its steps, and `stop` marks the store
-        as clean, which promises that they are on disk.
+        as clean, which promises that they are on disk. So nothing that a round awaits can be cancelled.
 
         Raises:
             Halted: the machine stopped itself.
@@ -177,13 +179,14 @@ class NodeLoop:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._pump_network)
             nursery.start_soon(self._pump_clock)
-            with trio.CancelScope(shield=True):
-                await self._carry_out(first)
+            await self._carry_out(first)
             deadline = self._deadline()
             while True:
-                await self._wait(deadline)
-                with trio.CancelScope(shield=True):
-                    deadline = await self._round()
+                with trio.CancelScope() as timer:  # one scope for many rounds: a scope costs as much as an event
+                    while True:
+                        await self._wait(deadline, timer)
+                        deadline = await self._round()
+                deadline = await self._round()
 
     async def stop(self) -> None:
         """Carry out the machine's final effects, and mark the store clean. Call it after `run` was cancelled."""
@@ -206,14 +209,14 @@ class NodeLoop:
             self.post(WallClock(ms=clock.wall_ms()))
             await trio.sleep(clock.until_next_second())
 
-    async def _wait(self, deadline: Instant | None) -> None:
+    async def _wait(self, deadline: Instant | None, timer: trio.CancelScope) -> None:
+        """Return when an event is queued. At `deadline`, the scope `timer` cancels the wait."""
         if self._inbox:
             await trio.lowlevel.checkpoint()
             return
-        timeout = float("inf") if deadline is None else max(0, deadline - clock.now()) / 1e6
+        timer.deadline = math.inf if deadline is None else trio.current_time() + (deadline - clock.now()) / 1e6
         self._wake = trio.Event()
-        with trio.move_on_after(timeout):
-            await self._wake.wait()
+        await self._wake.wait()
 
     async def _round(self) -> Instant | None:
         """Handle the queued events, then the due timers. Return when the next round is due."""
@@ -246,19 +249,35 @@ class NodeLoop:
                 await self._disk.compact(dict(commit.compact.snapshots))
             if commit.records:
                 await self._disk.append([Record(record.kind, record.body) for record in commit.records])
-            for effect in commit.rest:
-                await self._release(effect)
+            try:
+                for effect in commit.rest:
+                    await self._release(effect)
+                if self._traces and not self._inbox:
+                    await _let_woken_tasks_run()
+            finally:
+                self._report_traces()
+
+    def _report_traces(self) -> None:
+        traces, self._traces = self._traces, []
+        for record, at in traces:
+            self._reporter.trace(record, at)
 
     async def _release(self, effect: Effect) -> None:
         match effect:
+            case Trace(record=record):  # the most frequent effects come first
+                self._traces.append((record, clock.now()))
+            case Send(peer=peer, channel=channel, message=message):
+                self._network.send(peer, channel, message)
+            case Instruct(order=order):
+                self._workers[type(order)](order)
+            case Reply(request_id=request_id):
+                self._answer(request_id, effect.at(clock.now()))
             case Persist() | Compact():
                 raise AssertionError("made durable by the commit")
             case SaveFile(name=name, data=data, durable=durable):
                 await self._disk.save_file(name, data, durable)
             case Settle():
                 await self._disk.settle()
-            case Send(peer=peer, channel=channel, message=message):
-                self._network.send(peer, channel, message)
             case Publish(topic=topic, message=message):
                 self._network.publish(topic, message)
             case Subscribe(topic=topic):
@@ -269,20 +288,14 @@ class NodeLoop:
                 self._network.disconnect(peer, reason)
             case Trust(peer=peer, trusted=trusted):
                 self._network.set_trusted(peer, trusted)
-            case Reply(request_id=request_id):
-                self._answer(request_id, effect.at(clock.now()))
             case Deliberate(proposal=proposal):
                 if self._deliberation is not None:
                     self._deliberation.ask(proposal)
             case Conclude(proposal=proposal_id):
                 if self._deliberation is not None:
                     self._deliberation.conclude(proposal_id)
-            case Instruct(order=order):
-                self._workers[type(order)](order)
             case Penalize(peer=peer, offence=offence, detail=detail):
                 self._reporter.offence(peer, offence, detail)
-            case Trace(record=record):
-                self._reporter.trace(record, clock.now())
             case Joined():
                 await self._become(effect)
             case Halt(reason=reason):
@@ -323,3 +336,9 @@ class NodeLoop:
     def _refuse_waiting(self) -> None:
         for request_id in list(self._waiting):
             self._answer(request_id, Failure(kind=FailureKind.NOT_RUNNING, message="the node was stopped"))
+
+
+async def _let_woken_tasks_run() -> None:
+    """Let lanes, clients and agents write what they were given. Trio runs each turn's tasks in a random order."""
+    await trio.lowlevel.cancel_shielded_checkpoint()
+    await trio.lowlevel.cancel_shielded_checkpoint()
