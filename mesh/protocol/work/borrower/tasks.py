@@ -371,8 +371,7 @@ class Tasks(Service):
         for task in (*filter(None, [first]), *(group.tasks[0] for group in self.queue.groups())):
             group = self.queue.group_of(task)
             if group is not None and self.borrowing.fits(loan, group.want, asked=task is first):
-                self._run(task, loan, now, out)
-                return True
+                return self._run(task, loan, now, out)
         return False
 
     def declined(self, want: Requirements, refusal: LeaseRefusal | None, now: Instant, out: Outbox) -> None:
@@ -422,28 +421,33 @@ class Tasks(Service):
         self._cut_off.pop(task.id, None)
         task.state, task.not_before_ms = TASKS.step(task.id, task.state, state, out, **fields), 0
 
-    def _run(self, task: Task, loan: BorrowedLease, now: Instant, out: Outbox) -> None:
+    def _run(self, task: Task, loan: BorrowedLease, now: Instant, out: Outbox) -> bool:
+        """Start a run on a lease. If its agent is busy and the task may not wait there, only return False."""
         context = self._context
         swarm, wall_ms = context.name_of_peer(loan.lender), context.wall_ms(now)
+        works_on = self._offers.works_on(loan.lender, task.type)
+        if works_on and not loan.run:
+            task.works_on, task.swarms = True, (context.swarm_of(loan.lender) or bytes(16),)
+            task.batch, task.conversation = False, task.conversation or task.id
+        order = task.order(wall_ms, ahead=bool(loan.run))
+        if order.ahead and (works_on or not order.may_wait()):
+            return False
         self._step(task, TaskState.RUNNING, out, swarm=swarm, agent=loan.lease.agent, attempt=task.attempt + 1)
         task.attempt, task.on, task.epoch = task.attempt + 1, loan.lease.id, 0
         task.run = f"{task.id}.{task.attempt}-{context.rng.bytes(4).hex()}"
         task.arrive(loan.lender, swarm, loan.lease.agent, wall_ms)
         task.warning = self._offers.warning(task, [loan.lender]) or task.warning
-        if self._offers.works_on(loan.lender, task.type):
-            task.works_on, task.swarms = True, (context.swarm_of(loan.lender) or bytes(16),)
-            task.batch, task.conversation = False, task.conversation or task.id
         task.began_with, self._store.live(task).question = task.checkpoint, None
         self.borrowing.start(loan, task.run, out)
         self._offer_files(task)
         self._store.save(task, now)
         if task.keeper or task.checkpoint or task.max_tokens or task.max_micro_usd or task.works_on:
             self._store.commit(now, out)  # else a crash could repeat the turn, or its cost
-        order = task.order(wall_ms, ahead=task.run != loan.run)
-        order = replace(order, attached_s=self.attendance.left_s(task, now))
+        order = replace(order, lease=loan.lease.id, run=task.run, attached_s=self.attendance.left_s(task, now))
         order = with_permit(context, order, task.type, self._allowed_names(task), task.budget_milli, now)
         self._direct.send(loan.lender, MessageType.TASK, order, now, out)
         self.changed(task, now, out)
+        return True
 
     def _offer_files(self, task: Task) -> None:
         for root in task.sent_roots:
@@ -584,9 +588,8 @@ class Tasks(Service):
         while len(loan.ahead) < room:
             groups = (group for group in self.queue.groups() if self.borrowing.fits(loan, group.want))
             task = next((group.tasks[0] for group in groups), None)
-            if task is None or task.attempt or not task.order(task.submitted_ms).may_wait():
+            if task is None or task.attempt or not self._run(task, loan, now, out):
                 return
-            self._run(task, loan, now, out)
 
     def _take_back(self, task: Task, now: Instant, out: Outbox) -> None:
         """Requeue a task that was sent ahead and never started. It does not count as an attempt."""
