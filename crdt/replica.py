@@ -96,6 +96,7 @@ class Replica(Namespace):
         self.verify = verify
         self.shared = Shared()
         self.proofs: dict[Author, bytes] = {}
+        self._retained_at_most = 0  # bytes in all logs; a log may have forgotten some since
         self._root: Digest | None = None
         self._rows: dict[Author, tuple[Row, bytes]] = {}  # every row with its part of the root, ascending
         self._stale: dict[Author, None] = {}  # authors whose row must be rebuilt
@@ -133,17 +134,23 @@ class Replica(Namespace):
         return raw
 
     def _append(self, log: OwnerLog, batch: Batch) -> None:
+        before = log.retained_bytes
         log.apply(batch)
+        self._retained_at_most += log.retained_bytes - before
         self.shared.follow(log, batch.ops)
         self.logs[log.author] = log
         self._changed(log.author)
-        self._trim_retained()
+        if self._retained_at_most > self.limits.retained_bytes:
+            self._trim_retained()
 
     def _trim_retained(self) -> None:
         """Limit the retained batches. Trim the largest log first, so a busy log cannot evict a quiet one's."""
-        while sum(map(_RETAINED, self.logs.values())) > self.limits.retained_bytes:
+        self._retained_at_most = sum(map(_RETAINED, self.logs.values()))
+        while self._retained_at_most > self.limits.retained_bytes:
             largest = max(self.logs.values(), key=_RETAINED)
-            largest.forget(largest.retained_bytes - 1)
+            before = largest.retained_bytes
+            largest.forget(before - 1)
+            self._retained_at_most -= before - largest.retained_bytes
 
     # receiving
 
@@ -276,6 +283,7 @@ class Replica(Namespace):
     def install(self, author: Author, log: OwnerLog) -> None:
         """Replace `author`'s log by a verified log from a snapshot."""
         self.logs[author] = log
+        self._retained_at_most += log.retained_bytes
         self.shared.relist(log)
         self._changed(author)
         self.enforce_cut(author)
