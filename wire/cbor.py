@@ -165,12 +165,13 @@ def convert(value: object, kind: type[StructT]) -> StructT:
 def _are_plain(items: Iterable[Any]) -> bool:
     """Return True if the items consist only of types that this codec supports."""
     for item in items:
-        if type(item) in _ATOMS:
+        kind = type(item)
+        if kind in _ATOMS or (kind is int and 0 <= item <= _INT_MAX):  # the usual items
             continue
         if isinstance(item, int):  # includes IntEnum members
             plain = _INT_MIN <= item <= _INT_MAX
         elif isinstance(item, _ARRAYS):
-            plain = _are_plain(item)
+            plain = not item or _are_plain(item)
         else:
             plain = isinstance(item, dict) and set(map(type, item)) <= {str} and _are_plain(item.values())
         if not plain:

@@ -12,9 +12,10 @@ agents/.private/trash/
 from __future__ import annotations
 
 import logging
+import math
 import os
 from collections.abc import Callable, Container
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 
 import msgspec
@@ -69,7 +70,7 @@ class Notifier:
 
     async def within(self, seconds: float, condition: Callable[[], object]) -> bool:
         """Wait up to `seconds` for `condition`, and return whether it is true."""
-        with trio.move_on_after(max(0.0, seconds)):
+        with nullcontext() if seconds == math.inf else trio.move_on_after(max(0.0, seconds)):
             await self.until(condition)
         return bool(condition())
 
