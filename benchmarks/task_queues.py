@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -19,13 +18,12 @@ import zenmesh
 from benchmarks import other_queues
 from benchmarks.lending import ECHO
 from benchmarks.other_queues import BATCH, WORKERS, Times, measure
-from benchmarks.report import Figure, milliseconds
+from benchmarks.report import Figure, lacks, left_out, milliseconds
 from tests.support import pypi
 from tests.support.loopback import loopback_only
 from tests.support.processes import Federation
 
 PINS = "celery==5.7.0", "redis==8.2.1", "dask==2026.11.0", "distributed==2026.11.0"
-NEEDS = {"Celery": ("bwrap", "redis-server"), "Dask": ("bwrap",), "Ray": ("bwrap",)}
 LIMITS = {"Celery": (2.8, 0.6), "Dask": (1.3, 1.0), "Ray": (5.0, 2.5)}  # for one task, and for a batch
 PATIENCE_S = 300
 
@@ -34,12 +32,11 @@ def run(batch: int = BATCH) -> Iterator[Figure]:
     ours = _zenmesh(batch)
     yield Figure(name="one task, p50", value=milliseconds(ours.one_s), aim="1.2 × Celery")
     yield Figure(name=f"a batch of {batch:,}", value=f"{batch / ours.batch_s:.0f} tasks/s", aim="faster than Ray")
-    for name, programs in NEEDS.items():
-        if missing := [program for program in programs if not shutil.which(program)]:
-            yield Figure(name=f"beside {name}", value=f"needs {', '.join(missing)}")
+    for name, (one, many) in LIMITS.items():
+        if why := lacks("bwrap", "bubblewrap") or (name == "Celery" and lacks("redis-server", "redis-server")):
+            yield left_out(f"beside {name}", why)
             continue
         one_s, batch_s = _other(name, batch)
-        one, many = LIMITS[name]
         yield Figure(
             name=f"one task, beside {name}'s", value=milliseconds(one_s), ratio=ours.one_s / one_s, limit=one
         )
