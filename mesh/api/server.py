@@ -36,6 +36,7 @@ _METRICS, _HEALTH = "/metrics", "/healthz"
 _TO_READ = ("GET", "HEAD")
 _JSON = "application/json"
 _BYTES = "application/octet-stream"
+_END = h11.EndOfMessage()
 _HEADER_CHUNK = 4 * 1024  # h11 checks its bound between chunks
 _BODY_CHUNK = 64 * 1024
 _SCRAPERS = 64  # connections to one metrics port
@@ -389,7 +390,8 @@ class _Listener:
     async def _answered(self, method: str, target: str, body: bytes) -> Answer:
         """Return the API's answer. An internal error becomes an error response, and affects only this client."""
         try:
-            return replace(await self._answer(method, target, body), bodiless=method == "HEAD")
+            answer = await self._answer(method, target, body)
+            return replace(answer, bodiless=True) if method == "HEAD" else answer
         except Exception as error:
             _LOGGER.exception("%s %s could not be answered", method, target)
             message = f"an unexpected error ({type(error).__name__}: {error}); see the node's log"
@@ -418,7 +420,7 @@ class _Listener:
             headers.append(("Connection", "close"))
         parts: list[h11.Event] = [h11.Response(status_code=answer.status, headers=headers)]
         parts += [] if answer.bodiless else [h11.Data(data=answer.body)]
-        raw = b"".join(connection.send(part) or b"" for part in (*parts, h11.EndOfMessage()))
+        raw = b"".join(connection.send(part) or b"" for part in (*parts, _END))
         with trio.move_on_after(self._limits.idle_s):
             await stream.send_all(raw)
 

@@ -34,8 +34,8 @@ class Inbox:
         self._boxes: dict[str, _Box] = {}  # of sources that have events
         self._turns: deque[str] = deque()  # the same sources
         self._size = 0
-        self._news = trio.Event()
-        self._room = trio.Event()  # replaced whenever an event was taken
+        self._news = trio.lowlevel.ParkingLot()  # the node, while no event is queued
+        self._room = trio.lowlevel.ParkingLot()  # readers of full sources
 
     @property
     def events(self) -> int:
@@ -59,9 +59,10 @@ class Inbox:
             box = self._boxes[source] = _Box()
             self._turns.append(source)
         box.events.append(event)
-        box.size += _size(event)
-        self._size += _size(event)
-        self._news.set()
+        box.size += (size := _size(event))
+        self._size += size
+        if self._news:
+            self._news.unpark_all()
 
     def offer(self, source: str, event: NetworkEvent) -> bool:
         """Queue an event if there is room for its source; False when it was dropped."""
@@ -73,27 +74,26 @@ class Inbox:
     async def put(self, source: str, event: NetworkEvent) -> None:
         """Queue an event once there is room for its source."""
         while self.full(source):
-            await self._room.wait()
+            await self._room.park()
         self.post(source, event)
 
     async def get(self) -> NetworkEvent:
         """Wait for the next event and return it. The sources take turns."""
         while not self._turns:
-            self._news = trio.Event()
-            await self._news.wait()
+            await self._news.park()
         source = self._turns.popleft()
         box = self._boxes[source]
         event = box.events.popleft()
-        box.size -= _size(event)
-        self._size -= _size(event)
+        box.size -= (size := _size(event))
+        self._size -= size
         if box.events:
             self._turns.append(source)
         else:
             del self._boxes[source]
-        self._room.set()
-        self._room = trio.Event()
+        if self._room:
+            self._room.unpark_all()
         return event
 
 
 def _size(event: NetworkEvent) -> int:
-    return len(event.message) if isinstance(event, MessageReceived | GossipReceived) else 0
+    return len(event.message) if isinstance(event, (MessageReceived, GossipReceived)) else 0

@@ -17,7 +17,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from mesh.protocol.archive_io import ArchiveWritten, Retention, Search, Totals, WriteArchive
+from mesh.protocol.archive_io import ArchivedTask, ArchiveWritten, Retention, Search, Totals, WriteArchive
 from mesh.storage.files import FILE_MODE, POSIX, disk_errors
 from wire.errors import CorruptLog, StoreError
 
@@ -268,13 +268,16 @@ def _totals(database: sqlite3.Connection) -> Totals:
     return Totals(tasks=dict(tasks), sizes=tuple(sizes[retention] for retention in Retention), last_number=last or 0)
 
 
+def _columns(task: ArchivedTask) -> dict[str, object]:
+    return {**task._asdict(), "size": ROW_BYTES + len(task.head) + len(task.body), "head": _with_checksum(task.head)}
+
+
 def _add(database: sqlite3.Connection, order: WriteArchive) -> None:
-    for task in order.tasks:
-        size = ROW_BYTES + len(task.head) + len(task.body)
-        database.execute(_PUT_TASK, {**task._asdict(), "size": size, "head": _with_checksum(task.head)})
-        database.execute(
-            "REPLACE INTO bodies SELECT row, ? FROM tasks WHERE id = ?", (_with_checksum(task.body), task.id)
-        )
+    database.executemany(_PUT_TASK, map(_columns, order.tasks))
+    database.executemany(
+        "REPLACE INTO bodies SELECT row, ? FROM tasks WHERE id = ?",
+        ((_with_checksum(task.body), task.id) for task in order.tasks),
+    )
     database.executemany(
         "REPLACE INTO origins VALUES (?, ?)", ((task.number, task.origin) for task in order.tasks if task.origin)
     )
