@@ -63,6 +63,8 @@ MAX_COMMANDS = 256
 PAUSE = seconds(clock.PAUSE_S)
 READ_UP = seconds(1)  # timers wait this long after a pause, so that unread messages and late answers come first
 
+_AWAITED = frozenset((Send, Reply))  # another process waits for these effects
+
 
 class Network(Protocol):
     """The loop's interface to the network. Sending never raises because of the peer."""
@@ -186,7 +188,7 @@ class NodeLoop:
                     while True:
                         await self._wait(deadline, timer)
                         deadline = await self._round()
-                deadline = await self._round()
+                deadline = await self._round()  # type: ignore[unreachable]  # the timer has rung
 
     async def stop(self) -> None:
         """Carry out the machine's final effects, and mark the store clean. Call it after `run` was cancelled."""
@@ -252,7 +254,7 @@ class NodeLoop:
             try:
                 for effect in commit.rest:
                     await self._release(effect)
-                if self._traces and not self._inbox:
+                if self._traces and not self._inbox and not _AWAITED.isdisjoint(map(type, commit.rest)):
                     await _let_woken_tasks_run()
             finally:
                 self._report_traces()
@@ -339,6 +341,6 @@ class NodeLoop:
 
 
 async def _let_woken_tasks_run() -> None:
-    """Let lanes, clients and agents write what they were given. Trio runs each turn's tasks in a random order."""
+    """Let lanes and the API write what they were given. That takes two turns, since each has a random order."""
     await trio.lowlevel.cancel_shielded_checkpoint()
     await trio.lowlevel.cancel_shielded_checkpoint()
