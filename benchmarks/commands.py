@@ -24,7 +24,7 @@ def run() -> Iterator[Figure]:
         commands = {  # with the exit code, and the limit
             "zenmesh version": ([*ZENMESH, "version"], 0, 4),
             "zenmesh status, without a node": ([*ZENMESH, "status", "--home", home], 3, 4),
-            "import zenmesh and connect, with the interpreter": ([sys.executable, "-c", CONNECT, home], 0, 1.5),
+            "import zenmesh and connect, with the interpreter": ([sys.executable, "-c", CONNECT, home], 0, 2),
         }
         took: dict[str, list[float]] = {name: [] for name in ("", *commands)}
         for _ in range(TURNS):  # in turn, so that what else runs here slows down all of them

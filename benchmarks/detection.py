@@ -31,7 +31,7 @@ STEADY_S = 5.0  # before a kill, so that the last join is over
 def run() -> Iterator[Figure]:
     ours = mean(_ours())
     yield Figure(name=f"one of {NODES} nodes is killed: failed everywhere", value=f"{ours:.1f} s", aim="< 9 s")
-    name = f"that, beside {NODES} agents of serf"
+    name = f"the same among {NODES} agents of serf"
     if why := lacks("serf", "serf"):
         yield left_out(name, why)
         return

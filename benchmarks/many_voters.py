@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from benchmarks.report import Figure, milliseconds
+from benchmarks.report import Figure, milliseconds, over
 from chaos.process import Process
 from chaos.runner import rare_collections
 from chaos.scenario import Scenario
@@ -21,6 +21,7 @@ from mesh.protocol.effects import Effect, Persist, Send
 from mesh.protocol.events import InEvent
 
 SIZES = {4: 20, 31: 5, 100: 1}  # swarms, decisions
+MAX_MESSAGES = 16  # of a node for a decision, at any size
 SETTLE = 10 * SECOND
 PATIENCE = 60 * SECOND
 
@@ -79,7 +80,8 @@ def _decisions(swarms: int, count: int) -> Iterator[Figure]:
             )
         )
         world.run(world.now + SECOND)
-    yield Figure(name=f"{swarms} swarms: messages for a decision, a node", value=f"{sent / count / swarms:.1f}")
+    each, name = sent / count / swarms, f"{swarms} swarms: messages for a decision, a node"
+    yield Figure(name=name, value=f"{each:.1f}", broken=over(each, MAX_MESSAGES, "messages"))
     yield Figure(name=f"{swarms} swarms: bytes for a decision, a node", value=f"{octets / count / swarms:,.0f}")
     yield Figure(name=f"{swarms} swarms: records for a decision, a node", value=f"{records / count / swarms:.1f}")
     yield Figure(name=f"{swarms} swarms: CPU for a decision, a node", value=milliseconds(cpu / count / swarms))
