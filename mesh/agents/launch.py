@@ -29,7 +29,10 @@ _HERE = Path(__file__).resolve().parent
 _BRIDGE = _HERE / "gateway" / "bridge.py"
 # Python runs isolated: the working directory and the home hold the borrower's files.
 _PYTHON = (os.path.realpath(sys.executable), "-I", "-S")
-_ADAPTER = "import sys; sys.path += {!r}; from mesh.agents.acp.adapter import main; main()"
+_ADAPTER = (
+    "import sys; sys.path += {!r}; from mesh.agents.acp.library import import_acp_lean; import_acp_lean(); "
+    "from mesh.agents.acp.adapter import main; main()"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

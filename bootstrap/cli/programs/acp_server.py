@@ -32,6 +32,9 @@ def acp(
         raise UsageError(
             "an editor starts this command, and talks to it through pipes. In a terminal, use `zenmesh chat`"
         )
+    from mesh.agents.acp.library import import_acp_lean
+
+    import_acp_lean()
     from bootstrap.acp.server import serve
 
     lender = (type_ or "") + (f"@{to}" if to else "")
