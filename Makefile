@@ -14,6 +14,7 @@ CORE := $(addprefix tests/unit/,wire crdt crdt_types sync consensus) tests/golde
 # The other tests that need no real time.
 PURE := tests/unit/protocol tests/unit/chaos \
 	$(filter-out $(CORE) %/test_same_history.py,$(wildcard tests/laws/test_*.py tests/simulation/test_*.py))
+REAL_TIME := tests $(addprefix --ignore=,$(CORE) $(PURE) tests/interop tests/model)
 MUTANTS := $(VENV)/mutants
 SEED ?= 1
 SAMPLE ?= 150
@@ -66,9 +67,10 @@ test: $(READY)
 	@$(MAKE) --no-print-directory --jobs=2 test-real-time test-rest
 
 # The order of files is that of tests/conftest.py: xdist would run those with few, slow tests last.
+# Collecting once fills the caches of byte code, which each worker would otherwise compute again.
 test-real-time: $(READY)
-	$(BIN)/pytest -q -n $$((2 * $(JOBS))) --dist loadfile --no-loadscope-reorder --durations=15 -m "not history" \
-		tests $(addprefix --ignore=,$(CORE) $(PURE) tests/interop tests/model)
+	$(BIN)/pytest -qqq --collect-only $(REAL_TIME) >/dev/null || true
+	$(BIN)/pytest -q -n $$((2 * $(JOBS))) --dist loadfile --no-loadscope-reorder --durations=15 -m "not history" $(REAL_TIME)
 
 # Its output comes in one piece, at its end.
 test-rest: $(READY)
