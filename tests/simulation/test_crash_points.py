@@ -1,7 +1,7 @@
 """The power fails at each crash point of the write-ahead table.
 
-Each run cuts the power of the first process that writes a matching record: before the record is durable, before
-dependent messages are sent, or after that. The process restarts. The checkers verify that no sent statement is
+For each row, a run cuts the power of the first process that writes such a record: before the record is durable,
+before dependent messages are sent, or after that. The process restarts. The checkers verify that no sent statement is
 forgotten or contradicted, and that all nodes make progress.
 """
 
@@ -24,6 +24,7 @@ from tests.support.write_ahead import ROWS
 from wire.rng import Rng
 
 HOSTS = ("s1", "s2", "s3", "s4")
+GROUPS = [tuple(ROWS)[first::3] for first in range(3)]  # the rows that share a run
 
 
 class Moment(StrEnum):
@@ -35,20 +36,20 @@ class Moment(StrEnum):
 
 
 class CutAt(Rules):
-    """Cuts the power during the first commit that has a matching record."""
+    """Cuts the power once for each row, during the first commit that has a matching record."""
 
-    def __init__(self, row: str, moment: Moment) -> None:
+    def __init__(self, rows: Sequence[str], moment: Moment) -> None:
         super().__init__(Rng(1))
-        self._is_one, self._moment = ROWS[row], moment
-        self.hit = False
+        self.ahead, self._moment = list(rows), moment
 
     def booted(self, process: Process) -> None:
         process.host.leaves = Left.POWER_CUT
 
     def commits(self, effects: Sequence[Effect]) -> Iterator[Commit]:
         for commit in super().commits(effects):
-            here = not self.hit and any(map(self._is_one, commit.records))
-            self.hit = self.hit or here
+            here = next((row for row in self.ahead if any(map(ROWS[row], commit.records))), None)
+            if here:
+                self.ahead.remove(here)
             if here and self._moment is Moment.BEFORE:
                 raise Crash
             silent = here and self._moment is Moment.BETWEEN
@@ -82,10 +83,10 @@ def story(false_accusations: bool) -> Scenario:
 
 
 @pytest.mark.parametrize("moment", Moment)
-@pytest.mark.parametrize("row", ROWS)
-def test_the_power_goes_there(row: str, moment: Moment) -> None:
-    rules = CutAt(row, moment)
-    report = run(story(row == "refutation"), rules=lambda rng: rules)
+@pytest.mark.parametrize("rows", GROUPS, ids=", ".join)
+def test_the_power_goes_there(rows: tuple[str, ...], moment: Moment) -> None:
+    rules = CutAt(rows, moment)
+    report = run(story("refutation" in rows), rules=lambda rng: rules)
     assert report.violation is None
-    assert rules.hit, "nobody came by"
+    assert rules.ahead == [], "nobody came by"
     assert report.settled is not None
