@@ -79,9 +79,10 @@ test-rest: $(READY)
 
 test-core: $(READY)
 	$(BIN)/coverage erase
-	$(BIN)/coverage run -m pytest -q -n $(JOBS) --dist worksteal --durations=5 $(CORE)
+	$(BIN)/coverage run -m pytest -q -n $(JOBS) --dist worksteal --durations=5 -m "not untraced" $(CORE)
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report --fail-under=100
+	$(BIN)/pytest -q --durations=5 -m untraced $(CORE)
 
 test-pure: $(READY)
 	$(BIN)/pytest -q -n $(JOBS) --dist worksteal --durations=10 $(PURE)

@@ -18,6 +18,7 @@ import gc
 import os
 import shutil
 import signal
+import subprocess
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -31,7 +32,7 @@ import trio.testing
 from hypothesis import HealthCheck, settings
 
 from bootstrap.live_chaos import netns
-from tests.support import earlier, images
+from tests.support import earlier, forking, images
 
 sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # pytest's workers and the processes of the tests inherit this
@@ -96,6 +97,12 @@ _MISSING = "missing"
 def _own_state_directory(tmp_path_factory: pytest.TempPathFactory) -> None:
     """Set a temporary XDG_STATE_HOME, so that clients do not record sent directories in the developer's home."""
     os.environ["XDG_STATE_HOME"] = str(tmp_path_factory.mktemp("state"))
+
+
+@pytest.fixture
+def forks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fork the commands and nodes that this test starts through `subprocess`."""
+    monkeypatch.setattr(subprocess, "Popen", forking.forked)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

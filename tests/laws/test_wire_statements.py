@@ -336,6 +336,7 @@ def test_a_good_statement_is_read(kind: ContentType) -> None:
 
 
 @every_type
+@pytest.mark.untraced
 @for_each_type
 @given(noise=st.binary(max_size=200))
 def test_noise_is_refused(kind: ContentType, noise: bytes) -> None:
@@ -345,6 +346,7 @@ def test_noise_is_refused(kind: ContentType, noise: bytes) -> None:
 
 
 @every_type
+@pytest.mark.untraced
 @for_each_type
 @given(data=st.data())
 def test_a_changed_statement_is_refused(kind: ContentType, data: st.DataObject) -> None:
@@ -356,6 +358,7 @@ def test_a_changed_statement_is_refused(kind: ContentType, data: st.DataObject) 
 
 
 @every_type
+@pytest.mark.untraced
 @for_each_type
 @given(data=st.data())
 def test_what_the_rightful_key_signs_is_read_or_refused(kind: ContentType, data: st.DataObject) -> None:
@@ -366,6 +369,7 @@ def test_what_the_rightful_key_signs_is_read_or_refused(kind: ContentType, data:
 
 
 @pytest.mark.parametrize("kind", STRUCTURED, ids=lambda kind: kind.name)
+@pytest.mark.untraced
 @for_each_type
 @given(data=st.data())
 def test_nonsense_that_the_rightful_key_signs_is_read_or_refused(kind: ContentType, data: st.DataObject) -> None:
@@ -374,13 +378,11 @@ def test_nonsense_that_the_rightful_key_signs_is_read_or_refused(kind: ContentTy
         STATEMENTS[kind].read(STATEMENTS[kind].sealed(kind, payload))
 
 
-SWAPPED = [(kind, other) for kind in ContentType for other in ContentType if kind is not other]
-
-
-@pytest.mark.parametrize(("kind", "other"), SWAPPED, ids=[f"{one.name} as {other.name}" for one, other in SWAPPED])
-def test_no_statement_passes_for_one_of_another_type(kind: ContentType, other: ContentType) -> None:
-    with pytest.raises(RemoteError):
-        STATEMENTS[kind].read(STATEMENTS[kind].sealed(other))
+@every_type
+def test_no_statement_passes_for_one_of_another_type(kind: ContentType) -> None:
+    for other in (other for other in ContentType if other is not kind):
+        with pytest.raises(RemoteError):
+            STATEMENTS[kind].read(STATEMENTS[kind].sealed(other))
 
 
 @every_type

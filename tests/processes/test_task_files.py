@@ -15,7 +15,7 @@ from tests.support.processes import ZENMESH, Federation
 from tests.support.trees import LINES, exactly, repository, scramble, sh, write
 from wire.types import MIB
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.usefixtures("forks")]
 
 SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 12))]
 

@@ -1,11 +1,12 @@
 """Fast starts for commands and nodes: one server process imports everything, and forks for each.
 
-    process = forked([sys.executable, "-m", "bootstrap.cli", "version"], stdin=DEVNULL, stdout=file, stderr=file)
+    process = forked([sys.executable, "-m", "bootstrap.cli", "version"], stdout=PIPE)
 
 A start takes 0.4 s of CPU for a command and 1.5 s for a node; a fork takes a few ms. The fork gets its own arguments,
 environment, directory and streams, and runs the same code. A fork does not test how that code is found and
 imported, or how `run` execs the node. Tests of that use `Popen`, as do tests that set an interpreter option
-such as PYTHONPATH.
+such as PYTHONPATH. What a fork starts is forked too: the nodes of `zenmesh demo`, or a node's gateway.
+With ZENMESH_NO_FORKS in its environment, a command and all that it starts are new processes.
 
 The first command of a test run starts the server. The server and its forks end with the run.
 """
@@ -14,8 +15,8 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
-import functools
 import gc
+import inspect
 import io
 import json
 import os
@@ -28,11 +29,10 @@ import subprocess
 import sys
 import threading
 import traceback
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from importlib import import_module
 from pathlib import Path
-from types import TracebackType
-from typing import IO, NoReturn
+from typing import Any, NoReturn
 
 ROOT = Path(__file__).parents[2]
 AVAILABLE = hasattr(os, "pidfd_open")  # on Linux
@@ -40,7 +40,15 @@ AVAILABLE = hasattr(os, "pidfd_open")  # on Linux
 _MOST_BYTES = 200_000  # the largest request that a Unix socket takes as one message
 _PARENT_DEATH = 1  # PR_SET_PDEATHSIG of <sys/prctl.h>
 _ON_INTERRUPT = signal.getsignal(signal.SIGINT)  # the handler at start; a script's background jobs ignore SIGINT
+_OPTIONS = inspect.signature(subprocess.Popen._execute_child)
 _starting = threading.Lock()
+
+
+class _Here:
+    """This process's socket to the fork server, and its network namespace if it is a fork."""
+
+    server: socket.socket | None = None
+    netns = ""
 
 
 def _for_python(environment: Mapping[str, str]) -> dict[str, str]:
@@ -51,87 +59,67 @@ def _for_python(environment: Mapping[str, str]) -> dict[str, str]:
 _SETTINGS = _for_python(os.environ)  # the fork server gets these, even if a test changes them before it starts
 
 
-class Forked:
-    """A handle of a forked process, which is not the test's child. It has the methods of `Popen` that tests use."""
+class forked(subprocess.Popen[Any]):
+    """A `Popen` that forks `python -m MODULE` from the server, and starts any other command as usual.
 
-    def __init__(self, command: Sequence[str], report: socket.socket) -> None:
-        self.args = command
-        self.returncode: int | None = None
-        self._report = report
-        self.pid = self._told()
-
-    def poll(self) -> int | None:
-        """Return the exit code, or None while the process runs."""
-        with contextlib.suppress(subprocess.TimeoutExpired):
-            self.wait(0)
-        return self.returncode
-
-    def wait(self, timeout: float | None = None) -> int:
-        """Return the exit code, which is negative for a signal. Raises TimeoutExpired."""
-        if self.returncode is None:
-            with selectors.DefaultSelector() as selector:
-                selector.register(self._report, selectors.EVENT_READ)
-                if not selector.select(timeout):
-                    raise subprocess.TimeoutExpired(self.args, timeout or 0)
-            self.returncode = self._told()
-            self._report.close()
-        return self.returncode
-
-    def send_signal(self, number: int) -> None:
-        """Send a signal to the process, if it still runs."""
-        if self.poll() is None:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(self.pid, number)
-
-    def kill(self) -> None:
-        self.send_signal(signal.SIGKILL)
-
-    def __enter__(self) -> Forked:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.wait()
-
-    def _told(self) -> int:
-        told = self._report.recv(_MOST_BYTES)
-        assert told, f"the process that forks has died, and with it {' '.join(self.args)}"
-        return int(told)
-
-
-def forked(
-    command: Sequence[str],
-    *,
-    stdin: int | IO[bytes],
-    stdout: int | IO[bytes],
-    stderr: int | IO[bytes],
-    env: Mapping[str, str] | None = None,
-    netns: str = "",
-    prelude: str = "",
-) -> Forked | subprocess.Popen[bytes]:
-    """Start `python -m MODULE ARGUMENTS` like `Popen`. A fork in the namespace `netns` still sees the host's /sys.
-    The fork runs the Python code `prelude` first.
+    A fork is not the caller's child. In the namespace `netns` it still sees the host's /sys. It runs the Python code
+    `prelude` first.
     """
-    environment = dict(os.environ if env is None else env)
-    if _for_python(environment) != _SETTINGS:
-        assert not prelude, "only a fork runs it"
-        command = ["ip", "netns", "exec", netns, *command] if netns else command
-        return subprocess.Popen(command, stdin=stdin, stdout=stdout, stderr=stderr, env=environment)
-    with _starting:
-        server = started()
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    with theirs, open(os.devnull, "r+b") as nothing:
-        streams = [nothing if stream == subprocess.DEVNULL else stream for stream in (stdin, stdout, stderr)]
-        files = [stream if isinstance(stream, int) else stream.fileno() for stream in streams]
-        request = json.dumps([command, environment, os.getcwd(), netns, prelude]).encode()
-        socket.send_fds(server, [request], [*files, theirs.fileno()])
-    return Forked(command, ours)
+
+    _report: socket.socket | None = None  # gives the fork's process id, then its wait status
+
+    def __init__(self, *words: Any, netns: str = "", prelude: str = "", **options: Any) -> None:
+        self._netns, self._prelude = netns, prelude
+        super().__init__(*words, **options)
+
+    def _execute_child(self, command: Any, *more: Any) -> None:
+        given = _OPTIONS.bind(self, command, *more).arguments
+        environment = dict(os.environ if given["env"] is None else given["env"])
+        unusual = given["preexec_fn"] or given["pass_fds"] or _for_python(environment) != _SETTINGS
+        if unusual or not AVAILABLE or not _is_ours(command):
+            assert not self._prelude, "only a fork runs it"
+            super()._execute_child(["ip", "netns", "exec", self._netns, *command] if self._netns else command, *more)
+            return
+        with _starting:
+            server = _Here.server = _Here.server or _start_server()
+        ends = [given[name] for name in ("p2cread", "p2cwrite", "c2pread", "c2pwrite", "errread", "errwrite")]
+        streams = [number if end == -1 else end for number, end in enumerate((ends[0], ends[3], ends[5]))]
+        place = os.path.abspath(given["cwd"] or ".")
+        request = command, environment, place, self._netns or _Here.netns, self._prelude, given["start_new_session"]
+        self._report, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        with theirs:
+            socket.send_fds(server, [json.dumps(request, default=os.fspath).encode()], [*streams, theirs.fileno()])
+        self._close_pipe_fds(*ends)
+        self.pid = int(self._report.recv(_MOST_BYTES))
+
+    def _internal_poll(self, _deadstate: int | None = None) -> int | None:
+        if self._report is None:
+            return super()._internal_poll(_deadstate)
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            self._wait(0)
+        return self.returncode
+
+    def _try_wait(self, flags: int) -> tuple[int, int]:
+        if self._report is None:
+            return super()._try_wait(flags)
+        try:
+            told = self._report.recv(_MOST_BYTES, socket.MSG_DONTWAIT if flags & os.WNOHANG else 0)
+        except BlockingIOError:
+            return 0, 0
+        assert told, f"the process that forks has died, and with it {self.args}"
+        self._report.close()
+        return self.pid, int(told)
 
 
-@functools.cache
-def started() -> socket.socket:
-    """Start the fork server once, and return the socket that sends requests to it."""
+def _is_ours(command: Any) -> bool:
+    words = [word for word in command if word != "-P"] if isinstance(command, list | tuple) else []
+    return words[:2] == [sys.executable, "-m"] and words[2].startswith(
+        ("bootstrap.", "mesh.agents.gateway", "tests.")
+    )
+
+
+def _start_server() -> socket.socket:
+    """Start the fork server, and return the socket that sends requests to it."""
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with theirs:
         number = theirs.fileno()
@@ -145,49 +133,62 @@ def started() -> socket.socket:
 
 
 def serve(control: socket.socket) -> None:
-    """Fork for each request and report the exit codes, until the socket closes."""
+    """Fork for each request and report the wait statuses, until `control` closes."""
+    from_forks, for_forks = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     selector = selectors.DefaultSelector()
     selector.register(control, selectors.EVENT_READ)
+    selector.register(from_forks, selectors.EVENT_READ)
     while True:
         for key, _ in selector.select():
-            if key.fileobj is not control:
+            if key.data:
                 pid, report = key.data
                 selector.unregister(key.fileobj)
                 os.close(key.fd)
                 with report, contextlib.suppress(OSError):  # the caller may be gone
-                    report.send(b"%d" % os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+                    report.send(b"%d" % os.waitpid(pid, 0)[1])
                 continue
-            request, files, _, _ = socket.recv_fds(control, _MOST_BYTES, 4)
+            request, files, _, _ = socket.recv_fds(key.fileobj, _MOST_BYTES, 4)
             if not request:
                 return
             pid = os.fork()
             if not pid:
-                _be(json.loads(request), files)
+                _be(json.loads(request), [*files[:3], for_forks.fileno()])
             *streams, told = files
             for number in streams:
                 os.close(number)
             report = socket.socket(fileno=told)
-            report.send(b"%d" % pid)
+            with contextlib.suppress(OSError):
+                report.send(b"%d" % pid)
             selector.register(os.pidfd_open(pid), selectors.EVENT_READ, (pid, report))
 
 
-def _be(request: tuple[list[str], dict[str, str], str, str, str], files: list[int]) -> NoReturn:
-    """Turn this fork into the process that was asked for."""
-    command, environment, directory, netns, prelude = request
+def _be(request: tuple[list[str], dict[str, str], str, str, str, bool], files: list[int]) -> NoReturn:
+    """Turn this fork into the process that was asked for. `files` are its three streams and the server's socket."""
+    command, environment, directory, netns, prelude, new_session = request
     ctypes.CDLL(None).prctl(_PARENT_DEATH, signal.SIGKILL, 0, 0, 0)
     signal.signal(signal.SIGINT, _ON_INTERRUPT)
-    for number, file in enumerate(files[:3]):
-        os.dup2(file, number)
+    if new_session:
+        os.setsid()
+    for number, file in enumerate(files):
+        os.dup2(file, number, inheritable=number < 3)
     if netns and ctypes.CDLL(None).setns(os.open(f"/run/netns/{netns}", os.O_RDONLY), 0):
         os.write(2, f"cannot enter the network namespace {netns}\n".encode())
         os._exit(1)
-    os.closerange(3, os.sysconf("SC_OPEN_MAX"))
+    os.closerange(4, os.sysconf("SC_OPEN_MAX"))
+    _Here.server, _Here.netns = socket.socket(fileno=3), netns
+    sys.stdin, sys.stdout, sys.stderr = map(_reopened, (sys.stdin, sys.stdout, sys.stderr))
     os.chdir(directory)
     os.environ.clear()
     os.environ.update(environment)
     os.execv = lambda _, command: _end(command)  # type: ignore[assignment]  # `run` becomes the node
     exec(prelude, {})
     _end(command)
+
+
+def _reopened(old: Any) -> io.TextIOWrapper:
+    """Open a standard stream again, because the old object remembers whether the server's file could seek."""
+    file = open(old.fileno(), old.buffer.mode, 0 if isinstance(old.buffer, io.FileIO) else -1, closefd=False)  # noqa: SIM115
+    return io.TextIOWrapper(file, old.encoding, old.errors, "\n", old.line_buffering, old.write_through)
 
 
 def _end(command: list[str]) -> NoReturn:
@@ -224,7 +225,9 @@ def _import_all() -> None:
 
 if __name__ == "__main__":
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the test runner, which stops everything in order
+    subprocess.Popen = forked  # type: ignore[misc]
+    gc.disable()
     _import_all()
-    gc.collect()
+    gc.enable()
     gc.freeze()  # otherwise each fork's first garbage collection would copy the whole heap
     serve(socket.socket(fileno=int(sys.argv[1])))

@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.archives import extract
-from tests.support.forking import forked
+from tests.support.forking import AVAILABLE, forked
 from tests.support.processes import QUICK, Federation, Home, Launch, agree
 
 COMMIT = "9f93632"
@@ -56,7 +56,7 @@ def unpack(directory: Path, *, days: int = 1) -> list[Home]:
 
 def launch_at(directory: Path, began_s: int) -> Launch:
     """Return a launcher for nodes whose wall clocks show `began_s` now."""
-    if QUICK is forked:
+    if QUICK is forked and AVAILABLE:
         return functools.partial(forked, prelude=_shift(began_s))
     return functools.partial(subprocess.Popen, env={**os.environ, "PYTHONPATH": _clock(directory / "clock", began_s)})
 

@@ -50,9 +50,9 @@ _LONGEST_POLL_S = 0.2 if _IN_TESTS else _POLL_S  # a status costs 3 ms of CPU, b
 _LOG_TAIL = 4000
 
 Status = dict[str, Any]
-Process = subprocess.Popen[bytes] | forking.Forked
+Process = subprocess.Popen[bytes]
 Launch = Callable[..., Process]
-QUICK: Launch = forking.forked if forking.AVAILABLE and _IN_TESTS else subprocess.Popen
+QUICK: Launch = forking.forked if _IN_TESTS else subprocess.Popen
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from bootstrap.live_chaos.swarm import Swarm
+from tests.support.processes import QUICK
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
@@ -39,7 +40,7 @@ class Site:
 @contextmanager
 def site(home: Path, *arguments: str) -> Iterator[Site]:
     """Run `zenmesh web` for `home` on loopback, and yield its URLs."""
-    with Swarm(home.name, home).web(*arguments) as link:
+    with Swarm(home.name, home, launch=QUICK).web(*arguments) as link:
         url = urlsplit(link)
         yield Site(link, f"http://{url.netloc}", f"https://{url.netloc}", url.port or 0)
 

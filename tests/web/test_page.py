@@ -18,7 +18,7 @@ from playwright.sync_api import Browser, Locator, Page, expect
 import zenmesh
 from tests.support.coding import git
 from tests.support.commands import conforms
-from tests.support.processes import ZENMESH, Federation, Home, all_vote, patiently
+from tests.support.processes import QUICK, ZENMESH, Federation, Home, all_vote, patiently
 from tests.support.web import chromium, faults_of, site
 
 pytestmark = [pytest.mark.chromium, pytest.mark.processes]
@@ -295,7 +295,7 @@ def test_lose_another_node_and_then_the_own(scene: Scene) -> None:
 
 def test_the_demo_shows_work_and_a_plan_and_leaves_nothing(browser: Browser, tmp_path: Path) -> None:
     line = [*ZENMESH, "demo", "--web", "--swarms", "2", "--json"]
-    with subprocess.Popen(line, stdout=subprocess.PIPE, env={**os.environ, "TMPDIR": str(tmp_path)}) as demo:
+    with QUICK(line, stdout=subprocess.PIPE, env={**os.environ, "TMPDIR": str(tmp_path)}) as demo:
         try:
             said = json.loads(demo.stdout.readline())
             conforms(said, "demo")

@@ -13,7 +13,7 @@ from bootstrap.home.home import Home as HomeOnDisk
 from tests.support.commands import Machine
 from tests.support.processes import ZENMESH, Home
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.usefixtures("forks")]
 
 
 @pytest.fixture

@@ -156,6 +156,7 @@ def test_a_crashed_replica_says_the_same_again() -> None:
     assert len(signed) > 4 * 3 * 4
 
 
+@pytest.mark.untraced
 @pytest.mark.parametrize("seed", range(STORIES))
 def test_a_story_of_loss_crashes_cuts_and_twins(seed: int) -> None:
     """The replicas never disagree, and all decide once the faults end."""

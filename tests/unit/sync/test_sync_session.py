@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from crdt.owner_log import Limits
 from crdt.sync.messages import Hello
 from crdt.sync.session import BatchAccepted
@@ -118,6 +120,7 @@ def test_more_batches_than_one_message_holds() -> None:
     assert equal(pair)
 
 
+@pytest.mark.untraced
 def test_a_few_differences_in_a_large_state_cost_little() -> None:
     pair = Pair(left=NO_BATCHES)
     fill(pair, pair.left, "alpha", 100, width=100, size=100)

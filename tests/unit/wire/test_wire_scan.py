@@ -52,8 +52,8 @@ def test_a_bomb_of_items_is_never_built(item: bytes) -> None:
 
 @pytest.mark.parametrize("count", [10, 100])
 def test_a_bound_is_kept_to_the_item(count: int) -> None:
-    raw = cbor.encode([{"a": None}] * count)  # each a map, its key and its value
-    assert cbor.decode(raw, items=1 + 3 * count) == [{"a": None}] * count
+    raw = cbor.encode([{"a" * count: None}] * count)  # each a map, its key and its value
+    assert cbor.decode(raw, items=1 + 3 * count) == [{"a" * count: None}] * count
     with pytest.raises(DecodeError, match=f"more than {3 * count} items"):
         cbor.decode(raw, items=3 * count)
 
