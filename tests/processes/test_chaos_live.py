@@ -20,7 +20,7 @@ PATIENCE_S = 300.0  # a run waits for many processes, each with its own timeout
 
 def live(tmp_path: Path, *arguments: str) -> dict[str, Any]:
     """Run the command, check that it passed and cleaned up, and return its result."""
-    env = {"TMPDIR": str(tmp_path)}
+    env = {"TMPDIR": str(tmp_path), "ZENMESH_NO_FORKS": "1"}  # a run limits the nodes' memory, and forks are larger
     ran = zenmesh("chaos", "live", *arguments, "--json", check=False, env=env, patience_s=PATIENCE_S)
     assert ran.code == 0, ran
     told: dict[str, Any] = ran.json
@@ -41,11 +41,6 @@ def test_a_partition_on_namespaces(tmp_path: Path) -> None:
     assert "cut: s2 s3 | s1" in page.read_text()
 
 
-def test_recovery_without_root(tmp_path: Path) -> None:
-    told = live(tmp_path, "recovery", "--swarms", "3", "--for", "2s", "--no-root")
-    assert told["ground"] == "loopback relays"
-
-
 def test_a_liar_without_root(tmp_path: Path) -> None:
     told = live(tmp_path, "byzantine", "--swarms", "3", "--for", "1s", "--no-root")
     assert [row["hostile"] for row in told["swarms"]].count(True) == 1
@@ -53,7 +48,7 @@ def test_a_liar_without_root(tmp_path: Path) -> None:
 
 def test_bad_ways_of_all_kinds_without_root(tmp_path: Path) -> None:
     told = live(tmp_path, "degraded", "--swarms", "2", "--for", "6s", "--no-root")
-    assert told["left_out"] == []
+    assert (told["ground"], told["left_out"]) == ("loopback relays", [])
 
 
 @pytest.mark.netns

@@ -20,20 +20,12 @@ pytestmark = pytest.mark.processes
 KILLS = 200 if os.environ.get("ZENMESH_SOAK") else 8
 
 
-def test_three_nodes_meet_and_share_a_write(tmp_path: Path) -> None:
-    with Federation(tmp_path) as federation:
-        alpha, beta, gamma = federation.form("alpha", "beta", "gamma")
-        beta.put("plan", {"step": 1})
-        for home in (alpha, gamma):
-            home.wait_for("plan", {"beta": {"step": 1}})
-        shown = gamma.cli("memory", "get", "plan", "--swarm", "beta").json
-        assert shown == {"step": 1} or shown.get("value") == {"step": 1}
-
-
-def test_everyone_restarts_and_finds_the_others_again(tmp_path: Path) -> None:
+def test_three_nodes_share_a_write_restart_and_find_the_others_again(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         homes = federation.form("alpha", "beta", "gamma")
-        homes[0].put("kept", 1)
+        homes[1].put("kept", 1)
+        for home in homes:
+            home.wait_for("kept", {"beta": 1})
         agree(homes)
         ports = [home.addresses()[0].split("/p2p/")[0] for home in homes]
         for home in homes:
@@ -42,7 +34,8 @@ def test_everyone_restarts_and_finds_the_others_again(tmp_path: Path) -> None:
             home.run(listen=[port])
         for home in homes:
             home.wait_ready()
-            home.wait_for("kept", {"alpha": 1})
+            home.wait_for("kept", {"beta": 1})
+        assert homes[2].cli("memory", "get", "kept", "--swarm", "beta").json == 1
 
 
 def test_a_join_waits_for_a_creator_that_is_away(tmp_path: Path) -> None:

@@ -25,6 +25,8 @@ PATIENCE_S = 120.0
 class Agent(threading.Thread):
     """Increments the counter with a unique id each time, and retries until the node acknowledges it."""
 
+    pause_s = 0.0
+
     def __init__(self, swarm: Swarm, number: int, over: threading.Event) -> None:
         super().__init__(daemon=True)
         self._over = over
@@ -45,10 +47,11 @@ class Agent(threading.Thread):
             else:
                 sure = True
                 self.counted += 1
+                time.sleep(self.pause_s)
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[LiveCluster]:
+def cluster(tmp_path: Path, forks: None) -> Iterator[LiveCluster]:
     ground = make_network(len(NAMES), root=False)
     cluster = LiveCluster(NAMES, ground, tmp_path, print)
     try:
@@ -77,7 +80,9 @@ def test_every_addition_counts_once(cluster: LiveCluster) -> None:
     for agent in agents:
         agent.start()
     counted(100)
+    Agent.pause_s = 0.5  # the nodes take many seconds to notice the cut
     cluster.partition([0, 1], [2, 3])
+    Agent.pause_s = 0.0
     counted(200)
     cluster.kill(1, 0.5)
     counted(100)
