@@ -8,6 +8,7 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 
 from tests.support.commands import conforms
@@ -112,10 +113,4 @@ def test_a_run_that_is_ended_leaves_nothing(tmp_path: Path, how: signal.Signals)
 
 def processes() -> list[str]:
     """The command lines of all processes."""
-    found = []
-    for file in Path("/proc").glob("[0-9]*/cmdline"):
-        try:
-            found.append(file.read_text(errors="replace"))
-        except OSError:
-            continue
-    return found
+    return [" ".join(one.info["cmdline"] or ()) for one in psutil.process_iter(["cmdline"])]

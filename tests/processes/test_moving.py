@@ -94,8 +94,7 @@ class Scene:
 
     def _launch(self, number: int) -> Launch:
         def start(command: Sequence[str], **options: Any) -> Process:
-            launch = QUICK if self.pythons[number] == sys.executable else subprocess.Popen
-            process = launch([self.pythons[number], *command[1:]], **options)
+            process = QUICK([self.pythons[number], *command[1:]], **options)
             self.lines.pids[number] = process.pid
             return process
 

@@ -22,8 +22,5 @@ def test_a_planner_splits_a_review_among_three_swarms(tmp_path: Path) -> None:
     done = subprocess.run([script], env=environment, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr
     assert [finding.split()[0] for finding in json.loads(done.stdout)] == ["cart.py:1:", "pay.py:2:", "price.py:1:"]
-    assert [line.split()[0] for line in done.stderr.splitlines() if " reviewed " in line] == [
-        "alpha",
-        "beta",
-        "gamma",
-    ]
+    reviewers = [line.split()[0] for line in done.stderr.splitlines() if " reviewed " in line]
+    assert reviewers == ["alpha", "beta", "gamma"]

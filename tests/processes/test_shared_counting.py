@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -61,13 +61,6 @@ def cluster(tmp_path: Path, forks: None) -> Iterator[LiveCluster]:
         ground.close()
 
 
-def wait_for(holds: Callable[[], bool], what: str) -> None:
-    for _ in patiently(PATIENCE_S):
-        if holds():
-            return
-    raise AssertionError(f"not within {PATIENCE_S:.0f} s: {what}")
-
-
 def test_every_addition_counts_once(cluster: LiveCluster) -> None:
     cluster.form()
     over = threading.Event()
@@ -75,7 +68,7 @@ def test_every_addition_counts_once(cluster: LiveCluster) -> None:
 
     def counted(more: int) -> None:
         wanted = sum(agent.counted for agent in agents) + more
-        wait_for(lambda: sum(agent.counted for agent in agents) >= wanted, f"{more} more additions")
+        assert any(sum(agent.counted for agent in agents) >= wanted for _ in patiently(PATIENCE_S))
 
     for agent in agents:
         agent.start()
