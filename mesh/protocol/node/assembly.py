@@ -32,7 +32,7 @@ from mesh.protocol.effects import RecordKind
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.governance.voting import Secrets
 from mesh.protocol.messages import BlockRecord, HeldRow
-from mesh.protocol.node.compaction import CHAIN_FILE, CHECKPOINT_FILE
+from mesh.protocol.node.compaction import CHAIN_FILE, CHECKPOINT_FILE, Compaction
 from mesh.protocol.node.node import Node
 from mesh.protocol.node.services import make_services
 from mesh.protocol.peers.dialer import BOOK_FILE, Dialer
@@ -146,6 +146,8 @@ def assemble(
     disk = _disk_report(recovered, skipped, own_batches(beyond, me.author))
     node = Node(context, make_services(context, disk, replicated, secrets, archive))
     context.counters["disk_records_skipped"] += _restore_services(node, recovered)
+    if not disk.damaged:  # the next start must find the same damage, until the members have confirmed the log
+        node.services.find(Compaction).count_earlier(recovered.records)
     return node
 
 

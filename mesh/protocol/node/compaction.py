@@ -36,6 +36,10 @@ class Compaction(Service):
         self._written = 0
         self._grew = True  # the chain may have a new checkpoint
 
+    def count_earlier(self, records: Iterable[tuple[int, bytes]]) -> None:
+        """Count the journal of earlier runs. Without it, a node that restarts often would never reach the limit."""
+        self._written += sum(len(body) for _, body in records)
+
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         self._grew = True
 
