@@ -19,6 +19,12 @@ class Linked(Struct, frozen=True):
     link: Link
 
 
+class MemberGone(Struct, frozen=True):
+    """The peer of an established link is no longer a member. Services get this notice as `Service.unlinked`."""
+
+    link: Link
+
+
 class LinkClosed(Struct, frozen=True):
     """A link is gone. If it was established, services also hear it as `Service.unlinked`."""
 

@@ -96,7 +96,7 @@ class Service:
         """Called when a link to another member is established."""
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Called when the link to a member is lost."""
+        """Called when the link to a member is lost, or its peer is no longer a member."""
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         """Called after new blocks, which may have changed members, terms or policies."""

@@ -21,7 +21,16 @@ from consensus.blocks import MAX_BLOCK, Block
 from consensus.history import Record
 from crdt.ops import Author
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.notices import DialsDue, HeartbeatReceived, LinkClosed, Linked, PingMissed, PingsDue, Probed
+from mesh.protocol.core.notices import (
+    DialsDue,
+    HeartbeatReceived,
+    LinkClosed,
+    Linked,
+    MemberGone,
+    PingMissed,
+    PingsDue,
+    Probed,
+)
 from mesh.protocol.core.reachability import quorate
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.core.versions import outdated
@@ -334,6 +343,8 @@ class Handshake(Service):
             if swarm is None:
                 context.links.wait_on(link, now)  # the peer gets time to read the blocks that removed it
                 self.send_blocks(link, link.height + 1, out)
+                if link.hello is not None:
+                    out.notify(MemberGone(link))
             elif was is None:
                 link.greeted_early = link.hello is None
                 self.greet(link, now, out)

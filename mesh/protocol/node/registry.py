@@ -7,7 +7,7 @@ from typing import TypeVar, cast
 
 import msgspec
 
-from mesh.protocol.core.notices import LinkClosed, Linked
+from mesh.protocol.core.notices import LinkClosed, Linked, MemberGone
 from mesh.protocol.core.service import Gossip, Inbound, OnCommand, OnNotice, Service
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
@@ -30,7 +30,11 @@ class Services:
         self.messages: Mapping[MessageType, Inbound] = _joined(service.messages() for service in self._all)
         self.gossip: Mapping[MessageType, Gossip] = _joined(service.gossip() for service in self._all)
         self.commands: Mapping[type, OnCommand] = _joined(service.commands() for service in self._all)
-        self.notices: dict[type, list[OnNotice]] = {Linked: [self._linked], LinkClosed: [self._unlinked]}
+        self.notices: dict[type, list[OnNotice]] = {
+            Linked: [self._linked],
+            LinkClosed: [self._unlinked],
+            MemberGone: [self._member_gone],
+        }
         for service in self._all:
             for kind, handle in service.notices().items():
                 self.notices.setdefault(kind, []).append(handle)
@@ -59,6 +63,10 @@ class Services:
     def _unlinked(self, closed: LinkClosed, now: Instant, out: Outbox) -> None:
         for service in self._all if closed.link.established else ():
             service.unlinked(closed.link, now, out)
+
+    def _member_gone(self, gone: MemberGone, now: Instant, out: Outbox) -> None:
+        for service in self._all:
+            service.unlinked(gone.link, now, out)
 
 
 def _joined(tables: Iterable[Mapping[Key, Row]]) -> dict[Key, Row]:
