@@ -165,6 +165,9 @@ async def _sweep_together(self: Any) -> None:
             await self.event_shutting_down.wait()
         async with self.streams_lock:
             self._sweep_stale_streams()
+            self._zenmesh_urgent &= set(self.streams)
+            for gone in self.stream_events.keys() - self.streams.keys():  # a reader that wakes puts its event back
+                self.stream_events.pop(gone).set()
 
 
 async def _close_in_time(self: Any, *code: int) -> None:
