@@ -47,6 +47,7 @@ class LaunchdService(Service):
             "RunAtLoad": True,
             "KeepAlive": {"SuccessfulExit": False},
             "ExitTimeOut": STOP_S,
+            "EnvironmentVariables": {"ZENMESH_ROTATE_LOG": str(self._log)},  # launchd never shortens it
             "StandardOutPath": str(self._log),
             "StandardErrorPath": str(self._log),
         }

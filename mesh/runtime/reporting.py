@@ -8,9 +8,13 @@ where it was emitted.
 from __future__ import annotations
 
 import logging
+import os
+import shutil
+import sys
 import time
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from functools import lru_cache
 from typing import IO
 
@@ -21,6 +25,8 @@ from wire.ids import PeerId
 from wire.text import clean, dump_json, escape
 
 LOGGER = logging.getLogger("zenmesh")
+
+LOG_BYTES = 10 << 20  # of a log that the node rotates
 
 LEVELS: dict[TraceKind, int] = {
     TraceKind.LIFECYCLE: logging.INFO,
@@ -110,9 +116,31 @@ def _local_time(second: int) -> str:
     return time.strftime(logging.Formatter.default_time_format, time.localtime(second))
 
 
+class _RotatingHandler(logging.StreamHandler[IO[str]]):
+    """Writes to standard error, which is the file `path`. At `LOG_BYTES` it moves the contents to `path.1`.
+
+    It copies and truncates the file, because the node's child processes have it open too.
+    """
+
+    def __init__(self, path: str) -> None:
+        super().__init__(sys.stderr)
+        self._path = path
+
+    def emit(self, record: logging.LogRecord) -> None:
+        with suppress(OSError):
+            status = os.fstat(self.stream.fileno())
+            if status.st_size >= LOG_BYTES and os.path.samestat(status, os.stat(self._path)):
+                with suppress(OSError):  # on a full disk, the old lines are lost
+                    shutil.copy(self._path, f"{self._path}.1")
+                self.stream.seek(0)
+                self.stream.truncate()
+        super().emit(record)
+
+
 def configure_logging(log_format: str, level: int = logging.INFO) -> None:
     """Send every log line to standard error, as text or JSON. Call before libp2p is imported."""
-    handler = logging.StreamHandler()
+    path = os.environ.get("ZENMESH_ROTATE_LOG")
+    handler = _RotatingHandler(path) if path else logging.StreamHandler()
     handler.setFormatter(JsonFormatter() if log_format == "json" else TextFormatter())
     logging.basicConfig(level=logging.WARNING, handlers=[handler], force=True)
     LOGGER.setLevel(level)

@@ -5,6 +5,9 @@ from __future__ import annotations
 import io
 import json
 import logging
+import os
+import subprocess
+import sys
 
 import pytest
 
@@ -22,3 +25,24 @@ def test_every_kind_of_record_is_logged_written_and_shown(kind: TraceKind, caplo
     assert line.getMessage() == f"{kind.value} swarm=alpha height=3"
     assert json.loads(file.getvalue()).items() >= {"at_us": 17, "kind": kind.value, "swarm": "alpha"}.items()
     assert shown == [record]
+
+
+LOG_A_HUNDRED = """
+from mesh.runtime import reporting
+reporting.LOG_BYTES = 1000
+reporting.configure_logging("text")
+for number in range(100):
+    reporting.LOGGER.info("line %d", number)
+"""
+
+
+@pytest.mark.parametrize(("named", "rotates"), [("node.log", True), ("other.log", False)])
+def test_a_log_is_rotated_only_if_it_is_the_named_file(tmp_path, named: str, rotates: bool) -> None:
+    (tmp_path / "other.log").touch()
+    with (tmp_path / "node.log").open("wb") as log:
+        environment = {**os.environ, "ZENMESH_ROTATE_LOG": str(tmp_path / named)}
+        subprocess.run([sys.executable, "-c", LOG_A_HUNDRED], stderr=log, env=environment, check=True)
+    files = sorted(tmp_path.glob("node.log*"), reverse=True)
+    numbers = [int(line.split()[-1]) for file in files for line in file.read_text().splitlines()]
+    assert numbers == list(range(numbers[0], 100))
+    assert (len(files), len(numbers) < 50) == (1 + rotates, rotates)
