@@ -79,6 +79,7 @@ class Bridge:
                 self._requests.advance(key, text)
         with self._part():
             self._requests.prune(requests)
+        self._voted &= {proposal["proposal"] for proposal in proposals}
         for proposal in proposals:
             if self._votes and status["swarm"] not in proposal["ballots"]:
                 with self._part():

@@ -8,6 +8,7 @@ Each task has one journal for each directory, among the user's notes:
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -90,6 +91,7 @@ def write(place: Path, journal: Journal) -> None:
     for old in files_in(place)[:-KEPT]:
         old.unlink()
     origins.remove_old(folder.parent.glob("*/[0-9a-f]*"))
+    _remove_empty_folders(folder.parent)
 
 
 @contextmanager
@@ -107,6 +109,15 @@ def read(file: Path) -> Iterator[Journal | None]:
             raise DirectoryError(f"the journal of an earlier apply is damaged: delete {file}") from error
         edits = {path: Edit(*(_blob(handle, one) for one in row)) for path, row in index.edits.items()}
         yield Journal(index.applied, edits, index.renames)
+
+
+def _remove_empty_folders(parent: Path) -> None:
+    """Forget the directories whose journals have expired, such as worktrees that are long gone."""
+    for folder in parent.iterdir():
+        with suppress(OSError):
+            if os.listdir(folder) == ["place"] and (folder / "place").lstat().st_mtime < time.time() - origins.KEPT_S:
+                (folder / "place").unlink()
+                folder.rmdir()
 
 
 def _write_edit(file: BinaryIO, edit: Edit) -> tuple[_Version | None, _Version | None, _Version | None]:

@@ -8,6 +8,7 @@ import pytest
 
 from tests.support.trees import LINES, as_git_sees, exactly, killed_at, sh, write
 from zenmesh import files
+from zenmesh.files import journal, origins
 
 WORK = "echo more >> app.py; chmod +x app.py; mv old.py new.py; rm -r lib; mkdir a; echo new > a/b; ln -s a link"
 
@@ -120,3 +121,13 @@ def test_another_branch_is_said(loan):
     sh(loan.directory, "git checkout -qb other")
     loan.apply()
     assert loan.told == ["warning: the task was sent from branch fix, and you are on branch other"]
+
+
+def test_a_directory_is_forgotten_once_its_journals_have_expired(loan):
+    old = origins.state_directory() / "applied" / ("0" * 32)
+    write(old, {"abc": "a journal"})
+    (old / "place").symlink_to("/a/worktree/that/is/gone")
+    sh(old, "touch -h -d '100 days ago' abc place")
+    loan.turn(WORK)
+    loan.apply()
+    assert (old.exists(), journal.places()) == (False, [loan.directory])
