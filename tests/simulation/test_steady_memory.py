@@ -1,4 +1,4 @@
-"""Tasks, writes and moves leak no memory in a node, once its bounded caches are full.
+"""Nothing in a node grows under steady use, once its bounded caches are full.
 
 The bounds are made small here, so that the caches fill within a few rounds.
 """
@@ -9,57 +9,63 @@ from functools import partial
 
 import pytest
 
-from chaos.actions import Move, Task, Write
-from chaos.faults import perform
-from chaos.scenario import Scenario
-from chaos.world import SECOND, World
 from crdt.owner_log import Limits
+from mesh.protocol.config import NodeConfig
 from mesh.protocol.core.timers import Timers
-from mesh.protocol.core.verifier import MemoVerifier
-from mesh.storage.task_archive import MemoryArchive
+from mesh.protocol.work.commands import GetAgents
+from tests.support.daily_use import BORROWER, LENDER, MEMBERS, NOT_MEMORY, OWNER, Team
 from tests.support.sizes import memory_of
 
 BOUNDS = (
     "lender.lending.MAX_ANSWERS",
     "lender.runs.RECENT",
     "lender.conversations.MAX_CONVERSATIONS",
+    "lender.project.drafts.MAX_DRAFTS",
+    "lender.project.reviews.MAX_DECIDED",
     "migration.source.KEEP",
+    "plans.plans.KEPT",
 )
-WARM_ROUNDS, ROUNDS = 20, 60
-BYTES_A_ROUND = 50  # less than one id in a list
+WARM_ROUNDS, ROUNDS = 8, 12
+BYTES_A_ROUND = 200
 
 
-def work(world: World, rounds: int) -> dict[str, int]:
-    """Run `rounds` of work and return each node's size, without the archive (a disk) and the shared verifier."""
-    for _ in range(rounds):
-        at_ms = world.now // 1_000
-        for name in world.hosts:
-            perform(world, Write(at_ms=at_ms, host=name, key="key", size=10))
-        perform(world, Task(at_ms=at_ms, host="s3"))
-        world.run(world.now + SECOND // 10)
-        for name in world.scenario.agents:
-            perform(world, Move(at_ms=0, host=name))
-        world.run(world.now + 3 * SECOND)
-    world.run(world.now + 150 * SECOND)
-    sizes = {}
-    for name, host in world.hosts.items():
-        assert host.process is not None
-        node = host.process.node
-        sizes[name] = memory_of(node, node.context.timers._live, without=(MemoryArchive, MemoVerifier, Timers))
-    return sizes
-
-
-def test_nodes_stop_growing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_container_of_a_node_grows(monkeypatch: pytest.MonkeyPatch) -> None:
     for bound in BOUNDS:
         monkeypatch.setattr(f"mesh.protocol.work.{bound}", 2)
     monkeypatch.setattr("chaos.process.Limits", partial(Limits, retained_bytes=10_000))
-    world = World(Scenario(seed=1, swarms=3, agents=("s1", "s2")), keep=True)
-    for host in world.hosts.values():
-        world.start(host)
-    world.run(10 * SECOND)
-    before, after = work(world, WARM_ROUNDS), work(world, ROUNDS)
-    for event in ("task", "move"):
-        details = [str(record.values[1]) for record in world.trace.records if record.values[0] == event]
-        assert sum("state=DONE" in detail for detail in details) > ROUNDS // 2
-    growth = {name: after[name] - before[name] for name in after}
-    assert max(growth.values()) < ROUNDS * BYTES_A_ROUND, growth
+    team, measured = Team(), []
+    for rounds in (WARM_ROUNDS, ROUNDS):
+        for _ in range(rounds):
+            team.work()
+        team.skip(0)
+        sizes = team.sizes()
+        for name, node in zip(MEMBERS, map(team.node, MEMBERS), strict=True):
+            used = memory_of(node, node.context.timers._live, without=(*NOT_MEMORY, Timers))
+            sizes[name]["bytes, scaled"] = used // BYTES_A_ROUND
+            del sizes[name]["Timers._heap"], sizes[name]["objects"]  # the heap drops replaced timers in bursts
+        measured.append(sizes)
+    for event, state in (("task", "DONE"), ("task", "CANCELLED"), ("move", "DONE"), ("review", "accepted")):
+        assert team.happened(event, f"state={state}") > ROUNDS // 2, (event, state)
+    before, after = measured
+    growth = {(name, what): more for name in MEMBERS for what, more in (after[name] - before[name]).items()}
+    assert {where: more for where, more in growth.items() if more >= ROUNDS // 2} == {}
+
+
+def test_the_journal_of_a_node_that_restarts_often_is_compacted(monkeypatch: pytest.MonkeyPatch) -> None:
+    limit = 30_000
+    monkeypatch.setattr("chaos.process.NodeConfig", partial(NodeConfig, compact_bytes=limit))
+    team, sizes = Team(), []
+    for _ in range(8):
+        team.write(LENDER, limit // 3)
+        team.restart(LENDER)
+        sizes.append(team.world.hosts[LENDER].process.store.journal_bytes)
+    assert limit / 2 < max(sizes) < 1.5 * limit
+
+
+def test_the_agents_of_a_member_that_left_are_no_longer_offered() -> None:
+    team = Team(guests=1)
+    team.visit()
+    assert team.happened("task", "swarm=s4")
+    host = team.world.hosts[BORROWER]
+    offers = host.replies[team.world.ask(host, GetAgents())].result["offers"]
+    assert {offer["swarm"] for offer in offers} == {LENDER, OWNER}
