@@ -14,12 +14,15 @@ from functools import cache
 import trio
 
 TRIM_PERIOD_S = 30.0
-_ARENA_MAX = -8  # M_ARENA_MAX of <malloc.h>
+_TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8  # M_… of <malloc.h>
+_REUSED = 8 << 20  # bytes of free memory that may stay until the next trim
 
 
 def one_arena() -> None:
-    """Let all threads share one arena; call before threads start."""
+    """Let all threads share one arena, which also holds the buffers of chunks; call before threads start."""
     _call("mallopt", _ARENA_MAX, 1)
+    _call("mallopt", _TRIM_THRESHOLD, _REUSED)  # else most copies of a chunk get new pages from the system
+    _call("mallopt", _MMAP_THRESHOLD, _REUSED // 2)
 
 
 def give_back() -> None:
