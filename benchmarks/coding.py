@@ -88,7 +88,8 @@ def _idle_memory(alice: Home, model: ScriptedModel) -> Iterator[Figure]:
     lend(alice, model, "coder", "--preset", "claude", "--to", "bob", path=npm.coding_agents())
     after = node.memory_info().rss
     grown = f"{(after - before) / 1e6:.1f} MB"
-    yield Figure(name="an idle node grows with a coding agent", value=grown, ratio=after / before, aim="3 MB")
+    name = "an idle node grows with a coding agent"
+    yield Figure(name=name, value=grown, ratio=after / before, aim="3 MB", limit=1.1)
     beside = sum(child.memory_full_info().pss for child in node.children(recursive=True))
     yield Figure(name="its gateway and waiting adapter take", value=f"{beside / 1e6:.0f} MB")
 
@@ -107,13 +108,12 @@ def _turns(alice: Home, bob: Home, model: ScriptedModel, directory: Path) -> Ite
     assert (repo / "turns").read_text() == "turn\n" * 2 * (TURNS + 1)
     base = median(direct[1:])
     yield Figure(name=f"a turn at home, {FILES:,} files", value=f"{base:.2f} s")
-    for name, took, aim in (
-        ("sent before", median(lent[1:]), "0.5 s more"),
-        ("sent for the first time", lent[0], ""),
+    for when, took, aim, limit in (
+        ("sent before", median(lent[1:]), "0.5 s more", 2.1),
+        ("sent for the first time", lent[0], "", 2.6),
     ):
-        yield Figure(
-            name=f"a lent turn, {name}", value=f"{took - base:.2f} s more", ratio=took / base, aim=aim, limit=2.5
-        )
+        more = f"{took - base:.2f} s more"
+        yield Figure(name=f"a lent turn, {when}", value=more, ratio=took / base, aim=aim, limit=limit)
 
 
 def _turn_at_home(model: ScriptedModel, prompt: str, repo: Path, home: Path) -> float:

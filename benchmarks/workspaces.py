@@ -107,7 +107,7 @@ def _compare(bare: _Project, full: _Project, rest: Callable[[], None]) -> Iterat
         value=f"{took:.2f} s",
         ratio=took / base,
         aim=f"{MAX_RATIO} ×",
-        limit=1.6,
+        limit=1.5,
     )
     base, took = medians(TASKS, goes_on=False)
     yield Figure(name="a new task starts, empty set-up", value=f"{base:.2f} s")
