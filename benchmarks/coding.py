@@ -127,6 +127,6 @@ def _turn_at_home(model: ScriptedModel, prompt: str, repo: Path, home: Path) -> 
         adapter.stdout.readline()
         start = time.perf_counter()
         print(json.dumps(task), file=adapter.stdin, flush=True)
-        end = next(line for line in map(json.loads, adapter.stdout) if line["op"] != "output")
+        end = next(line for line in map(json.loads, adapter.stdout) if line["op"] in ("result", "error"))
         assert end["op"] == "result", end
         return time.perf_counter() - start
