@@ -96,7 +96,7 @@ class MeshPubsub(Pubsub):
     async def _handle_rpc(self, forwarder: ID, rpc: RPC) -> None:
         """Drop messages over the limit before they cost anything: gossip is allowed to lose messages.
 
-        The library handles all parts of an RPC without a pause, and starting its tasks takes quadratic time.
+        The library would start a task for each message, and each start searches all of its tasks.
         """
         pace, now = self._pace(forwarder), trio.current_time()
         pace.take(0, now)
@@ -104,8 +104,7 @@ class MeshPubsub(Pubsub):
         pace.take(max(1, len(rpc.publish) + control), now)
         self._offences["dropped_gossip"] += len(rpc.publish) - len(messages)
         for message in filter(self._is_subscribed_to_msg, messages):
-            if self.manager.is_running:
-                self.manager.run_task(self.push_msg, forwarder, message)
+            await self.push_msg(forwarder, message)
         if not 0 < control <= MAX_CONTROL:
             return
         for subscription in rpc.subscriptions:
