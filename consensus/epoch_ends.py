@@ -47,6 +47,7 @@ class EpochEnds:
         place = len(self._ends)
         before = self._snapshot(place - 1) if place % _SPAN else b""
         packed = zstandard.ZstdCompressor(dict_data=_dictionary(before)).compress(snapshot)
+        packed = bytes(memoryview(packed))  # the library's result keeps a buffer as large as the input
         self._ends.append(EpochEnd(height, epoch, position, packed))
         self._read = place, snapshot
 
