@@ -33,8 +33,6 @@ from wire.ids import PeerId
 
 STAGGER_S = 0.25  # between two attempts: what RFC 8305 recommends
 TURN_S = 2.0  # the longest wait for another attempt's handshake
-PAUSE_S, LONGEST_PAUSE_S = 0.005, 2.0  # between the dials of two peers
-WAKE_UPS = 16  # about this many task switches make one handshake
 MAX_PLACES = 8  # the most addresses that are used for one host name
 _LINK_LOCAL = "/ip6/fe80:"
 _IPV4_ONLY = "ipv4only.arpa"
@@ -68,15 +66,6 @@ async def overlapping(attempts: Iterable[Callable[[], Awaitable[bool]]], pause: 
             with trio.move_on_after(pause):
                 await over.wait()
     return nursery.cancel_scope.cancel_called
-
-
-async def pause_between_dials() -> None:
-    """Sleep between two dials, longer if the CPU is busy: too many handshakes at once would all time out."""
-    due = trio.current_time() + PAUSE_S
-    await trio.sleep_until(due)
-    late = trio.current_time() - due
-    if late > PAUSE_S:
-        await trio.sleep(min(LONGEST_PAUSE_S, WAKE_UPS * late))
 
 
 async def own_turn() -> None:

@@ -38,6 +38,7 @@ from wire.errors import no_listening
 YAMUX = TProtocol("/yamux/1.0.0")
 CONNECTIONS_PER_PEER = 4
 CLOSE_S = 5.0
+OPEN_S = 60  # to open a stream. Probes find a dead link sooner, and a new link would cost a slow peer more
 _INSTEAD = {  # the advice for each cause of a failure to listen
     errno.EADDRINUSE: "stop what uses it",
     errno.EADDRNOTAVAIL: "wait until this machine has it",
@@ -107,7 +108,12 @@ def make_host(
         resource_manager=manager,
         announce_addrs=[Multiaddr(address) for address in announce] or None,
         connection_config=ConnectionConfig(
-            max_connections=_UNLIMITED, min_connections=0, low_watermark=0, high_watermark=_UNLIMITED
+            max_connections=_UNLIMITED,
+            min_connections=0,
+            low_watermark=0,
+            high_watermark=_UNLIMITED,
+            inbound_stream_protocol_negotiation_timeout=OPEN_S,
+            outbound_stream_protocol_negotiation_timeout=OPEN_S,
         ),
     )
     host.get_network().set_resource_manager(manager, enable_stream_semaphore=False)

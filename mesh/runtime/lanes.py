@@ -25,7 +25,6 @@ from wire.frame import encode_frame
 from wire.ids import PeerId
 from wire.types import KIB, MIB, Channel
 
-OPEN_S = 10.0
 MESSAGES_PER_FRAME = 50
 BYTES_PER_FRAME = MIB
 LARGE = 512 * KIB  # bytes of a message that a thread puts into a frame
@@ -102,8 +101,7 @@ class Lane:
                 self._news = trio.Event()
                 await self._news.wait()
             if stream is None:
-                with trio.fail_after(OPEN_S):
-                    stream = await open_stream()
+                stream = await open_stream()
             messages, self._writing = self._take(), True
             if len(messages[0]) < LARGE:
                 frame = encode_frame(messages, compress=self._policy.compress)

@@ -39,12 +39,12 @@ from mesh.protocol.events import (
 from mesh.protocol.peers.relaying import carrier_of
 from mesh.runtime import clock
 from mesh.runtime.dial_back import DialBack
+from mesh.runtime.dial_queue import DialQueue
 from mesh.runtime.dialling import (
     STAGGER_S,
     dial_cause,
     first,
     overlapping,
-    pause_between_dials,
     resolved,
     who_answers,
 )
@@ -63,7 +63,6 @@ from wire.ids import PeerId
 from wire.types import Channel
 
 LANES = (Channel.PRIORITY, Channel.MESH, Channel.SYNC, Channel.BULK, Channel.JOIN)
-DIAL_S = 5.0
 HEAD_START_S = 2.0  # direct addresses are dialled this long before carriers are tried
 YIELD_S = 1.0  # the node with the higher peer id waits this long before it tries carriers
 FLUSH_S = 0.5  # the longest wait for queued messages before a link is closed
@@ -142,7 +141,7 @@ class Libp2pNetwork:
         self._links: dict[PeerId, _Link] = {}
         self._trust = host.pubsub.trust
         self._asking: dict[PeerId, None] = {}  # the peers for which carriers are being asked
-        self._dial_turn = trio.Lock()
+        self._dials = DialQueue(lambda: len(self._links))
         self._joins = 0
         self._topics: dict[str, None] = {}
         self._mapped: tuple[str, ...] = ()
@@ -378,17 +377,9 @@ class Libp2pNetwork:
 
     def dial(self, peer: PeerId, addresses: tuple[str, ...]) -> None:
         """Dial the direct addresses in order until one connects. After a head start, also dial through carriers."""
-        self._nursery.start_soon(self._dial_in_turn, peer, addresses)
-
-    async def _dial_in_turn(self, peer: PeerId, addresses: tuple[str, ...]) -> None:
-        async with self._dial_turn:
-            self._begin_dial(peer, addresses)
-            await pause_between_dials()
-
-    def _begin_dial(self, peer: PeerId, addresses: tuple[str, ...]) -> None:
         direct = [address for address in addresses if carrier_of(address) is None]
         relayed = [address for address in addresses if address not in direct]
-        self._nursery.start_soon(self._try, peer, direct)
+        self._nursery.start_soon(self._dials.run, functools.partial(self._try, peer, direct, STAGGER_S))
         if relayed and peer not in self._asking:
             wait = HEAD_START_S if direct and addresses[0] == direct[0] else 0.0
             self._asking[peer] = None
@@ -396,10 +387,10 @@ class Libp2pNetwork:
 
     async def _ask(self, peer: PeerId, relayed: list[str], wait: float) -> None:
         await trio.sleep(wait + YIELD_S * (self.peer_id > peer))  # so that both ends do not dial at once
-        await self._try(peer, relayed, math.inf)
+        await self._dials.run(functools.partial(self._try, peer, relayed, math.inf))
         del self._asking[peer]
 
-    async def _try(self, peer: PeerId, addresses: list[str], pause: float = STAGGER_S) -> None:
+    async def _try(self, peer: PeerId, addresses: list[str], pause: float, timeout_s: float) -> bool:
         """Dial the addresses until one connects. Report a failure as final only after the last direct address."""
         failures = 0
 
@@ -408,14 +399,14 @@ class Libp2pNetwork:
             if not self._lacks(peer, address):
                 return True
             try:
-                with trio.fail_after(DIAL_S):
+                with trio.fail_after(timeout_s):
                     await self._connect(peer, address)
             except Exception as error:
                 if not self._lacks(peer, address):
                     return True
                 failures += 1
                 final = failures == len(addresses) and carrier_of(address) is None
-                cause = dial_cause(error, DIAL_S)
+                cause = dial_cause(error, timeout_s)
                 other = who_answers(error)
                 if other is not None and other != self.peer_id:
                     self._inbox.post(other, PeerFound(source="dial", peer=other, addresses=(address,)))
@@ -423,7 +414,7 @@ class Libp2pNetwork:
                 return False
             return True
 
-        await overlapping([functools.partial(attempt, address) for address in addresses], pause)
+        return await overlapping([functools.partial(attempt, address) for address in addresses], pause)
 
     async def _connect(self, peer: PeerId, address: str) -> None:
         """Connect to `peer` at `address`, directly or through a carrier. Raises the library's errors."""

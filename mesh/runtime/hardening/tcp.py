@@ -25,6 +25,7 @@ from libp2p.network.connection.raw_connection import RawConnection
 from libp2p.transport.tcp import tcp
 from libp2p.transport.tcp.tcp import TCP
 
+from mesh.runtime.dial_queue import keep_slot
 from mesh.runtime.dialling import own_turn
 from mesh.runtime.hardening.locks import EagerLock
 from mesh.runtime.interfaces import is_gone
@@ -139,6 +140,7 @@ class MeshTCP(TCP):
             raw: Any = await super()._dial_resolved(maddr, source)
             plain = raw.stream.stream
         stream = self._keep(_Stream(plain))
+        keep_slot()
         try:
             await own_turn()
         except trio.Cancelled:
