@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 READY = "OPERATIONAL"
 _STARTING_S = 0.25  # between two polls while the node starts
 _RUNNING_S = 1.0
+_PER_MEMBER_S = 0.05
 _GOODBYE_S = 1.0
 _FOLLOW_S = 30.0
 
@@ -240,7 +241,10 @@ class StartScreen:
         pause: float | None = _STARTING_S
         while pause is not None and not self._ended.wait(pause):
             try:
-                pause = self._view.tell(client_of(self._home).call("status"))
+                status = client_of(self._home).call("status")
+                pause = self._view.tell(status)
+                if pause is not None:  # a status costs the node more with each member
+                    pause = max(pause, len(status["members"]) * _PER_MEMBER_S)
             except ZenmeshError:
                 continue  # not up yet, or going down
             except OSError:
