@@ -70,8 +70,12 @@ def open_accusation(raw: bytes, voters: ValidatorSet, federation: bytes, verify:
 
 def confirmed(accused: SwarmId, accusers: Iterable[SwarmId], voters: ValidatorSet) -> bool:
     """Whether the accusers hold more than half of the weight, not counting the accused."""
-    own = voters.weight([accused])
-    return 2 * (voters.weight([accused, *accusers]) - own) > voters.total - own
+    return confirms(voters.weight(accuser for accuser in accusers if accuser != accused), accused, voters)
+
+
+def confirms(weight: int, accused: SwarmId, voters: ValidatorSet) -> bool:
+    """Whether accusers of this weight are enough to confirm the failure of `accused`."""
+    return 2 * weight > voters.total - voters.weight([accused])
 
 
 def open_certificate(

@@ -16,9 +16,11 @@ from mesh.protocol.commands import FailureKind, Propose, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import QuorumState, common_reach
 from mesh.protocol.discovery import handshake
+from mesh.protocol.discovery.announcing import Announcing
 from mesh.protocol.events import MessageReceived
 from mesh.protocol.failover.detector import Detector, Health
 from mesh.protocol.messages import ProbeRequest
+from mesh.protocol.node.dispatch import Dispatch
 from mesh.protocol.outbox import pack
 from mesh.protocol.replication.quorum_contact import QuorumContact
 from wire.types import Channel, MessageType
@@ -159,7 +161,7 @@ def test_overloaded_nodes_calm_down_and_then_notice_a_failure_as_soon_as_before(
     world.run(world.now + 20 * SECOND)
     assert received(hosts) - before <= idle
     assert received(hosts, "accuse") == 0
-    world.run(world.now + 15 * SECOND)
+    assert within(world, 50, lambda: not any(context(host).links.slow for host in hosts))
     cut(world, hosts[:1], hosts[1:])
     assert within(world, 6, lambda: {health(world, host, hosts[0]) for host in hosts[1:]} == {Health.FAILED})
 
@@ -217,3 +219,24 @@ def test_half_of_the_voters_submit_no_suspensions_and_settle_when_the_others_ret
         world.start(victim)
     assert within(world, 15, lambda: {health(world, a, b) for a in hosts for b in hosts} == {Health.ACTIVE})
     assert {len(context(host).chain.validators()) for host in hosts} == {10}
+
+
+def test_announcements_of_a_large_full_mesh_use_no_gossip(monkeypatch: pytest.MonkeyPatch) -> None:
+    gossiped = []
+    monkeypatch.setattr(Dispatch, "gossip", lambda self, topic, message, now, out: gossiped.append(message))
+    _, hosts = at_rest()
+    assert gossiped == []
+    assert {len(host.process.node.services.find(Announcing).announcements) for host in hosts} == {13}
+
+
+def test_nodes_that_return_one_by_one_accuse_the_rest_only_when_no_more_come() -> None:
+    world, hosts = at_rest(24)
+    dead, returning, live = hosts[:9], hosts[9:21], hosts[21:]
+    for victim in (*dead, *returning):
+        world.crashed(victim, "killed")
+    world.run(world.now + 10 * SECOND)
+    for victim in returning:
+        world.start(victim)
+        world.run(world.now + (4 * SECOND if victim in returning[-3:] else SECOND // 10))
+    assert received(live, "accuse") == 0
+    assert within(world, 30, lambda: {health(world, live[0], victim) for victim in dead} == {Health.FAILED})

@@ -23,6 +23,7 @@ from mesh.protocol.core.context import Context
 from wire.ids import SwarmId
 from wire.time import Instant
 
+FEW = 3  # the average number of nodes for which `among_few` is True
 MUTE = "it does not vote now"
 REMEDY = "start their nodes or repair the network: see `zenmesh peers`"
 LONE = (
@@ -225,3 +226,13 @@ def answered_lately(context: Context, swarm: SwarmId, now: Instant) -> bool:
 def is_large(context: Context) -> bool:
     """Return True if the federation is so large that links rest and broadcasts are rate-limited."""
     return context.population() - 1 > context.config.probed_links
+
+
+def is_large_mesh(context: Context) -> bool:
+    """Return True if the federation is large, but every member still keeps a link to every other."""
+    return is_large(context) and context.population() <= context.config.full_mesh
+
+
+def among_few(context: Context) -> bool:
+    """Draw lots for a job that needs only a few nodes. In a small federation every node does it."""
+    return not is_large(context) or context.rng.randbelow(context.population()) < FEW

@@ -56,10 +56,10 @@ class AddressQuery(Service):
 
     def search(self, now: Instant, out: Outbox) -> None:
         """Send SEEK to one link while a member is missing."""
-        self._set_timer(now + 1)
         context = self._context
-        if self._isolated():
-            context.dialer.visit(context.dialer.unwanted(now), out)
+        slowness = context.links.timeout - context.config.profile.probe
+        self._set_timer(now + 1 + max(slowness, context.dialer.crowding()))
+        context.dialer.visit(self._last_resorts(now), out)
         if not context.dialer.missing:
             return
         links = context.links.members()
@@ -72,13 +72,19 @@ class AddressQuery(Service):
         """Search once a probe period while a member is missing. Periods count from this node's start, so that the
         two ends of a lost link do not dial each other at the same moment."""
         context = self._context
-        if context.timers.when(TIMER) is None and (context.dialer.missing or self._isolated()):
+        if context.timers.when(TIMER) is None and (context.dialer.missing or self._last_resorts(None)):
             context.timers.set(TIMER, now + (context.started - now) % context.config.profile.probe, self.search)
 
-    def _isolated(self) -> bool:
-        """Return True if no member is linked, and the address book has peers that our chain does not name."""
+    def _last_resorts(self, now: Instant | None) -> list[PeerId]:
+        """Return the peers of the address book that a node without any link dials; with `now`, those that are due.
+
+        Former members are left out, and a swarm that has left dials nobody.
+        """
         context = self._context
-        return not context.links.established and any(context.dialer.unwanted(None))
+        if context.links.established or context.has_left():
+            return []
+        unwanted = context.dialer.unwanted(now)
+        return [peer for peer in unwanted if context.swarm_of(peer) or not context.chain.belonged(peer)]
 
     def found(self, found: PeerFound, now: Instant, out: Outbox) -> None:
         """Learn the addresses of a discovered peer, if it is a member or claims to be one. A peer found at another

@@ -8,6 +8,8 @@ HEARTBEAT goes on gossip, so that other nodes see what they are missing. It goes
 state changes, and otherwise as rarely as DISCOVERY, because gossip passes each message through every node several
 times. A HEARTBEAT that refutes accusations is urgent: it goes directly to each member, and later to each new link.
 
+In a large full mesh both go on each link instead of gossip. Each node then gets one copy, and not six to twelve.
+
 A HEARTBEAT describes the swarm's log, so only a node that may sign sends one. DISCOVERY describes only the node, so
 the queen that the chain names sends it even before others have confirmed its log.
 """
@@ -25,7 +27,7 @@ from msgspec import Meta
 from mesh.protocol.commands import ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import HeartbeatReceived, Refuted, SigningChanged
-from mesh.protocol.core.reachability import is_large
+from mesh.protocol.core.reachability import among_few, is_large, is_large_mesh
 from mesh.protocol.core.service import Gossip, OnCommand, OnNotice, Service
 from mesh.protocol.effects import Publish
 from mesh.protocol.events import AddressesChanged
@@ -82,7 +84,6 @@ class Announcing(Service):
         self._news: tuple[int, ...] = ()  # this swarm's state in the latest HEARTBEAT
         self._head: bytes | None = None  # the chain head in it
         self._repeat_at: Instant = context.started
-        self._heard_at: Instant = context.started  # when another member's HEARTBEAT last arrived
         self._own: bytes | None = None
         self._refutation: bytes | None = None  # the latest HEARTBEAT, if this swarm has refuted anything in its term
         self._known_raw: dict[bytes, None] = {}  # the bytes of `announcements`, to skip duplicates quickly
@@ -144,10 +145,8 @@ class Announcing(Service):
         self._next_announce = self._after(self._repeat_period(), now)
         self._set_timers()
         self._own = self._sign(ContentType.DISCOVERY, cbor.encode_struct(self._discovery(now)))
-        self._publish(MessageType.DISCOVERY, self._own, out)
         small = len(context.chain.members()) <= context.config.direct_members
-        for link in context.links.members() if small else ():
-            out.send(link.peer, Channel.MESH, MessageType.DISCOVERY, self._own)
+        self._publish(MessageType.DISCOVERY, self._own, out, urgent=small)
 
     def _beat(self, now: Instant, out: Outbox) -> None:
         """Publish a HEARTBEAT if the state has changed, or if the repeat period is over."""
@@ -161,9 +160,7 @@ class Announcing(Service):
         self._news, self._head, self._repeat_at = news, body.chain_head, now + self._repeat_period()
         beat = self._sign(ContentType.HEARTBEAT, cbor.encode_struct(body))
         self._refutation = beat if body.incarnation else None
-        self._publish(MessageType.HEARTBEAT, beat, out)
-        for link in context.links.members() if refuted else ():
-            out.send(link.peer, Channel.MESH, MessageType.HEARTBEAT, beat)
+        self._publish(MessageType.HEARTBEAT, beat, out, urgent=refuted)
 
     def _repeat_period(self) -> int:
         """Return the period of unchanged heartbeats. In a large federation it grows with the number of members."""
@@ -172,16 +169,19 @@ class Announcing(Service):
     def _head_announced(self, body: Heartbeat, now: Instant) -> bool:
         """Return True if a HEARTBEAT of any member has announced the latest block. One announcement is enough.
 
-        In a large federation, also return True if any other member's HEARTBEAT arrived within the last period.
+        In a large federation only a few nodes check in each period, or on a slow network all would announce it.
         """
-        if is_large(self._context) and now < self._heard_at + self._context.config.profile.heartbeat:
+        if not among_few(self._context):
             return True
         return body.chain_head in {self._head, *(beat.chain_head for beat in self.heartbeats.values())}
 
-    def _publish(self, kind: MessageType, raw: bytes, out: Outbox) -> None:
-        """Publish on gossip if there is a link. The first link triggers a new announcement."""
-        if self._context.links.established:
-            out.add(Publish(topic=state_topic(self._context.federation), message=pack(kind, raw)))
+    def _publish(self, kind: MessageType, raw: bytes, out: Outbox, *, urgent: bool) -> None:
+        """Send an announcement on gossip, on each link, or on both. The first link triggers a new announcement."""
+        context, direct = self._context, is_large_mesh(self._context)
+        if context.links.established and not direct:
+            out.add(Publish(topic=state_topic(context.federation), message=pack(kind, raw)))
+        for link in context.links.members() if urgent or direct else ():
+            out.send(link.peer, Channel.MESH, kind, raw)
 
     def _after(self, period: int, now: Instant) -> Instant:
         """Return a time about one period from now, with jitter, so that swarms do not all send at once."""
@@ -253,7 +253,6 @@ class Announcing(Service):
         if known and _order(known) >= _order(body):
             return
         self.heartbeats[SwarmId(body.swarm)] = body
-        self._heard_at = now
         out.notify(HeartbeatReceived(body, raw))
 
     def verify(self, kind: MessageType, raw: bytes) -> bool:

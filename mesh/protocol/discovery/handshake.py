@@ -330,7 +330,9 @@ class Handshake(Service):
         """Reclassify the links as members' or strangers' after the chain has changed."""
         context = self._context
         context.dialer.know_backups(PeerId(one.peer) for member in context.chain.members() for one in member.backups)
-        context.dialer.want(self._wanted(), now)
+        wanted = self._wanted()
+        context.dialer.want(wanted, now)
+        context.links.wanted = len(wanted)
         for link in context.links.all():
             swarm = context.swarm_of(link.peer)
             was = link.swarm

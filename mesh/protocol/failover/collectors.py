@@ -10,15 +10,9 @@ from __future__ import annotations
 
 from consensus.validators import ValidatorSet
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.reachability import is_large
 from mesh.protocol.features import Feature
 from mesh.protocol.peers.links import Link
 from wire.ids import SwarmId
-
-
-def uses_collectors(context: Context) -> bool:
-    """Return True if the federation is large, and every member has a link to every other."""
-    return is_large(context) and context.population() <= context.config.full_mesh
 
 
 def collector_of(context: Context, accused: SwarmId, voters: ValidatorSet) -> SwarmId | None:

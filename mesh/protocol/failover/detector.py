@@ -32,7 +32,7 @@ from enum import StrEnum
 from functools import partial
 from typing import NamedTuple
 
-from consensus.accusations import MAX_ACCUSATION, Accusation, confirmed, open_accusation, seal_accusation
+from consensus.accusations import MAX_ACCUSATION, Accusation, confirmed, confirms, open_accusation, seal_accusation
 from consensus.blocks import SuspendTx, encode_tx
 from consensus.statements import open_statement
 from consensus.succession import CLOCKS_APART_MS, FAILOVER_FOR_MS
@@ -40,10 +40,10 @@ from consensus.validators import Validator, ValidatorSet
 from crdt.ops import Author
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import HeartbeatReceived, PingMissed, Refuted
-from mesh.protocol.core.reachability import is_large, quorate
+from mesh.protocol.core.reachability import among_few, is_large, is_large_mesh, quorate
 from mesh.protocol.core.service import Gossip, OnNotice, Service
 from mesh.protocol.effects import Publish, RecordKind
-from mesh.protocol.failover.collectors import collector_of, first_told, uses_collectors
+from mesh.protocol.failover.collectors import collector_of, first_told
 from mesh.protocol.failover.failure_evidence import Case, FailureEvidence, proof
 from mesh.protocol.failover.probes import LOOKS, Probes
 from mesh.protocol.governance.replica_driver import ReplicaDriver
@@ -200,10 +200,12 @@ class Detector(Service):
         if not silent and not self._cases:
             return
         not_pursued = self._not_pursued()
-        heard = [self._context.me.swarm, *(swarm for swarm in others if swarm not in silent)]
+        mine = self._context.me.swarm
+        heard = voters.weight(swarm for swarm in others if swarm not in silent and swarm != mine)
+        with_mine = heard + voters.weight([mine])
         for swarm in others:
             if swarm in silent:
-                if not confirmed(swarm, heard, voters):
+                if self._probes.linking or not confirms(heard if swarm == mine else with_mine, swarm, voters):
                     self._cut_off[swarm] = now
                 elif swarm not in not_pursued and self._probes.suspected(swarm, now) and self._in_touch(swarm, now):
                     self._accuse(swarm, voters, now, out)
@@ -290,7 +292,7 @@ class Detector(Service):
     def _spread(self, raw: bytes, swarm: SwarmId, voters: ValidatorSet, now: Instant, out: Outbox) -> None:
         """Send this node's accusation to all members, or to its collector."""
         context = self._context
-        if uses_collectors(context):
+        if is_large_mesh(context):
             _send(first_told(context, swarm, voters), [raw], out)
             context.timers.set((TIMER, swarm), now + self._probes.patience, partial(self._bypass_collector, swarm))
             self._collect(swarm, now, out)
@@ -338,7 +340,7 @@ class Detector(Service):
             return
         self._cases.setdefault(swarm, Case()).hear(body, raw)
         self._probes.heed(swarm, now)
-        if uses_collectors(self._context):
+        if is_large_mesh(self._context):
             self._collect(swarm, now, out)
 
     def _opened(self, raw: bytes) -> Accusation | None:
@@ -438,9 +440,13 @@ class Detector(Service):
         return known.incarnation if known is not None and known.term == term else 0
 
     def _forward_refutation(self, swarm: SwarmId, accuser: SwarmId, out: Outbox) -> None:
-        """Forward the refuting heartbeat of `swarm` to an accuser that has missed it."""
-        link = self._context.links.of_swarm(accuser)
-        if link is not None:
+        """Forward the refuting heartbeat of `swarm` to an accuser that has missed it.
+
+        All members may have got the accusation, so in a large federation only a few random ones answer.
+        """
+        context = self._context
+        link = context.links.of_swarm(accuser)
+        if link is not None and among_few(context):
             out.send(link.peer, Channel.MESH, MessageType.HEARTBEAT, self._refutations[swarm].heartbeat)
 
 

@@ -12,7 +12,8 @@ A node whose own loop lags extends its timeouts by that lag (Lifeguard, Dadgar e
 does not suspect all others.
 
 If many members are silent, as in a partition or while a large federation starts, indirect probes are rationed to
-about `ASKS_PER_PERIOD`. Otherwise a node that is slow to make its links would cause more work than a quick one.
+about `ASKS_PER_PERIOD`, and none is sent while new links still come up. Otherwise a node that is slow to make its
+links would cause more work than a quick one.
 """
 
 from __future__ import annotations
@@ -46,6 +47,7 @@ class Probes(Service):
         self._askers: dict[SwarmId, dict[SwarmId, None]] = {}  # by target: the peers that wait for its answer
         self._last_heard: dict[SwarmId, Instant] = {}  # when each neighbour was last heard; used if its link is down
         self._next: Instant = context.started
+        self.linking = False  # many voters are silent, but their links are still coming up
         self.lag = 0  # this node's own recent lag, in microseconds
 
     def messages(self) -> Mapping[MessageType, Inbound]:
@@ -120,14 +122,18 @@ class Probes(Service):
             since = self._since(swarm, before.get(swarm), now)
             if since is not None:
                 self._silent_since[swarm] = since
-        silent = self.silent(now) if self._context.backup() is None else []
-        for swarm in silent:
-            self._ask_others(swarm, now, out, many=len(silent) > self._context.config.probed_links)
+        silent = self.silent(now)
+        many = len(silent) > self._context.config.probed_links
+        self.linking = many and self._context.links.linking(now)
+        for swarm in () if self.linking or self._context.backup() is not None else silent:
+            self._ask_others(swarm, now, out, many=many)
         self._asked_at = {swarm: at for swarm, at in self._asked_at.items() if swarm in self._silent_since}
         period = self._context.config.profile.probe
         lately = now - 2 * self.patience
-        if is_large(self._context) and not any(lately <= since <= now for since in self._silent_since.values()):
-            self._next = (now // period + 1) * period  # the runtime wakes at whole seconds anyway
+        urgent = not many and any(lately <= since <= now for since in self._silent_since.values())
+        if is_large(self._context) and not urgent:
+            soon = now + self._context.links.timeout // LOOKS if self._context.links.slow else now
+            self._next = (soon // period + 1) * period  # the runtime wakes at whole seconds anyway
         else:
             self._next = now + period // LOOKS
 

@@ -13,8 +13,9 @@ A watcher whose neighbour misses a ping sends PROBE_ALARM to all, and each probe
 suspects a member on another's report alone. Several silent links may mean a partition: then the node probes
 `SAMPLE` links for each of them. So a partition is found in a few rounds, and two failures cost only a few pings.
 
-Alarms are rationed, because on overloaded machines they would cause the delays that they report. Without an alarm,
-the others learn of a silent voter from indirect probes and accusations, a few periods later.
+All nodes share one ration of alarms, and send none while answers are slow: on overloaded machines, alarms would cause
+the delays that they report. Without an alarm, the others learn of a silent voter from indirect probes and
+accusations, a few periods later.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ SAMPLE = 8
 SWEEP_PERIODS = 2
 CLOCK_JUMP_MS = 1_000
 ALARMS = 4  # the most alarms in one burst
-ALARM_PERIODS = 30  # probe periods between two alarms, once the burst is used up
+ALARM_PERIODS = 10  # between two further alarms, of all nodes together
 
 
 class Watchlist(Service):
@@ -93,7 +94,7 @@ class Watchlist(Service):
             return True
         if now < link.watched_until or link.swarm == context.me.swarm:
             return True
-        if context.links.timeout > context.config.profile.probe and not self._fenced:
+        if context.links.slow and not self._fenced:
             return False  # other links are not probed while answers are slow
         if _clock_in_doubt(link):
             return True
@@ -116,14 +117,14 @@ class Watchlist(Service):
                 links.ask(link.peer, now)
         silent = sum(link.missed > 0 for link in links.members())
         if silent >= PARTITION:
-            lately = now - self._context.config.profile.contact_window // 2
+            lately = now - links.stretched(self._context.config.profile.contact_window) // 2
             stale = [link for link in links.resting() if link.last_heard < lately]
             for link in self._context.rng.sample(stale, max(0, SAMPLE * silent - (links.established - len(stale)))):
                 links.ask(link.peer, now)
 
     def _set_timer(self, now: Instant) -> None:
         if self._ring:
-            self._context.timers.set(TIMER, now + SWEEP_PERIODS * self._context.config.profile.probe, self._sweep)
+            self._context.timers.set(TIMER, now + SWEEP_PERIODS * self._context.links.timeout, self._sweep)
 
     def _sweep(self, now: Instant, out: Outbox) -> None:
         context = self._context
@@ -139,10 +140,11 @@ class Watchlist(Service):
     def _missed(self, missed: PingMissed, now: Instant, out: Outbox) -> None:
         context, silent = self._context, missed.link
         self._arrange(now)
-        if silent.swarm is None or silent.peer not in self._ring or silent.alarmed or self._alarms.wait(now):
+        if silent.swarm is None or silent.peer not in self._ring or silent.alarmed:
+            return
+        if context.links.slow or not self._count_alarm(now):
             return
         silent.alarmed = True
-        self._alarms.spend(self._alarm_cost, now)
         for link in self._capable() if context.backup() is None else ():
             if link is not silent:
                 out.send(link.peer, Channel.PRIORITY, MessageType.PROBE_ALARM, ProbeRequest(swarm=silent.swarm))
@@ -152,9 +154,17 @@ class Watchlist(Service):
         silent = links.of_swarm(SwarmId(alarm.swarm))
         if silent is None or silent is link or not link.queen:
             return
+        self._count_alarm(now)
         if silent.resting and now - silent.last_heard >= links.timeout:
             silent.missed_elsewhere = True
             links.ask(silent.peer, now)
+
+    def _count_alarm(self, now: Instant) -> bool:
+        """Count an alarm of any node against the ration. Return False if the ration is used up."""
+        if self._alarms.wait(now):
+            return False
+        self._alarms.spend(self._alarm_cost, now)
+        return True
 
 
 def _up_to_an_answer(links: Iterable[Link]) -> Iterator[PeerId]:

@@ -23,7 +23,7 @@ from consensus.membership import Member, MemberState
 from crdt.ops import Author
 from mesh.protocol.commands import Failure, FailureKind, Leave, Outcome, Renew, Success, not_now
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.reachability import is_large, quorate
+from mesh.protocol.core.reachability import is_large
 from mesh.protocol.core.roll_call import after_roll_call
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.members.authority import Authority
@@ -35,7 +35,6 @@ from wire.errors import RemoteError
 from wire.ids import ZERO_DIGEST
 from wire.time import SECOND, Instant
 
-_LINKING = 60 * SECOND  # the time that a starting node of a large federation gets to make its links
 _RETURNING = (MemberState.LEARNER, MemberState.SUSPENDED, MemberState.TAKING_OVER)
 
 
@@ -173,7 +172,7 @@ class Terms(Service):
             head = context.replica.head(Author(me.swarm, member.term))
             close = (head.seq, head.hash) if head else (0, ZERO_DIGEST)
             return term_bump_tx(chain.federation_id, me.certificate, me.queen_key, *close)
-        if is_large(context) and now < context.started + _LINKING and not quorate(context, now):
+        if is_large(context) and context.dialer.missing and context.links.linking(now):
             return None  # wait: voters without a link to this node would report it as failed
         if member.not_after_ms > context.chain_ms(now):
             return promote_tx(chain.federation_id, me.swarm, chain.height, chain.head_hash, me.queen_key)

@@ -9,6 +9,9 @@ disk, so that a federation finds itself again after everyone restarted.
 A missing member is also sought through members and relays (`mesh.protocol.peers.relaying`). A direct link is better
 than a carried one, so a member whose link is carried is still dialled at its own addresses now and then.
 
+In a large federation all members would dial a newcomer at once, and every handshake would time out. So a node waits
+longer the more links it has (`crowding`). The newcomer has few, and dials the others at its own pace.
+
 Only idle peers are scanned: those that are wanted, have an address, and are neither linked nor being dialled.
 """
 
@@ -32,6 +35,7 @@ from wire.time import SECOND, Instant
 BOOK_FILE = "book"
 MDNS = "mdns"  # an untrusted source: anybody on the LAN can send it
 DIALS_PER_SECOND = 2  # in the long run, however many members are away
+_DIALLED_PER_SECOND = 8  # how often all members together dial one that is missing
 _FEW_MISSING = 6  # this many missing members do not slow down the dials
 _TOGETHER = 8  # dials due within 1/8 of their pause are batched, so that the node wakes less often
 
@@ -102,7 +106,7 @@ class Dialer:
             return False
         contact.source = source
         contact.failures, contact.refusal = 0, ""
-        contact.next_dial = contact.may_dial = min(contact.next_dial, now)
+        contact.next_dial = contact.may_dial = min(contact.next_dial, now + self._turn())
         self._dirty = True
         self._reindex(peer)
         self._set_timer()
@@ -174,7 +178,8 @@ class Dialer:
         for peer in wanted:
             if peer not in self._wanted:
                 contact = self._contact(peer)
-                contact.next_dial = contact.may_dial = now + (self._config.dial_yield if self._me > peer else 0)
+                pause = self._turn() + (self._config.dial_yield if self._me > peer else 0)
+                contact.next_dial = contact.may_dial = now + pause
         self._wanted = wanted
         for peer in (*wanted, *self._missing):
             self._reindex(peer)
@@ -230,7 +235,9 @@ class Dialer:
         """Start the attempts that are due and save the book now and then."""
         soonest = self._next_dial()
         if soonest is not None and soonest <= now:
-            for peer in [peer for peer, contact in self._idle.items() if contact.may_dial <= now]:
+            due = [peer for peer, contact in self._idle.items() if contact.may_dial <= now]
+            many = len(due) > self._config.probed_links  # nodes that start together must not all dial the same first
+            for peer in self._rng.shuffled(due) if many else due:
                 self._dial(peer, out)
                 if not self._book[peer].addresses:  # only relays were tried, and the runtime reports no final failure
                     self._missed(peer, self._book[peer], "no relay leads to it", now)
@@ -305,11 +312,22 @@ class Dialer:
         if contact.refusal:
             longest = max(longest, self._config.refused_cap)
         pause = min(self._config.dial_base << min(failures, 16), longest)
+        if failures:
+            pause = max(pause, self.crowding())
         if self._linked.get(peer) is not None:
             pause = self._config.direct_again
         pause = round(pause * self._rng.uniform(0.75, 1.25))
         contact.next_dial = now + pause
         contact.may_dial = contact.next_dial - pause // _TOGETHER
+
+    def crowding(self) -> int:
+        """Return the least pause between two attempts to find a member. It is 0 among few members."""
+        return max(0, len(self._linked) - self._config.probed_links) * SECOND // _DIALLED_PER_SECOND
+
+    def _turn(self) -> int:
+        """Return a random delay for the first dial of a peer, which all other members may want to dial too."""
+        crowding = self.crowding()
+        return crowding and self._rng.randbelow(2 * crowding)
 
     def _encoded(self) -> bytes:
         return cbor.encode({peer: contact.places.sure() for peer, contact in self._book.items() if contact.addresses})

@@ -45,7 +45,12 @@ _REPEATED = (0, 1, 3)  # a ping is resent after these numbers of misses; the cou
 _PATIENCE = 2  # a link closes after this many times the misses that make a member suspected
 _LATE = 4  # a node that is more than 1/4 period late for a ping was stalled itself
 _SAMPLES = 5  # the timeout comes from the last round trips of this many peers, so one or two slow ones do not matter
-_ROUND_TRIPS = 4  # the timeout is this many round trips
+_ROUND_TRIPS = 4  # the timeout is at least this many round trips
+_LINKS_PER_TRIP = 4  # and one for so many links: a leader or a newcomer has work for every member, and answers later
+_PINGS_PER_TIMEOUT = 3
+_RECOVERY = 5  # the timeout shrinks by one second in so many, so that an overload does not return at once
+_FEW_LOST = 8  # links that come back after fewer losses are no sign that this node is still `linking`
+_LINKING = 10  # ping timeouts
 _LONGEST_TIMEOUT = 10  # periods
 _TOGETHER = 8  # pings due within 1/8 of a period are batched, so that the node wakes less often
 
@@ -134,6 +139,10 @@ class Links:
         self._pings: list[tuple[Instant, int, Link]] = []  # a heap with one valid entry for each probed link
         self._numbers = 0
         self._round_trips: dict[PeerId, int] = {}  # by peer, ordered from the oldest measurement to the newest
+        self.wanted = 0  # the number of links that this node should have
+        self._adapted: Instant = 0
+        self._most = 0  # the highest number of established links since many were lost
+        self._grew: Instant = 0  # when `_most` last rose
         self.timeout: int = config.profile.probe  # after which a ping counts as missed
 
     def __len__(self) -> int:
@@ -153,6 +162,7 @@ class Links:
         self._waiting.pop(peer, None)
         if link is not None:
             self._established.pop(peer, None)
+            self._most = min(self._most, self.established + _FEW_LOST)
             self._unplan(link)
             self._forget_queen(link)
             self._set_timer()
@@ -190,6 +200,8 @@ class Links:
             return
         if link.established:
             self._established[peer] = self._waiting.pop(peer)
+            if self.established > self._most:
+                self._most, self._grew = self.established, link.last_heard
             self._plan(link)
         else:  # no longer a member: the link will close
             self._unplan(link)
@@ -239,6 +251,18 @@ class Links:
         """Scale a waiting time by as much as the ping timeout has grown."""
         return duration * self.timeout // self._config.profile.probe
 
+    @property
+    def slow(self) -> bool:
+        """True if most peers answer so slowly that the ping timeout has grown."""
+        return self.timeout > self._config.profile.probe
+
+    def linking(self, now: Instant) -> bool:
+        """Return True if the number of links is still rising, as after a start or a partition.
+
+        A few peers that come and go cannot keep this true, because only a new high counts.
+        """
+        return now < self._grew + _LINKING * self.timeout
+
     # probing
 
     def due_pings(self, now: Instant) -> tuple[list[Link], list[Link]]:
@@ -285,8 +309,9 @@ class Links:
         return suspected if below is not None and below.missed >= suspected else _PATIENCE * suspected
 
     def ping_period(self) -> int:
-        """Microseconds between two pings over one link: the profile's, or more when there are many links."""
-        return self._config.profile.period_of(len(self._established) - len(self._resting))
+        """Microseconds between two pings over one link: the profile's, or more if links are many or slow."""
+        probed = len(self._established) - len(self._resting)
+        return max(self._config.profile.period_of(probed), self.timeout // _PINGS_PER_TIMEOUT)
 
     def pinged(self, link: Link, now: Instant) -> None:
         """Record the peer's ping, and postpone our next one, unless we still await a pong."""
@@ -346,7 +371,7 @@ class Links:
         link.acked = link.last_ping if latest else first_sent
         link.answered = max(link.answered, link.acked)
         round_trip = now - link.acked
-        self._adapt_timeout(link, round_trip)
+        self._adapt_timeout(link, round_trip, now)
         if latest:
             link.rtt = round_trip if link.rtt is None else (link.rtt * 7 + round_trip) // 8
             link.clock_offsets_ms.append(pong.wall_ms - (wall_ms - round_trip // 2_000))
@@ -358,16 +383,17 @@ class Links:
         self._set_timer()
         return True
 
-    def _adapt_timeout(self, link: Link, round_trip: int) -> None:
+    def _adapt_timeout(self, link: Link, round_trip: int, now: Instant) -> None:
         samples, probe = self._round_trips, self._config.profile.probe
         samples.pop(link.peer, None)
         samples[link.peer] = round_trip
         if len(samples) > _SAMPLES:
             del samples[next(iter(samples))]
-        usual = (
-            sorted(samples.values())[(len(samples) - 1) // 2] if len(self._links) > self._config.probed_links else 0
-        )
-        self.timeout = min(max(probe, _ROUND_TRIPS * usual, self.timeout * 7 // 8), _LONGEST_TIMEOUT * probe)
+        size = max(len(self._links), self.wanted)
+        usual = sorted(samples.values())[(len(samples) - 1) // 2] if size > self._config.probed_links else 0
+        needed = usual * max(_ROUND_TRIPS, size // _LINKS_PER_TRIP)
+        shrunk = self.timeout - (now - self._adapted) // _RECOVERY
+        self.timeout, self._adapted = min(max(probe, needed, shrunk), _LONGEST_TIMEOUT * probe), now
 
     def next_deadline(self) -> Instant | None:
         """Return when the next ping or a stranger's timeout is due."""

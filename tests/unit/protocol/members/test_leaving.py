@@ -51,6 +51,9 @@ def test_a_member_that_leaves_is_told_when_the_chain_says_so(size: int) -> None:
     assert (again.kind, again.message) == (FailureKind.REJECTED, f"{last} has left the federation already")
     assert refused(sim.world.ask(sim[last], MemoryPut(key="k", value=b"1"))).kind is FailureKind.REJECTED
     sim.world.run_until(lambda: not sim.world.links.of(sim[last]), 30 * SECOND)
+    for _ in range(100):  # neither side dials again
+        sim.world.run(SECOND // 10)
+        assert not sim.world.links.of(sim[last])
 
 
 def test_a_member_that_leaves_a_federation_of_two_may_stop_its_node_once_it_is_told() -> None:

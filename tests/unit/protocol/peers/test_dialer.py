@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.effects import Dial, SaveFile
 from mesh.protocol.outbox import Outbox
@@ -260,3 +262,19 @@ def test_many_missing_members_cost_two_dials_a_second() -> None:
             machine.failed(dial.peer, "connection refused", now)
             late += now >= 20 * SECOND
     assert 180 <= late <= 260
+
+
+def test_a_hundred_members_do_not_dial_a_newcomer_at_once() -> None:
+    times = []
+    for seed in range(100):
+        machine = Dialer(CONFIG, ZERO, Rng(seed))
+        for number in range(98):
+            machine.linked(PeerId(f"p{number}"), "", True, 0)
+        machine.learn(A, ["x"], "announcement", 0)
+        machine.want([A], 0)
+        dials(machine, 0)
+        times.append(machine.contacts()[A].next_dial)
+        machine.failed(A, "no answer", 0)
+        machine.failed(A, "no answer", 0)
+        assert machine.contacts()[A].next_dial > 8 * SECOND
+    assert max(Counter(at // SECOND for at in times).values()) <= 10
