@@ -54,6 +54,12 @@ def test_every_block_is_run_or_says_why_not(document: Document) -> None:
     assert document.strays() == []
 
 
+@pytest.mark.parametrize("document", documents(), ids=lambda document: document.name)
+def test_no_example_lends_an_agent_that_reaches_the_readers_files(document: Document) -> None:
+    commands = [command.text for block in document.blocks() for command in block.commands()]
+    assert [text for text in commands if re.search(r"zenmesh lend .*--open\b", text)] == []
+
+
 def test_the_documents_have_commands() -> None:
     assert {"README.md", "docs/operating/recovery.md"} <= {parameter.id for parameter in FOLLOWED}
 
