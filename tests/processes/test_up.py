@@ -30,6 +30,7 @@ def test_up_founds_joins_and_starts_again(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         alice = up(federation.home("alice"))
         assert alice.status()["federation_name"] == "grune-shop"
+        assert "\nmdns = false\n" in (alice.directory / "config.toml").read_text()
         ticket = alice.invite()
         bob = up(federation.home("bob"), "--swarm", "bob", "--join", "-", typed=f"{ticket}\r\n")
         assert bob.status()["federation_id"] == alice.status()["federation_id"]

@@ -78,7 +78,7 @@ def up(
         service.check_possible(home)
     ticket = None if join is None else parse_ticket(typed_ticket(join))
     tell: Tell = (lambda _: None) if as_json else say
-    found = _home(home, swarm, project, listen or [], tell)
+    found = _home(home, swarm, project, listen or [], mdns, tell)
     if relays:
         keep_relays(found, relays)
         tell(f"Saved the relay {', '.join(one.name for one in relays)}. Once it is connected, new tickets name it.")
@@ -118,7 +118,11 @@ def _default_swarm() -> str:
     return name_from(host if user == "root" or user.lower() in host.lower() else f"{user}-{host}", "swarm")
 
 
-def _home(option: str | None, swarm: str | None, project: str | None, listen: list[str], tell: Tell) -> Home:
+def _home(
+    option: str | None, swarm: str | None, project: str | None, listen: list[str], mdns: bool | None, tell: Tell
+) -> Home:
+    """Open the home, or make one. A new home saves `listen` and `mdns`, so a later start announces nothing more."""
+    from bootstrap.home.config_edit import editing
     from bootstrap.home.home import Home
     from bootstrap.identity.founding import found_home
 
@@ -126,6 +130,10 @@ def _home(option: str | None, swarm: str | None, project: str | None, listen: li
     if Home(path).is_free():
         swarm = swarm or _default_swarm()
         home = found_home(path, swarm, project or name_from(Path.cwd().name, "default"), "lan", listen)
+        if mdns is not None:
+            with editing(home.config_file) as file:
+                file.set_field("mdns", mdns)
+                file.save()
         tell(f"Made the swarm {swarm}. Its keys are in {home.keys}: keep a copy of root.key in a safe place.")
         return home
     home = Home.open(path)

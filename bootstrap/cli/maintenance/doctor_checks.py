@@ -313,7 +313,8 @@ def _mdns(subject: _Subject) -> Iterator[Check]:
         advice = "connect this machine to a LAN, or name members with --bootstrap"
         yield Check(name="mdns", state=State.WARNING, found="no network interface but loopback", advice=advice)
     else:
-        yield Check(name="mdns", state=State.OK, found=f"on {', '.join(sorted({e.interface for e in usable}))}")
+        interfaces = ", ".join(sorted({entry.interface for entry in usable}))
+        yield Check(name="mdns", state=State.OK, found=f"switched on in config.toml, for {interfaces}")
 
 
 def _mapping(subject: _Subject) -> Iterator[Check]:
