@@ -411,7 +411,7 @@ def judged_turn(turns: Sequence[Task]) -> Task:
 
 def no_history(turn: str) -> str:
     """Return the warning for a task that continues `turn`, if that turn left no history."""
-    return f"the agent of task {turn[:8]} left no history: this turn starts without one"
+    return f"the agent of task {turn[:8]} left no history of the conversation: it will not remember that turn"
 
 
 def task_of(run: str) -> str:
