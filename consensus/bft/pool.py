@@ -1,7 +1,7 @@
 """The bounded pool of pending transactions, in order of arrival.
 
 Each transaction is validated on arrival against the next block's state, with the earlier ones applied. So a ballot
-can follow its proposal into the same block. A ballot that arrives first is set aside until its proposal arrives,
+can follow its proposal into the same block. A ballot that arrives first is parked until its proposal arrives,
 alone or in a block. After each block the pool validates everything again. It drops the transactions that were ordered
 or became invalid, so that no replica waits for them.
 """
@@ -91,7 +91,7 @@ class Pool:
         for waiting in list(self._waiting.values()):
             try:
                 self._next.transact(waiting.tx)
-            except TooManyVoterChanges:
+            except TooManyVoterChanges:  # it waits for a later block
                 continue
             except RemoteError:
                 self.remove(waiting.tx)
@@ -156,7 +156,7 @@ class Pool:
         self._parked[digest] = ballot
 
     def _unpark(self, wall_ms: int) -> None:
-        """Add the ballots that were set aside and whose proposal is known now."""
+        """Add the ballots that are parked and whose proposal is known now."""
         for digest, ballot in list(self._parked.items()):
             if self._known(ballot.proposal):
                 del self._parked[digest]

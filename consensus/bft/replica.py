@@ -45,7 +45,7 @@ BODIES: dict[MessageType, type[msgspec.Struct]] = {
     MessageType.NEW_VIEW: NewView,
 }
 MESSAGES = frozenset(BODIES)
-REPEATS_PER_PAUSE = 4  # with many voters, a retransmission goes to this many of them on average
+REPEATS_PER_PAUSE = 4  # with many voters, no retransmission goes to all before number (voters / this)
 FOR_ALL = frozenset(4**power for power in range(12))  # these retransmissions (1st, 4th, 16th…) go to all validators
 
 
@@ -60,9 +60,8 @@ class Replica:
         self._views = Views(self._state)
         self._height = chain.height
         self._repeat_at: Instant | None = None
-        self._judged_at: tuple[int, int, bool] | None = (
-            None  # the position at which the held messages were last processed
-        )
+        # the position at which the held messages were last processed
+        self._judged_at: tuple[int, int, bool] | None = None
         self._resume()
 
     @property

@@ -53,9 +53,9 @@ class Round:
     """The state of the open height, which follows the last decided one."""
 
     proposal: Digest | None = None  # the block accepted in the current view
-    began: Instant | None = None
+    began: Instant | None = None  # when that block was accepted
     bodies: dict[Digest, bytes] = field(default_factory=dict)  # known blocks, from any view
-    # votes seen for adjacent heights
+    # (sender, phase, height) of the votes seen for the heights before and after this one (`place_vote`)
     neighbours: dict[tuple[SwarmId, Phase, int], None] = field(default_factory=dict)
     repeated: dict[int, int] = field(default_factory=dict)  # number of retransmissions, per view
     handed: dict[tuple[int, bytes], None] = field(default_factory=dict)  # (view, tx) forwarded to its leader

@@ -4,8 +4,9 @@
     forced  among the view changes at base, the block prepared at base + 1 in the highest view
 
 A quorum of view changes shares an honest replica with every quorum that may have decided a block at base + 1. That
-replica's view change names the block. So a block that may be decided is always the forced one (Castro and Liskov,
-"Practical Byzantine Fault Tolerance", OSDI 1999, §4.4, for one height in flight).
+replica's view change names the block, and no later view can have prepared another. So a block that may be decided is
+always the forced one (Castro and Liskov, "Practical Byzantine Fault Tolerance", OSDI 1999, §4.4, for one height in
+flight).
 """
 
 from __future__ import annotations

@@ -3,9 +3,9 @@
     timeout, or a weak quorum of VIEW_CHANGE for higher views ──► persist a VIEW_CHANGE and send it to all
     a quorum of VIEW_CHANGE for one view ──► its leader sends NEW_VIEW ──► replicas recompute its plan, then enter
 
-A view change that reports a higher decided height counts only once this replica has those blocks. So a Byzantine
-view change that invents blocks never counts. A replica that restarts within a view resends its signed VIEW_CHANGE,
-and gets the NEW_VIEW in reply.
+A leader puts a view change into its NEW_VIEW only once it has every block that the view change reports as decided. So
+a Byzantine view change that invents blocks cannot hold up the view. A replica that restarts within a view resends its
+signed VIEW_CHANGE, and gets the NEW_VIEW in reply.
 """
 
 from __future__ import annotations

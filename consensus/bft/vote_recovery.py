@@ -4,6 +4,8 @@ A disk that was rolled back, for example by a hypervisor, looks intact. Nothing 
 the replica could vote twice. So each peer that connects sends back the replica's statements about undecided heights
 (HEARD). They carry the replica's signature and cannot be forged, so one unknown statement proves the loss.
 Statements about decided heights or earlier epochs no longer bind the replica.
+
+This module only detects the loss. The node then makes the replica abstain until a later epoch (`Replica.abstain`).
 """
 
 from __future__ import annotations

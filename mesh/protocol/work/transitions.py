@@ -1,7 +1,7 @@
 """Tables of transitions for tasks, leases and moves.
 
     LEASES = Transitions(TraceKind.LEASE, {None: (IDLE,), IDLE: (BUSY, ENDED), BUSY: (IDLE, ENDED)})
-    loan.state = LEASES.step(loan.id, loan.state, BUSY, out, task=order.task)
+    lease.state = LEASES.step(lease.id, lease.state, BUSY, out, task=order.task)
 
 Each step leaves a trace record with `id`, `was` and `state`. Search the log for an id to see its history.
 """
