@@ -72,10 +72,10 @@ def grow(federation: Federation, size: int, deadline: float) -> None:
 
 
 def settled(status: Status, members: int) -> bool:
-    """Return True if the node sees that many members, all as healthy voters."""
+    """Return True if the node sees that many members, all as healthy and linked voters."""
     if status["lifecycle"] != "OPERATIONAL" or len(status["members"]) != members or not all_vote(status):
         return False
-    return all(row["health"]["state"] == "active" for row in status["members"])
+    return all(row["health"]["state"] == "active" and row["connected"] for row in status["members"])
 
 
 def _rates(homes: list[Home]) -> dict[str, float]:
