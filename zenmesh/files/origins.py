@@ -98,11 +98,12 @@ def write_note(place: Path, data: bytes) -> None:
 
 
 def remove_old(notes: Iterable[Path]) -> None:
-    """Remove the notes that no task can need any more. A failure is ignored."""
-    with suppress(OSError):
+    """Remove the notes that no task can need any more. Skip those that cannot be removed."""
+    with suppress(OSError):  # `notes` may still be listing a directory
         for note in notes:
-            if note.stat().st_mtime < time.time() - KEPT_S:
-                note.unlink()
+            with suppress(OSError):
+                if note.stat().st_mtime < time.time() - KEPT_S:
+                    note.unlink()
 
 
 def state_directory() -> Path:

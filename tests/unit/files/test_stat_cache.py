@@ -87,6 +87,12 @@ def test_a_damaged_cache_is_not_used(source, chunks):
     assert send(source, chunks) == 30
 
 
+def test_a_note_that_cannot_be_removed_does_not_keep_the_others(tmp_path):
+    sh(tmp_path, "mkdir stuck; touch old young; touch -t 200101010000 stuck old")
+    origins.remove_old(tmp_path / name for name in ("gone", "stuck", "old", "young"))
+    assert [(tmp_path / name).exists() for name in ("old", "young")] == [False, True]
+
+
 def test_a_cache_that_cannot_be_written_leaves_nothing(source, chunks):
     file = origins.state_directory() / "stat-cache" / origins.name_of(source.resolve()).hex()
     file.mkdir(parents=True)
