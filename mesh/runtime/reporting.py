@@ -137,6 +137,18 @@ class _RotatingHandler(logging.StreamHandler[IO[str]]):
         super().emit(record)
 
 
+class _OnceAMinute(logging.Filter):
+    """Passes at most one record a minute."""
+
+    _next = 0.0
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        if time.monotonic() < self._next:
+            return False
+        self._next = time.monotonic() + 60
+        return True
+
+
 def configure_logging(log_format: str, level: int = logging.INFO) -> None:
     """Send every log line to standard error, as text or JSON. Call before libp2p is imported."""
     path = os.environ.get("ZENMESH_ROTATE_LOG")
@@ -144,6 +156,8 @@ def configure_logging(log_format: str, level: int = logging.INFO) -> None:
     handler.setFormatter(JsonFormatter() if log_format == "json" else TextFormatter())
     logging.basicConfig(level=logging.WARNING, handlers=[handler], force=True)
     LOGGER.setLevel(level)
+    # Without a free file descriptor, each listener would log ten tracebacks a second.
+    logging.getLogger("trio.serve_listeners").filters = [_OnceAMinute()]
     # No log format shows threads or processes, so skip them (see "Optimization" in the logging HOWTO).
     logging.logThreads = logging.logProcesses = logging.logMultiprocessing = False
 

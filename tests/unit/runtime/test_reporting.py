@@ -36,6 +36,31 @@ for number in range(100):
 """
 
 
+ACCEPT_WITHOUT_DESCRIPTORS = """
+import errno, trio, trio.testing
+from mesh.runtime import reporting
+
+class Listener(trio.abc.Listener):
+    async def accept(self):
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    async def aclose(self):
+        pass
+
+async def serve():
+    with trio.move_on_after(5):
+        await trio.serve_listeners(print, [Listener()])
+
+reporting.configure_logging("text")
+trio.run(serve, clock=trio.testing.MockClock(autojump_threshold=0))
+"""
+
+
+def test_a_listener_without_file_descriptors_does_not_flood_the_log() -> None:
+    ended = subprocess.run([sys.executable, "-c", ACCEPT_WITHOUT_DESCRIPTORS], capture_output=True, check=True)
+    assert ended.stderr.count(b"accept returned EMFILE") == 1
+
+
 @pytest.mark.parametrize(("named", "rotates"), [("node.log", True), ("other.log", False)])
 def test_a_log_is_rotated_only_if_it_is_the_named_file(tmp_path, named: str, rotates: bool) -> None:
     (tmp_path / "other.log").touch()
