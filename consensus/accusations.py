@@ -4,8 +4,8 @@
     certificate = accusations of one (accused, term, incarnation) by more than half of the weight, the accused aside
 
 One accusation proves little: the link between two nodes may be down, or one of them may lie. A certificate confirms
-that a swarm has failed, and less than a third of Byzantine weight cannot make one. It is valid only in its epoch, so
-that old accusations do not count against a swarm that has returned. It also expires, since the accused may have
+that a swarm has failed, and liars with less than a third of the weight cannot make one. It is valid only in its
+epoch, so old accusations do not count against a swarm that has returned. It also expires, since the accused may have
 recovered.
 
 `incarnation` counts how often the accused has refuted accusations in this term. A new incarnation voids all earlier

@@ -24,7 +24,7 @@ class JoinStatus(IntEnum):
 
 
 class JoinRequest(Struct, frozen=True, array_like=True):
-    """A request to join: [federation, ticket's grant, member certificate, join sealed by the ticket key, rules].
+    """A request to join: [federation, signed ticket, member certificate, proof of the ticket's key, rules].
 
     An absent part is None. A joiner that sends no version knows only version 1.
     """

@@ -1,4 +1,4 @@
-"""Finds conversations, and adds what only this user's notes know: the directory, and whether the work is applied.
+"""Finds conversations, and adds from the client's local records their directory and whether their work is applied.
 
 The node gets only a hash and the base name of a directory, never its path.
 """

@@ -1,4 +1,4 @@
-"""Checks the paths that are sent to an editor. It opens them, so they must be inside the directory of the session."""
+"""Checks the paths that are sent to an editor. The editor opens them, so they must be in the session's directory."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """The routes of the web server, and the checks that every request passes first.
 
-    GET  /login            a link's code or a client certificate opens the page
+    GET  /login            logs in with the code of a login URL, or with a client certificate
     POST /v1/token         returns a token for a client certificate or the page's key
     POST /v1/<operation>   passed to the node, if `scopes.SCOPES` has it and the token allows it
     GET  /openapi.json

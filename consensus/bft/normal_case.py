@@ -101,8 +101,9 @@ class NormalCase:
     def _acceptable(self, core: Core, block: bytes, now: Instant, wall_ms: int) -> bool:
         """Whether this replica may PREPARE the block. Raises RemoteError if no honest leader would propose it.
 
-        A forced block may be decided already, so it skips the checks on which replicas can differ: the block's time,
-        replayed proposals (`Chain.replays`), and each member's hourly byte limit (`consensus.growth`).
+        A block that a view change forces the leader to propose again may be decided already. So it skips the checks
+        on which replicas can differ: the block's time, replayed proposals (`Chain.replays`), and each member's hourly
+        byte limit (`consensus.growth`).
         """
         state = self._state
         forced = state.forced()

@@ -1,4 +1,4 @@
-"""Runs on the lender's own project: the files and commands that they start from, and the change that they propose."""
+"""Prepares the files and commands for a run on the lender's own project, and describes the change it proposes."""
 
 from __future__ import annotations
 

@@ -72,6 +72,6 @@ def moved(before: str, now: str) -> bool:
 
 
 def _host(address: str) -> tuple[str, str]:
-    """Return the family (ip4 or ip6) and the host. A carried connection has neither."""
+    """Return the family (ip4 or ip6) and the host. Both are empty for a relayed address."""
     parts = address.split("/")
     return (parts[1], parts[2]) if parts[1:2] in (["ip4"], ["ip6"]) and carrier_of(address) is None else ("", "")

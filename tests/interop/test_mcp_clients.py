@@ -1,4 +1,4 @@
-"""Real coding agents use `zenmesh mcp`, added by the lines of the manual. Their model is scripted."""
+"""Real coding agents use `zenmesh mcp`, registered with the manual's commands. Their model is scripted."""
 
 from __future__ import annotations
 

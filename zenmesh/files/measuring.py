@@ -20,7 +20,10 @@ from zenmesh.files.store import Chunks
 
 @dataclass(frozen=True, slots=True)
 class Measured:
-    """The size of a result. `changes` has the root of all changes and, if tests changed, a root without the tests."""
+    """The size of a result. `changes` has the root hash of the packed changes.
+
+    If tests changed, a second hash names the same changes without the edits to tests.
+    """
 
     files: int
     added: int

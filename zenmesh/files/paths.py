@@ -49,7 +49,10 @@ def safe_target(link: Entry, prefix: bytes = b"") -> bytes:
 
 
 def inner_target(top: bytes, path: bytes, target: bytes) -> bytes:
-    """Return the target of the link `path` below `top` in the form of version 1. Empty if it may point outside."""
+    """Return the link's target as the normalized relative path that manifest version 1 requires.
+
+    `path` is relative to `top`. The result is empty if the link may point outside `top`.
+    """
     if stays_inside(path, plain_target(target)):
         return plain_target(target)
     start = path.split(b"/")[:-1]

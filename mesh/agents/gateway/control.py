@@ -1,4 +1,4 @@
-"""The node's side of the gateway: it keeps the process alive, and opens it for one run after another."""
+"""The node's side of the gateway: it keeps the gateway process alive, and asks it for a socket for each run."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ class Gateway:
         self._orders, self._unsent = trio.open_memory_channel[Order](float("inf"))
 
     async def serve(self) -> None:
-        """Keep the process alive until cancelled. Runs fail when it dies, because their count is lost."""
+        """Keep the process alive until cancelled. Runs fail when it dies, because their token counts are lost."""
         while True:
             try:
                 await self._run_process()
@@ -157,7 +157,7 @@ class Gateway:
             raise
 
     def limit(self, run: str, max_tokens: int | None, quota: Quota | None = None) -> None:
-        """Replace the limit of `run`, which includes what it has spent, and its borrower's quota."""
+        """Set a new limit for `run`, and a new quota for its borrower. What it has spent counts towards the limit."""
         if run in self._runs:
             self._orders.send_nowait(Limit(run=run, max_tokens=max_tokens, quota=quota))
 
@@ -196,7 +196,7 @@ class Gateway:
         )
 
     async def _run_process(self) -> None:
-        """Run the gateway process until it exits. It ends with its input, so it never outlives the node."""
+        """Run the gateway process until it exits. It exits when its stdin closes, so it never outlives the node."""
         process = await trio.lowlevel.open_process(
             [sys.executable, "-P", "-m", "mesh.agents.gateway"],
             stdin=subprocess.PIPE,

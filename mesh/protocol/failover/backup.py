@@ -1,4 +1,4 @@
-"""The backup queen. It replicates all that its queen holds, signs nothing, and takes over when the queen fails.
+"""The backup queen. It replicates its queen's state, signs no writes or votes, and takes over when the queen fails.
 
     backup ──more than half accuse the queen (FAILED)──► waits for its turn by rank, and for the queen's log
     FAILOVER submitted ──ordered──► queen of the next term, TAKING_OVER ──guard over, synced───► PROMOTE ──► ACTIVE

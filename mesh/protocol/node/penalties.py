@@ -1,7 +1,7 @@
 """Counts and traces offences, which add up to a ban. A banned stranger is disconnected.
 
 A new term ends a member's ban: its swarm's root key signed the term, and the others approved it. But the member must
-sync before it can submit the term, and a ban prevents that. So a ban already ends when its HELLO names a later term.
+sync before it can submit the term, and a ban prevents that. So its ban ends when its HELLO names a later term.
 HELLO proves nothing, so this happens only once in each term.
 """
 

@@ -1,4 +1,4 @@
-"""A lane accepts only well-formed frames."""
+"""A node accepts only well-formed frames on a link's streams."""
 
 from __future__ import annotations
 

@@ -147,7 +147,7 @@ class Run:
 
 
 class Arriving(NamedTuple):
-    """Work that moves here, from MOVE_REQUEST until its run ends, with the callbacks that report on it."""
+    """A move to this node, with its callbacks. It is tracked from MOVE_REQUEST until the run ends."""
 
     borrower: PeerId
     conversation: str

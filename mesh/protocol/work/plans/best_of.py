@@ -55,7 +55,7 @@ _RESULT = (
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskCheck(ServiceOperation):
     """Check the results of tasks in this node's closed sandbox, once they have ended. Returns a new task, which ends
-    with the smallest result that passes. A task that compares others is replaced by its candidates."""
+    with the smallest result that passes. If `tasks` names one best-of task, its candidates are checked again."""
 
     tasks: Annotated[tuple[Id, ...], Meta(min_length=1, max_length=MAX_BEST_OF)]
     setup: Command | None = None  # None: as the first task was submitted

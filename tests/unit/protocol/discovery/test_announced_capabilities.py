@@ -1,4 +1,4 @@
-"""The operation `announce` reaches the other members soon, and expires."""
+"""Announced capabilities reach the other members soon, and expire later."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Members announce that they are ready to govern. A support counts, waits, or is an offence."""
+"""A member sends SUPPORT when it is ready to govern. The receiver counts it, keeps it, or records an offence."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def test_a_support_comes_before_the_block_that_makes_it_good() -> None:
 
 
 def test_what_the_queen_of_an_earlier_term_said_is_void() -> None:
-    """The creator orders no outdated support, and is not blocked by one."""
+    """A SUPPORT from beta's earlier term does not count: the takeover draft lists only delta and gamma."""
     sim = of_before(*OTHERS)
     start(sim, *OTHERS)
     start(sim, "alpha", config=CREATORS_RULE)
