@@ -19,7 +19,7 @@ from mesh.protocol.discovery import handshake
 from mesh.protocol.discovery.announcing import Announcing
 from mesh.protocol.events import MessageReceived
 from mesh.protocol.failover.detector import Detector, Health
-from mesh.protocol.messages import ProbeRequest
+from mesh.protocol.messages import ProbeReport, ProbeRequest
 from mesh.protocol.node.dispatch import Dispatch
 from mesh.protocol.outbox import pack
 from mesh.protocol.replication.quorum_contact import QuorumContact
@@ -240,3 +240,15 @@ def test_nodes_that_return_one_by_one_accuse_the_rest_only_when_no_more_come() -
         world.run(world.now + (4 * SECOND if victim in returning[-3:] else SECOND // 10))
     assert received(live, "accuse") == 0
     assert within(world, 30, lambda: {health(world, live[0], victim) for victim in dead} == {Health.FAILED})
+
+
+def test_false_reports_of_one_member_do_not_prevent_a_failover() -> None:
+    world, hosts = at_rest(backups=("s3",))
+    queen, liar, backup = world.hosts["s3"], world.hosts["s5"], next(host for host in hosts if host.home.term == 0)
+    world.crashed(queen, "power cut", Left.POWER_CUT)
+    report = pack(MessageType.PROBE_REPORT, ProbeReport(swarm=queen.home.swarm))
+    for _ in range(40):
+        for host in (one for one in hosts if one not in (queen, liar)):
+            host.process.feed(MessageReceived(peer=liar.peer, channel=Channel.PRIORITY, message=report))
+        world.run(world.now + SECOND // 2)
+    assert context(backup).signing

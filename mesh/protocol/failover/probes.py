@@ -27,7 +27,7 @@ from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.messages import ProbeReport, ProbeRequest
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
-from wire.ids import SwarmId
+from wire.ids import PeerId, SwarmId
 from wire.time import Instant
 from wire.types import Channel, MessageType
 
@@ -44,6 +44,7 @@ class Probes(Service):
         self._context = context
         self._silent_since: dict[SwarmId, Instant] = {}
         self._asked_at: dict[SwarmId, Instant] = {}  # when others were asked to probe it
+        self._asked: dict[SwarmId, dict[PeerId, Instant]] = {}  # the same, for each peer that was asked
         self._askers: dict[SwarmId, dict[SwarmId, None]] = {}  # by target: the peers that wait for its answer
         self._last_heard: dict[SwarmId, Instant] = {}  # when each neighbour was last heard; used if its link is down
         self._next: Instant = context.started
@@ -55,7 +56,7 @@ class Probes(Service):
             MessageType.PROBE_REQUEST: Inbound(
                 ProbeRequest, lambda link, body, now, out: self.on_request(link, body, now)
             ),
-            MessageType.PROBE_REPORT: Inbound(ProbeReport, lambda link, body, now, out: self.on_report(body)),
+            MessageType.PROBE_REPORT: Inbound(ProbeReport, lambda link, body, now, out: self.on_report(link, body)),
         }
 
     def notices(self) -> Mapping[type, OnNotice]:
@@ -128,6 +129,7 @@ class Probes(Service):
         for swarm in () if self.linking or self._context.backup() is not None else silent:
             self._ask_others(swarm, now, out, many=many)
         self._asked_at = {swarm: at for swarm, at in self._asked_at.items() if swarm in self._silent_since}
+        self._asked = {swarm: peers for swarm, peers in self._asked.items() if swarm in self._silent_since}
         period = self._context.config.profile.probe
         lately = now - 2 * self.patience
         urgent = not many and any(lately <= since <= now for since in self._silent_since.values())
@@ -175,6 +177,7 @@ class Probes(Service):
         self._asked_at[swarm] = now
         able = [link for link in self._context.links.members() if link.swarm != swarm and link.ping_sent is None]
         for link in self._context.rng.sample(able, 1 if many else config.indirect_probes):
+            self._asked.setdefault(swarm, {})[link.peer] = now
             out.send(link.peer, Channel.PRIORITY, MessageType.PROBE_REQUEST, ProbeRequest(swarm=swarm))
 
     def _ration(self) -> int:
@@ -203,12 +206,12 @@ class Probes(Service):
             if other is not None:
                 out.send(other.peer, Channel.PRIORITY, MessageType.PROBE_REPORT, report)
 
-    def on_report(self, report: ProbeReport) -> None:
+    def on_report(self, sender: Link, report: ProbeReport) -> None:
         """Handle a successful indirect probe. The member's silence restarts at the time of our request, or at its
-        next turn if probes are rationed.
+        next turn if probes are rationed. Only a request to `sender` counts, or one liar could hide every failure.
         """
         swarm = SwarmId(report.swarm)
-        since, asked = self._silent_since.get(swarm), self._asked_at.get(swarm)
+        since, asked = self._silent_since.get(swarm), self._asked.get(swarm, {}).get(sender.peer)
         if since is not None and asked is not None:
             self._silent_since[swarm] = max(since, asked + self._ration())
             if link := self._context.links.of_swarm(swarm):
