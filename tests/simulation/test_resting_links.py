@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from chaos.actions import Cut, Lag, Left, Task
+from chaos.actions import Clog, Cut, Lag, Left, Link, Task
 from chaos.faults import perform
 from chaos.host import Host
 from chaos.scenario import Scenario
@@ -252,3 +252,25 @@ def test_false_reports_of_one_member_do_not_prevent_a_failover() -> None:
             host.process.feed(MessageReceived(peer=liar.peer, channel=Channel.PRIORITY, message=report))
         world.run(world.now + SECOND // 2)
     assert context(backup).signing
+
+
+def test_a_queen_with_a_backup_writes_while_answers_take_less_than_half_of_her_fence() -> None:
+    world, hosts = at_rest(11, backups=("s3",))
+    queen, names = world.hosts["s3"], tuple(host.name for host in hosts)
+    perform(world, Link(at_ms=0, sources=names, targets=names, for_ms=100_000, delay_ms=1_100))
+    world.run(world.now + 15 * SECOND)
+    contact = queen.process.node.services.find(QuorumContact)
+    assert context(queen).links.slow
+    assert not within(world, 20, lambda: contact.closed(now(world, queen)))
+
+
+def test_links_that_never_rest_stay_in_reach_while_the_timeout_is_long(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(handshake, "FEATURES", ())
+    world, hosts = at_rest(11)
+    names = tuple(host.name for host in hosts)
+    perform(world, Clog(at_ms=0, sources=names, targets=names, for_ms=4_000))
+    world.run(world.now + 7 * SECOND)
+    assert all(context(host).links.slow for host in hosts)
+    for _ in range(40):
+        world.run(world.now + SECOND // 2)
+        assert {common_reach(context(host), now(world, host)).weight for host in hosts} == {11}

@@ -52,7 +52,6 @@ class Watchlist(Service):
         self._context = context
         self._ring: list[PeerId] = []  # empty in a small federation
         self._round: list[PeerId] = []  # still to be swept
-        self._fenced = False
         self._alarm_cost = ALARM_PERIODS * context.config.profile.probe
         self._alarms = RateLimit(burst=(ALARMS - 1) * self._alarm_cost, rate=SECOND)
 
@@ -71,7 +70,7 @@ class Watchlist(Service):
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         context = self._context
         mine = context.chain.member(context.me.swarm)
-        self._fenced = mine is not None and bool(mine.backups) and context.backup() is None
+        context.links.fenced = mine is not None and bool(mine.backups) and context.backup() is None
         self._arrange(now)
 
     def _arrange(self, now: Instant) -> None:
@@ -94,15 +93,15 @@ class Watchlist(Service):
             return True
         if now < link.watched_until or link.swarm == context.me.swarm:
             return True
-        if context.links.slow and not self._fenced:
+        if context.links.slow and not context.links.fenced:
             return False  # other links are not probed while answers are slow
         if _clock_in_doubt(link):
             return True
-        if link.swarm is None or not (self._fenced or link.quorate is False):
+        if link.swarm is None or not (context.links.fenced or link.quorate is False):
             return False
         # A queen with backups needs fresh pongs from the voters. A voter that reported no quorum may have one by now.
         votes = link.queen and context.chain.validators().position(link.swarm) is not None
-        return votes and (self._fenced or quorate(context, now))
+        return votes and (context.links.fenced or quorate(context, now))
 
     def _probed(self, probed: Probed, now: Instant, out: Outbox) -> None:
         if probed.pong and len(self._ring) > 2:

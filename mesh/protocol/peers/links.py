@@ -140,8 +140,9 @@ class Links:
         self._numbers = 0
         self._round_trips: dict[PeerId, int] = {}  # by peer, ordered from the oldest measurement to the newest
         self.wanted = 0  # the number of links that this node should have
+        self.fenced = False  # this node is a queen with backups, and needs fresh pongs to write
         self._adapted: Instant = 0
-        self._most = 0  # the highest number of established links since many were lost
+        self._most = 0  # the highest number of linked queens since many were lost
         self._grew: Instant = 0  # when `_most` last rose
         self.timeout: int = config.profile.probe  # after which a ping counts as missed
 
@@ -162,9 +163,9 @@ class Links:
         self._waiting.pop(peer, None)
         if link is not None:
             self._established.pop(peer, None)
-            self._most = min(self._most, self.established + _FEW_LOST)
             self._unplan(link)
             self._forget_queen(link)
+            self._most = min(self._most, len(self._queens) + _FEW_LOST)
             self._set_timer()
         return link
 
@@ -200,8 +201,8 @@ class Links:
             return
         if link.established:
             self._established[peer] = self._waiting.pop(peer)
-            if self.established > self._most:
-                self._most, self._grew = self.established, link.last_heard
+            if len(self._queens) > self._most:
+                self._most, self._grew = len(self._queens), link.last_heard
             self._plan(link)
         else:  # no longer a member: the link will close
             self._unplan(link)
@@ -259,7 +260,8 @@ class Links:
     def linking(self, now: Instant) -> bool:
         """Return True if the number of links is still rising, as after a start or a partition.
 
-        A few peers that come and go cannot keep this true, because only a new high counts.
+        A few peers that come and go cannot keep this true, because only a new high counts. Backups do not count,
+        or one member would have enough links to do so.
         """
         return now < self._grew + _LINKING * self.timeout
 
@@ -310,14 +312,16 @@ class Links:
 
     def ping_period(self) -> int:
         """Microseconds between two pings over one link: the profile's, or more if links are many or slow."""
-        probed = len(self._established) - len(self._resting)
-        return max(self._config.profile.period_of(probed), self.timeout // _PINGS_PER_TIMEOUT)
+        return max(self._usual_period(), 0 if self.fenced else self.timeout // _PINGS_PER_TIMEOUT)
+
+    def _usual_period(self) -> int:
+        """Return the ping period of a node that is not slow. The fence and the contact window are sized for it."""
+        return self._config.profile.period_of(len(self._established) - len(self._resting))
 
     def pinged(self, link: Link, now: Instant) -> None:
         """Record the peer's ping, and postpone our next one, unless we still await a pong."""
         if link.ping_sent is None and not link.resting:
-            period = self.ping_period()
-            turn = min(now + period, link.last_ping + _LONGEST_TURN * period)
+            turn = min(now + self.ping_period(), link.last_ping + _LONGEST_TURN * self._usual_period())
             link.next_ping = max(link.next_ping, turn)
             self._set_timer()
 

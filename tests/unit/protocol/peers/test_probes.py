@@ -236,3 +236,15 @@ def test_pings_due_about_the_same_time_leave_together() -> None:
     assert links.due_pings(0) == ([first, second], [])
     assert links.next_deadline() == PERIOD // 2
     assert links.due_pings(PERIOD // 2) == ([third], [])
+
+
+def test_a_member_whose_backups_come_and_go_does_not_keep_a_node_linking() -> None:
+    links = Links(CONFIG)
+    for now in (0, 60 * SECOND):
+        for number in range(9):  # a queen and eight backups
+            link = links.up(PeerId(str(number)), "", True, now)
+            links.belongs(link, SwarmId(bytes(16)), queen=number == 0)
+            links.heard(link, HELLO)
+        assert links.linking(now) == (now == 0)
+        for link in links.all():
+            links.down(link.peer)
