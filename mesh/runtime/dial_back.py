@@ -26,7 +26,7 @@ from libp2p.peer.id import ID
 from mesh.protocol.peers.reach import Reach, reach_of
 from mesh.runtime.reader import reset
 from mesh.runtime.tokens import Tokens
-from mesh.runtime.words import hear, say
+from mesh.runtime.words import begin, hear, say
 from wire.ids import PeerId
 
 DIAL_BACK = TProtocol("/zenmesh/dial-back/1")
@@ -65,9 +65,7 @@ class DialBack:
         return [rows[peer] for peer in farthest if peer in rows]
 
     async def _ask(self, peer: PeerId, ports: list[int]) -> tuple[str, list[int]]:
-        with trio.CancelScope(shield=True):  # a write that is cancelled leaves half a frame on the link
-            stream = await self._host.new_stream(ID.from_base58(peer), [DIAL_BACK])
-            await say(stream, " ".join(map(str, ports)))
+        stream = await begin(self._host, peer, DIAL_BACK, " ".join(map(str, ports)))
         try:
             with trio.fail_after(ANSWER_S):
                 seen, reached = await hear(stream), _ports(await hear(stream))

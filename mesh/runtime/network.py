@@ -379,7 +379,8 @@ class Libp2pNetwork:
         """Dial the direct addresses in order until one connects. After a head start, also dial through carriers."""
         direct = [address for address in addresses if carrier_of(address) is None]
         relayed = [address for address in addresses if address not in direct]
-        self._nursery.start_soon(self._dials.run, functools.partial(self._try, peer, direct, STAGGER_S))
+        if direct:
+            self._nursery.start_soon(self._dials.run, peer, functools.partial(self._try, peer, direct, STAGGER_S))
         if relayed and peer not in self._asking:
             wait = HEAD_START_S if direct and addresses[0] == direct[0] else 0.0
             self._asking[peer] = None
@@ -387,7 +388,7 @@ class Libp2pNetwork:
 
     async def _ask(self, peer: PeerId, relayed: list[str], wait: float) -> None:
         await trio.sleep(wait + YIELD_S * (self.peer_id > peer))  # so that both ends do not dial at once
-        await self._dials.run(functools.partial(self._try, peer, relayed, math.inf))
+        await self._dials.run((peer, "carried"), functools.partial(self._try, peer, relayed, math.inf))
         del self._asking[peer]
 
     async def _try(self, peer: PeerId, addresses: list[str], pause: float, timeout_s: float) -> bool:

@@ -29,7 +29,7 @@ from mesh.protocol.peers.relaying import MAX_PIPES, RelayedLinks, through
 from mesh.runtime.hardening.yamux import MAX_DATA
 from mesh.runtime.reader import reset
 from mesh.runtime.tokens import Tokens
-from mesh.runtime.words import hear, say
+from mesh.runtime.words import begin, hear, say
 from wire.ids import PeerId
 from wire.types import MIB
 
@@ -92,9 +92,7 @@ class Relay:
         """Open a stream to `peer`, and request a pipe to `target` on it. Raises ConnectionError."""
         stream = None
         try:
-            with trio.CancelScope(shield=True):
-                stream = await self._host.new_stream(ID.from_base58(peer), [RELAY])
-                await say(stream, target)
+            stream = await begin(self._host, peer, RELAY, target)
             with trio.fail_after(ANSWER_S):
                 refusal = await hear(stream)
         except BaseException as error:

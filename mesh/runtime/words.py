@@ -4,9 +4,27 @@ from __future__ import annotations
 
 from typing import Any
 
+import trio
+from libp2p.custom_types import TProtocol
+from libp2p.peer.id import ID
+
+from wire.ids import PeerId
 from wire.text import clean
 
 MAX_WORD = 255
+OPEN_S = 10.0  # less than a lane waits for its stream, because the asker can turn to another peer
+
+
+async def begin(host: Any, peer: PeerId, protocol: TProtocol, text: str) -> Any:
+    """Open a stream to `peer`, write `text`, and return the stream. Raises TooSlowError, and the library's errors.
+
+    The caller cannot cancel it: a write that is cancelled leaves half a frame on the link.
+    """
+    with trio.CancelScope(shield=True):
+        with trio.fail_after(OPEN_S):
+            stream = await host.new_stream(ID.from_base58(peer), [protocol])
+        await say(stream, text)
+    return stream
 
 
 async def say(stream: Any, text: str) -> None:

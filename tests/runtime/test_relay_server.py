@@ -6,6 +6,7 @@ import contextlib
 import os
 import socket
 import time
+from collections import Counter
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from types import SimpleNamespace
@@ -14,6 +15,7 @@ from typing import Any
 import pytest
 import trio
 from libp2p.peer.id import ID
+from trio.testing import MockClock
 
 from mesh.protocol.events import DialFailed, Notice, PeerUp
 from mesh.protocol.peers.relay_address import RelayAddress
@@ -219,3 +221,13 @@ async def test_dials_back_are_rationed(monkeypatch: pytest.MonkeyPatch) -> None:
     async with running() as (_, address), open_station(200) as asker:
         await use(asker, address)
         assert [len(await asker.network.check_reach()) for _ in range(3)] == [1, 1, 0]
+
+
+async def test_a_helper_that_accepts_no_stream_is_given_up_soon(autojump_clock: MockClock) -> None:
+    async def new_stream(*_: object) -> None:
+        await trio.sleep(60)
+
+    host = SimpleNamespace(set_stream_handler=lambda *_: None, new_stream=new_stream)
+    helpers, began = dict.fromkeys(peers(9), LOOPBACK[0]), trio.current_time()
+    assert await dial_back.DialBack(host, lambda _: True, Counter()).ask(helpers, [9]) == []
+    assert trio.current_time() - began == pytest.approx(10)

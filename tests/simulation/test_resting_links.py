@@ -254,10 +254,10 @@ def test_false_reports_of_one_member_do_not_prevent_a_failover() -> None:
     assert context(backup).signing
 
 
-def test_a_queen_with_a_backup_writes_while_answers_take_less_than_half_of_her_fence() -> None:
-    world, hosts = at_rest(11, backups=("s3",))
+def test_a_queen_with_a_backup_writes_though_answers_take_almost_two_seconds() -> None:
+    world, hosts = at_rest(20, backups=("s3",))
     queen, names = world.hosts["s3"], tuple(host.name for host in hosts)
-    perform(world, Link(at_ms=0, sources=names, targets=names, for_ms=100_000, delay_ms=1_100))
+    perform(world, Link(at_ms=0, sources=names, targets=names, for_ms=100_000, delay_ms=900))
     world.run(world.now + 15 * SECOND)
     contact = queen.process.node.services.find(QuorumContact)
     assert context(queen).links.slow

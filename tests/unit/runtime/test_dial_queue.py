@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 import trio
 from trio.testing import MockClock
@@ -21,8 +23,8 @@ async def starts(dials: int, *, links: int = 0, connects: bool = True) -> list[f
         return connects
 
     async with trio.open_nursery() as nursery:
-        for _ in range(dials):
-            nursery.start_soon(queue.run, dial)
+        for target in range(dials):
+            nursery.start_soon(queue.run, target, dial)
     return times
 
 
@@ -34,5 +36,21 @@ async def test_a_handshake_keeps_its_slot_for_twice_its_time(autojump_clock: Moc
     assert await starts(3 * AT_ONCE, links=FEW) == pytest.approx([0, 0, 6, 6, 12, 12])
 
 
-async def test_a_silent_address_keeps_its_slot_for_half_a_second(autojump_clock: MockClock) -> None:
-    assert await starts(3 * AT_ONCE, links=FEW, connects=False) == pytest.approx([0, 0, 0.5, 0.5, 1, 1])
+async def test_a_silent_address_keeps_its_slot_for_a_tenth_of_a_second(autojump_clock: MockClock) -> None:
+    assert await starts(3 * AT_ONCE, links=FEW, connects=False) == pytest.approx([0, 0, 0.1, 0.1, 0.2, 0.2])
+
+
+async def test_only_the_newest_of_the_waiting_dials_of_one_peer_runs(autojump_clock: MockClock) -> None:
+    queue, ran = DialQueue(lambda: FEW), []
+
+    async def stalls(number: int, timeout_s: float) -> bool:
+        ran.append(number)
+        keep_slot()
+        await trio.sleep(timeout_s)
+        return False
+
+    async with trio.open_nursery() as nursery:
+        for number in range(20):
+            nursery.start_soon(queue.run, "flaps", partial(stalls, number))
+            await trio.sleep(0.25)
+    assert ran == [*range(AT_ONCE), 19]
