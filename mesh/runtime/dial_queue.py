@@ -2,7 +2,7 @@
 
 A handshake costs as much as a hundred messages. When many nodes start together on busy machines, all their handshakes
 would time out half done, and begin again. With only a few in progress, each one finishes, however slow the machines
-are. A dial that gets no connection costs nothing, so it keeps its slot only for a moment: most addresses of
+are. A dial that gets no answer costs nothing, so it keeps its slot only for a moment: most addresses of
 members behind firewalls are silent, and the dials through carriers wait behind them.
 """
 
@@ -10,23 +10,41 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable
 from contextvars import ContextVar
+from dataclasses import dataclass
 
 import trio
 
 FEW = 16  # links and dials together; up to this many, no dial waits
 AT_ONCE = 2
-# A dial without a connection gives its slot back after these steps. They take longer while the node gets little CPU.
-CONNECT_STEPS, STEP_S = 50, 0.002
+# A dial gives its slot back after so many steps without a connection, or without the peer's first byte. The steps
+# take longer while the node gets little CPU.
+STEPS, CONNECT_STEP_S, ANSWER_STEP_S = 50, 0.002, 0.01
 DIAL_S, CROWDED_DIAL_S = 5.0, 10.0  # for one address. The library gives an inbound handshake 10 s
 
 Dial = Callable[[float], Awaitable[bool]]
-_connected: ContextVar[trio.Event | None] = ContextVar("connected", default=None)
+
+
+@dataclass(slots=True)
+class _Progress:
+    connected: bool = False
+    answered: bool = False
+
+
+_progress: ContextVar[_Progress | None] = ContextVar("progress", default=None)
+
+
+def await_answer() -> None:
+    """Let the current dial wait a little longer in its slot, because it has a connection."""
+    if (progress := _progress.get()) is not None:
+        progress.connected = True
 
 
 def keep_slot() -> None:
-    """Let the current dial keep its slot, because it has a connection and begins its handshake."""
-    if (connected := _connected.get()) is not None:
-        connected.set()
+    """Let the current dial keep its slot, because the peer has begun the handshake. A connection alone proves
+    nothing: proxies and frozen nodes accept it too.
+    """
+    if (progress := _progress.get()) is not None:
+        progress.answered = True
 
 
 class DialQueue:
@@ -54,23 +72,30 @@ class DialQueue:
         queued, self._waiting[target] = target in self._waiting, dial
         if queued:
             return
-        connected, ended, linked = trio.Event(), trio.Event(), False
+        progress, ended, linked = _Progress(), trio.Event(), False
 
         async def run() -> None:
             nonlocal linked
-            _connected.set(connected)
+            _progress.set(progress)
             linked = await self._waiting.pop(target)(CROWDED_DIAL_S)
             ended.set()
 
         async with trio.open_nursery() as nursery, self._slots:
             began = trio.current_time()
             nursery.start_soon(run)
-            for _ in range(CONNECT_STEPS):
-                if ended.is_set() or connected.is_set():
-                    break
-                with trio.move_on_after(STEP_S):
-                    await ended.wait()
-            if connected.is_set():
+            await _briefly(lambda: progress.connected, ended, CONNECT_STEP_S)
+            if progress.connected:
+                await _briefly(lambda: progress.answered, ended, ANSWER_STEP_S)
+            if progress.answered:
                 await ended.wait()
             if linked:  # to open the link's streams takes as long again
                 await trio.sleep(trio.current_time() - began)
+
+
+async def _briefly(holds: Callable[[], bool], ended: trio.Event, step_s: float) -> None:
+    """Wait at most `STEPS` steps until the condition holds, or the dial has ended."""
+    for _ in range(STEPS):
+        if holds() or ended.is_set():
+            return
+        with trio.move_on_after(step_s):
+            await ended.wait()

@@ -25,7 +25,7 @@ from libp2p.network.connection.raw_connection import RawConnection
 from libp2p.transport.tcp import tcp
 from libp2p.transport.tcp.tcp import TCP
 
-from mesh.runtime.dial_queue import keep_slot
+from mesh.runtime.dial_queue import await_answer, keep_slot
 from mesh.runtime.dialling import own_turn
 from mesh.runtime.hardening.locks import EagerLock
 from mesh.runtime.interfaces import is_gone
@@ -70,6 +70,7 @@ class _Stream(TrioTCPStream):
         if n != 0 and not self._ahead and self.allowance > 0:
             self._ahead = memoryview(await super().read(int(min(READ_AHEAD, self.allowance))))
             self.allowance -= len(self._ahead)
+            keep_slot()
         taken, self._ahead = bytes(self._ahead[:n]), self._ahead[n:]
         return taken
 
@@ -140,7 +141,7 @@ class MeshTCP(TCP):
             raw: Any = await super()._dial_resolved(maddr, source)
             plain = raw.stream.stream
         stream = self._keep(_Stream(plain))
-        keep_slot()
+        await_answer()
         try:
             await own_turn()
         except trio.Cancelled:

@@ -8,19 +8,21 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from mesh.runtime.dial_queue import AT_ONCE, FEW, DialQueue, keep_slot
+from mesh.runtime.dial_queue import AT_ONCE, FEW, DialQueue, await_answer, keep_slot
 
 
-async def starts(dials: int, *, links: int = 0, connects: bool = True) -> list[float]:
+async def starts(dials: int, *, links: int = 0, connects: bool = True, answers: bool = True) -> list[float]:
     """Return the start times of dials that take 3 s each."""
     queue, times, began = DialQueue(lambda: links), [], trio.current_time()
 
     async def dial(timeout_s: float) -> bool:
         times.append(trio.current_time() - began)
         if connects:
+            await_answer()
+        if answers:
             keep_slot()
         await trio.sleep(3)
-        return connects
+        return answers
 
     async with trio.open_nursery() as nursery:
         for target in range(dials):
@@ -37,7 +39,13 @@ async def test_a_handshake_keeps_its_slot_for_twice_its_time(autojump_clock: Moc
 
 
 async def test_a_silent_address_keeps_its_slot_for_a_tenth_of_a_second(autojump_clock: MockClock) -> None:
-    assert await starts(3 * AT_ONCE, links=FEW, connects=False) == pytest.approx([0, 0, 0.1, 0.1, 0.2, 0.2])
+    assert await starts(3 * AT_ONCE, links=FEW, connects=False, answers=False) == pytest.approx(
+        [0, 0, 0.1, 0.1, 0.2, 0.2]
+    )
+
+
+async def test_a_silent_connection_keeps_its_slot_for_half_a_second(autojump_clock: MockClock) -> None:
+    assert await starts(3 * AT_ONCE, links=FEW, answers=False) == pytest.approx([0, 0, 0.5, 0.5, 1, 1], abs=0.01)
 
 
 async def test_only_the_newest_of_the_waiting_dials_of_one_peer_runs(autojump_clock: MockClock) -> None:
