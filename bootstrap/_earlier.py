@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol, cast
 
+import trio
+
 from mesh.protocol.commands import MAX_BLOCK_DIGITS, Operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.versions import old_rules
@@ -30,6 +32,7 @@ if TYPE_CHECKING:
 VOTES_FILE, BALLOTS_FILE, INCARNATION_FILE = ReplicaDriver.name, Voting.name, Detector.name
 WALL_CLOCK_PERIOD_S = ADDRESS_POLL_S = 1.0
 RING = 2
+WAKE_UPS = 16
 MAX_LONG_TEXT = {"block": MAX_BLOCK_DIGITS}
 
 
@@ -100,3 +103,8 @@ def warnings(context: Context) -> list[str]:
     chain, now = context.chain, context.started
     rules = [old_rules(context)] if chain.governed and not chain.standing.bounds_invitations else []
     return [*rules, *Handshake(context).warnings(now), *Clock(context).warnings(now)]
+
+
+async def pause_between_dials() -> None:
+    """Sleep for 5 ms. New code paces its dials with `mesh.runtime.dial_queue`."""
+    await trio.sleep(0.005)

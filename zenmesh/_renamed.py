@@ -431,8 +431,13 @@ NAMES = {
         "SAVE_WITHIN": "mesh.protocol.work.borrower.store.SAVE_WITHIN",
         "YEAR_S": "mesh.protocol.work.borrower.task.YEAR_S",
     },
+    "mesh.runtime.dialling": {name: f"bootstrap._earlier.{name}" for name in ("WAKE_UPS", "pause_between_dials")},
+    "mesh.runtime.lanes": {"OPEN_S": "mesh.runtime.host.OPEN_S"},
     "mesh.runtime.loop": {"WALL_CLOCK_PERIOD_S": "bootstrap._earlier.WALL_CLOCK_PERIOD_S"},
-    "mesh.runtime.network": {"ADDRESS_POLL_S": "bootstrap._earlier.ADDRESS_POLL_S"},
+    "mesh.runtime.network": {
+        "ADDRESS_POLL_S": "bootstrap._earlier.ADDRESS_POLL_S",
+        "DIAL_S": "mesh.runtime.dial_queue.DIAL_S",
+    },
     "wire.errors": {"Overtaken": "Stale"},
     "zenmesh.files.applying": {"place_of": "zenmesh.files.conversation.place_of"},
 }

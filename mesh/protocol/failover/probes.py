@@ -56,7 +56,7 @@ class Probes(Service):
             MessageType.PROBE_REQUEST: Inbound(
                 ProbeRequest, lambda link, body, now, out: self.on_request(link, body, now)
             ),
-            MessageType.PROBE_REPORT: Inbound(ProbeReport, lambda link, body, now, out: self.on_report(link, body)),
+            MessageType.PROBE_REPORT: Inbound(ProbeReport, lambda link, body, now, out: self.on_report(body, link)),
         }
 
     def notices(self) -> Mapping[type, OnNotice]:
@@ -206,12 +206,13 @@ class Probes(Service):
             if other is not None:
                 out.send(other.peer, Channel.PRIORITY, MessageType.PROBE_REPORT, report)
 
-    def on_report(self, sender: Link, report: ProbeReport) -> None:
+    def on_report(self, report: ProbeReport, sender: Link | None = None) -> None:
         """Handle a successful indirect probe. The member's silence restarts at the time of our request, or at its
         next turn if probes are rationed. Only a request to `sender` counts, or one liar could hide every failure.
         """
         swarm = SwarmId(report.swarm)
-        since, asked = self._silent_since.get(swarm), self._asked.get(swarm, {}).get(sender.peer)
+        since = self._silent_since.get(swarm)
+        asked = self._asked_at.get(swarm) if sender is None else self._asked.get(swarm, {}).get(sender.peer)
         if since is not None and asked is not None:
             self._silent_since[swarm] = max(since, asked + self._ration())
             if link := self._context.links.of_swarm(swarm):

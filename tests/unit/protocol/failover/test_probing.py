@@ -96,7 +96,7 @@ class Post:
     def report(self, name: str) -> None:
         """Let every other member report that `name` has answered."""
         for link in self.context.links.members():
-            self.probes.on_report(link, ProbeReport(swarm=self.swarm(name)))
+            self.probes.on_report(ProbeReport(swarm=self.swarm(name)), link)
 
     def request(self, asker: Link, name: str) -> bool:
         """Deliver a probe request. Return whether its target is pinged next."""
