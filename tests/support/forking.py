@@ -53,7 +53,8 @@ class _Here:
 
 def _for_python(environment: Mapping[str, str]) -> dict[str, str]:
     """Return the environment variables that Python reads at its start, or that our stub modules read at import."""
-    return {name: value for name, value in environment.items() if name.startswith(("PYTHON", "ZENMESH_NO_"))}
+    names = environment.keys() - {"PYTHONDONTWRITEBYTECODE"}  # conftest.py removes it, after it has imported us
+    return {name: environment[name] for name in names if name.startswith(("PYTHON", "ZENMESH_NO_"))}
 
 
 _SETTINGS = _for_python(os.environ)  # the fork server gets these, even if a test changes them before it starts
