@@ -15,7 +15,7 @@ from typing import Concatenate, ParamSpec, TypeVar, cast
 from wire.types import KIB
 
 SMALL = 4 * KIB  # the largest input that is cached, in bytes
-KEPT = 512  # cached results per function
+KEPT = 256  # cached results per function
 
 T = TypeVar("T")
 P = ParamSpec("P")

@@ -34,9 +34,11 @@ STUBBED: Mapping[str, str] = {
     "Crypto": "RSA keys, and the ciphers of secio and of private networks",
     "aioquic": "QUIC and WebTransport; brings pyOpenSSL and service_identity",
     "coincurve": "secp256k1 keys",
+    "cryptography.x509": "certificates from ACME servers",
     "dns": "names in addresses: resolved before libp2p sees them",
     "fastecdsa": "ECDSA keys, key exchange of secio",
     "httpx": "certificates from ACME servers",
+    "importlib.metadata": "the version of libp2p, for Identify; brings email and zipfile",
     "libp2p.kad_dht": "the distributed hash table; brings Bitswap and IPNS",
     "libp2p.peer.persistent": "persistent peer stores",
     "libp2p.relay": "circuit relays of libp2p",
@@ -44,6 +46,7 @@ STUBBED: Mapping[str, str] = {
     "libp2p.transport.quic": "QUIC; brings X.509",
     "libp2p.transport.websocket": "the WebSocket transport",
     "miniupnpc": "UPnP port mapping",
+    "mmh3": "MurmurHash in multihashes; brings the C++ library",
     "prometheus_client": "metrics of libp2p",
     "psutil": "memory limits and health checks of the resource manager; wildcard listen addresses",
     "requests": "certificates from ACME servers, observability",
@@ -53,7 +56,7 @@ STUBBED: Mapping[str, str] = {
 }
 
 # Stubs that may be instantiated: libp2p creates them on import or for every host, but never uses them.
-INERT = frozenset({"dns.asyncresolver.Resolver", "dns.resolver.Resolver"})
+INERT = frozenset({"dns.asyncresolver.Resolver", "dns.resolver.Resolver", "importlib.metadata.version"})
 
 
 def _stubbed_package(name: str) -> str:
