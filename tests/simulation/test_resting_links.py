@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -229,7 +230,7 @@ def test_announcements_of_a_large_full_mesh_use_no_gossip(monkeypatch: pytest.Mo
     assert {len(host.process.node.services.find(Announcing).announcements) for host in hosts} == {13}
 
 
-def test_nodes_that_return_one_by_one_accuse_the_rest_only_when_no_more_come() -> None:
+def test_nodes_that_return_one_by_one_accuse_eight_of_the_rest_only_when_no_more_come() -> None:
     world, hosts = at_rest(24)
     dead, returning, live = hosts[:9], hosts[9:21], hosts[21:]
     for victim in (*dead, *returning):
@@ -239,7 +240,8 @@ def test_nodes_that_return_one_by_one_accuse_the_rest_only_when_no_more_come() -
         world.start(victim)
         world.run(world.now + (4 * SECOND if victim in returning[-3:] else SECOND // 10))
     assert received(live, "accuse") == 0
-    assert within(world, 30, lambda: {health(world, live[0], victim) for victim in dead} == {Health.FAILED})
+    first_eight = Counter({Health.FAILED: 8, Health.SUSPECTED: 1})
+    assert within(world, 30, lambda: Counter(health(world, live[0], victim) for victim in dead) == first_eight)
 
 
 def test_false_reports_of_one_member_do_not_prevent_a_failover() -> None:

@@ -58,6 +58,7 @@ from wire.time import Instant
 from wire.types import Channel, ContentType, MessageType
 
 TIMER = "detector"
+MOST_ACCUSED = 8  # silent voters without a backup; each costs every node the signatures of half of the voters
 MOST_PURSUED = 2  # failed voters without a backup
 MOST_FORGOTTEN = 1 << 20  # the most refutations that a damaged disk may have lost; limits forged incarnations
 
@@ -199,7 +200,7 @@ class Detector(Service):
         silent = frozenset(self._probes.silent(now))
         if not silent and not self._cases:
             return
-        not_pursued = self._not_pursued()
+        not_pursued = self._not_pursued() | self._waiting(silent)
         mine = self._context.me.swarm
         heard = voters.weight(swarm for swarm in others if swarm not in silent and swarm != mine)
         with_mine = heard + voters.weight([mine])
@@ -221,6 +222,11 @@ class Detector(Service):
             return frozenset()
         failed = (self._context.chain.member(swarm) for swarm, case in self._cases.items() if case.failed_at)
         return frozenset(sorted(member.swarm for member in failed if member and not member.backups)[MOST_PURSUED:])
+
+    def _waiting(self, silent: frozenset[SwarmId]) -> frozenset[SwarmId]:
+        """Return the silent voters that are not accused until others are suspended. All nodes sort by swarm id."""
+        members = map(self._context.chain.member, silent)
+        return frozenset(sorted(member.swarm for member in members if member and not member.backups)[MOST_ACCUSED:])
 
     def _in_touch(self, swarm: SwarmId, now: Instant) -> bool:
         """Return True if this node has heard enough peers, for long enough, to confirm the failure of `swarm`."""
