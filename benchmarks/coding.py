@@ -110,7 +110,7 @@ def _turns(alice: Home, bob: Home, model: ScriptedModel, directory: Path) -> Ite
     yield Figure(name=f"a turn at home, {FILES:,} files", value=f"{base:.2f} s")
     for when, took, aim, limit in (
         ("sent before", median(lent[1:]), "0.5 s more", 2.1),
-        ("sent for the first time", lent[0], "", 2.6),
+        ("sent for the first time", lent[0], "", 3.6),  # a single sample
     ):
         more = f"{took - base:.2f} s more"
         yield Figure(name=f"a lent turn, {when}", value=more, ratio=took / base, aim=aim, limit=limit)

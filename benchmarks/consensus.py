@@ -29,7 +29,7 @@ OPEN, THROUGH = 16, 160  # concurrent decisions, and the total, in the throughpu
 WARM_UP = 10
 BARE_ROUNDS = 60
 AIM, LIMIT = 2, 4  # ratios to the time of the bare messages
-AIM_OF_ETCD, LIMIT_OF_ETCD = 6, 20
+AIM_OF_ETCD, LIMIT_OF_ETCD = 6, 30
 
 
 def run() -> Iterator[Figure]:

@@ -8,12 +8,13 @@ the mean of the nodes that ran all the time, from the fault until all have settl
 
 from __future__ import annotations
 
+import math
 import os
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
-from benchmarks.report import Figure
+from benchmarks.report import Figure, over
 from chaos.actions import Cut
 from chaos.faults import perform
 from chaos.host import Host, Running
@@ -32,6 +33,7 @@ SIZES = tuple(map(int, os.environ.get("ZENMESH_BENCH_SIZES", "12,25").split(",")
 AWAY_S = 20
 REST_S = 10
 LIMIT_S = 300
+MOST_MESSAGES = {"a join": 25, "a restart": 130}  # these must not grow with the members
 COUNTED = ("handshakes", "signatures", "messages")
 
 
@@ -103,9 +105,9 @@ def _figures(size: int) -> Iterator[Figure]:
     yield Figure(name=f"{size} members, at rest", value=f"{size - 1} links, {rest:.1f} messages a second")
     for name, (counts, seconds) in faults.items():
         counts["messages"] -= rest * seconds
-        yield Figure(
-            name=f"{size} members, {name}", value=", ".join(f"{counts[what]:.0f} {what}" for what in COUNTED)
-        )
+        value = ", ".join(f"{counts[what]:.0f} {what}" for what in COUNTED)
+        broken = over(counts["messages"], MOST_MESSAGES.get(name, math.inf), "messages")
+        yield Figure(name=f"{size} members, {name}", value=value, broken=broken)
 
 
 def _join(hosts: Sequence[Host]) -> None:

@@ -2,8 +2,8 @@
 
     ZENMESH_LONG_RUN_S=3600 ZENMESH_LONG_RUN_ROUND_S=15 python -m benchmarks long_run
 
-A round starts every 5 s by default, or later if the last one is not over. Growth counts from before the first
-round, so it includes every cache that fills. Writes reuse their keys: the data that the nodes must hold stays the
+A round starts every 5 s by default, or later if the last one is not over. Growth counts from the end of the
+first third, when the caches are full. Writes reuse their keys: the data that the nodes must hold stays the
 same. A turn edits a repository in the closed sandbox, and asks a scripted model through the gateway.
 """
 
@@ -55,19 +55,19 @@ def run(duration_s: float = DURATION_S) -> Iterator[Figure]:
         mock.patch.dict(os.environ, XDG_STATE_HOME=f"{directory}/state"),
     ):
         load = _Load(_form(federation, model), make_repository(Path(directory, "repo"), FILES))
-        first = last = _resident(load.homes)
+        readings: list[list[int]] = []
         began = time.monotonic()
         for report in range(1, REPORTS + 1):
             while (start := time.monotonic()) < began + duration_s * report / REPORTS:
                 yield from load.round()
                 time.sleep(max(0, start + ROUND_S - time.monotonic()))
-            last = _resident(load.homes)
+            readings.append(_resident(load.homes))
             yield Figure(name=f"after {time.monotonic() - began:.0f} s", value=load.counts)
-            yield from _sizes(load.homes, last)
+            yield from _sizes(load.homes, readings[-1])
         load.homes[1].stop()  # a kill would leave its gateway and sandbox running
     if 10 * load.done["failures"] > load.done["rounds"]:
         yield Figure(name="rounds that failed", value=f"{load.done['failures']}", broken="OVER A TENTH")
-    for role, before, after in zip(ROLES, first, last, strict=True):
+    for role, before, after in zip(ROLES, readings[REPORTS // 3 - 1], readings[-1], strict=True):
         yield Figure(
             name=f"anonymous memory of {role}",
             value=f"{before / 1e6:.1f} to {after / 1e6:.1f} MB",

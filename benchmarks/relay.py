@@ -5,7 +5,6 @@ Two pairs of real nodes run on loopback. The nodes of one pair announce an addre
 
 from __future__ import annotations
 
-import contextlib
 import os
 import sys
 import tempfile
@@ -23,7 +22,7 @@ from mesh.protocol.peers.relay_io import UseRelays
 from mesh.protocol.peers.relaying import through
 from tests.support import small_acp_agent
 from tests.support.coding import repository, submit, typed, wait_idle
-from tests.support.endpoint import open_station
+from tests.support.endpoint import Endpoint, open_station
 from tests.support.processes import Federation, Home
 from tests.support.relay import NOWHERE, RelayProcess, relays_of, wait_carried
 from wire.types import MIB
@@ -103,10 +102,10 @@ def _timed(borrower: Home, prompt: str, *options: object) -> float:
 
 async def _idle(relay: RelayProcess) -> Figure:
     """Measure the relay's memory with `IDLE` nodes that are linked through it in a ring."""
-    async with contextlib.AsyncExitStack() as stack:
+    async with trio.open_nursery() as nursery:
         stations, way = [], through(relay.address.peer)
         for seed in range(IDLE):
-            stations.append(endpoint := await stack.enter_async_context(open_station(seed, trusts=())))
+            stations.append(endpoint := await nursery.start(_station, seed))
             endpoint.network.relays.use(UseRelays(relays=(relay.address,)))
             while not endpoint.network.relays.connected():  # noqa: ASYNC110  # it is a benchmark's set-up
                 await trio.sleep(0.01)
@@ -114,7 +113,14 @@ async def _idle(relay: RelayProcess) -> Figure:
             one.network.dial(other.peer, (way,))
             await one.until(PeerUp, peer=other.peer)
         counted = await trio.to_thread.run_sync(relay.metrics)
+        nursery.cancel_scope.cancel()  # all at once: each takes seconds to close
     assert counted["nodes"] == counted["links"] == IDLE, counted
     memory = counted["process_resident_memory_bytes"] / 1e6
     broken = over(memory, MAX_MB, "MB")
     return Figure(name=f"a relay with {IDLE} idle links", value=f"{memory:.0f} MB", aim="100 MB", broken=broken)
+
+
+async def _station(seed: int, task_status: trio.TaskStatus[Endpoint]) -> None:
+    async with open_station(seed, trusts=()) as endpoint:
+        task_status.started(endpoint)
+        await trio.sleep_forever()

@@ -26,7 +26,7 @@ ATTACKS = {"flood": True, "gossip-flood": True, "stranger-flood": False, "connec
 WRITES = 50
 PAUSE_S = 0.15
 POLL_S = 0.0005
-LIMIT, LIMIT_IN_QUIET = 4, 20  # times a write in quiet, and times a bare round trip
+LIMIT, LIMIT_IN_QUIET = 3, 12  # times a write in quiet, and times a bare round trip
 
 
 def _cores() -> tuple[set[int], set[int]]:
