@@ -16,9 +16,9 @@ import trio
 
 FEW = 16  # links and dials together; up to this many, no dial waits
 AT_ONCE = 2
-# A dial gives its slot back after so many steps without a connection, or without the peer's first byte. The steps
-# take longer while the node gets little CPU.
-STEPS, CONNECT_STEP_S, ANSWER_STEP_S = 50, 0.002, 0.01
+# A dial gives its slot back after so many steps without a connection, the peer's first byte, or the end of the
+# handshake. The steps take longer while the node gets little CPU, but not when a peer stalls.
+STEPS, CONNECT_STEP_S, ANSWER_STEP_S, HANDSHAKE_STEP_S = 50, 0.002, 0.01, 0.03
 DIAL_S, CROWDED_DIAL_S = 5.0, 10.0  # for one address. The library gives an inbound handshake 10 s
 
 Dial = Callable[[float], Awaitable[bool]]
@@ -87,7 +87,7 @@ class DialQueue:
             if progress.connected:
                 await _briefly(lambda: progress.answered, ended, ANSWER_STEP_S)
             if progress.answered:
-                await ended.wait()
+                await _briefly(lambda: False, ended, HANDSHAKE_STEP_S)
             if linked:  # to open the link's streams takes as long again
                 await trio.sleep(trio.current_time() - began)
 

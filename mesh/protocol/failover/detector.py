@@ -225,8 +225,8 @@ class Detector(Service):
 
     def _waiting(self, silent: frozenset[SwarmId]) -> frozenset[SwarmId]:
         """Return the silent voters that are not accused until others are suspended. All nodes sort by swarm id."""
-        members = map(self._context.chain.member, silent)
-        return frozenset(sorted(member.swarm for member in members if member and not member.backups)[MOST_ACCUSED:])
+        members = map(self._context.chain.member, sorted(silent))
+        return frozenset([member.swarm for member in members if member and not member.backups][MOST_ACCUSED:])
 
     def _in_touch(self, swarm: SwarmId, now: Instant) -> bool:
         """Return True if this node has heard enough peers, for long enough, to confirm the failure of `swarm`."""
