@@ -25,6 +25,7 @@ from libp2p.stream_muxer.yamux.yamux import Yamux
 from multiaddr import Multiaddr
 
 from mesh.protocol.events import DialFailed, PeerDown, PeerUp
+from mesh.runtime import dial_queue
 from mesh.runtime.hardening import tcp
 from tests.support.bare_libp2p import YAMUX, ed25519_keys, within
 from tests.support.endpoint import open_station, serving
@@ -167,7 +168,8 @@ async def test_strangers_that_stay_keep_no_member_out() -> None:
                 pass
 
 
-async def test_dials_into_a_tarpit_end_and_leave_room_for_others() -> None:
+async def test_dials_into_a_tarpit_end_and_leave_room_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dial_queue, "FEW", 100)  # the queue has tests of its own, which need no real time
     nobody = [peer_id_of(SigningKey(bytes([100 + number]) * 32).public) for number in range(24)]
     with within(PATIENCE_S):
         async with tarpit() as silence, open_station(1, max_links=8) as victim, serving(victim.address):

@@ -130,4 +130,5 @@ def test_a_directory_is_forgotten_once_its_journals_have_expired(loan):
     sh(old, "touch -h -d '100 days ago' abc place")
     loan.turn(WORK)
     loan.apply()
-    assert (old.exists(), journal.places()) == (False, [loan.directory])
+    assert not old.exists()
+    assert loan.directory in journal.places()

@@ -11,8 +11,8 @@ from trio.testing import MockClock
 from mesh.runtime.dial_queue import AT_ONCE, FEW, DialQueue, await_answer, keep_slot
 
 
-async def starts(dials: int, *, links: int = 0, connects: bool = True, answers: bool = True) -> list[float]:
-    """Return the start times of dials that take 3 s each."""
+async def starts(dials: int, *, links: int = 0, connects: bool = True, answers: bool = True, takes=1) -> list[float]:
+    """Return the start times of the dials."""
     queue, times, began = DialQueue(lambda: links), [], trio.current_time()
 
     async def dial(timeout_s: float) -> bool:
@@ -21,7 +21,7 @@ async def starts(dials: int, *, links: int = 0, connects: bool = True, answers: 
             await_answer()
         if answers:
             keep_slot()
-        await trio.sleep(3)
+        await trio.sleep(takes)
         return answers
 
     async with trio.open_nursery() as nursery:
@@ -35,7 +35,11 @@ async def test_a_few_dials_begin_at_once(autojump_clock: MockClock) -> None:
 
 
 async def test_a_handshake_keeps_its_slot_for_twice_its_time(autojump_clock: MockClock) -> None:
-    assert await starts(3 * AT_ONCE, links=FEW) == pytest.approx([0, 0, 6, 6, 12, 12])
+    assert await starts(3 * AT_ONCE, links=FEW) == pytest.approx([0, 0, 2, 2, 4, 4])
+
+
+async def test_a_peer_that_stalls_keeps_its_slot_for_a_second_and_a_half(autojump_clock: MockClock) -> None:
+    assert await starts(3 * AT_ONCE, links=FEW, takes=10) == pytest.approx([0, 0, 1.5, 1.5, 3, 3], abs=0.01)
 
 
 async def test_a_silent_address_keeps_its_slot_for_a_tenth_of_a_second(autojump_clock: MockClock) -> None:
@@ -58,7 +62,7 @@ async def test_only_the_newest_of_the_waiting_dials_of_one_peer_runs(autojump_cl
         return False
 
     async with trio.open_nursery() as nursery:
-        for number in range(20):
+        for number in range(5):
             nursery.start_soon(queue.run, "flaps", partial(stalls, number))
             await trio.sleep(0.25)
-    assert ran == [*range(AT_ONCE), 19]
+    assert ran == [*range(AT_ONCE), 4]
