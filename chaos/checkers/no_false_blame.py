@@ -17,12 +17,13 @@ from chaos.host import Host, Running
 from chaos.world import World
 from mesh.protocol.effects import Disconnect, Effect, Penalize
 from wire.errors import Offence
+from wire.ids import PeerId
 from wire.time import SECOND
 
 # The prefixes of the valid reasons for closing a link to an honest peer.
 _EXCUSES = ("too many links", "its place is needed")
 _SILENCE = ("no answer to ", "no HELLO in time")
-_LONGEST = 11 * SECOND  # the longest time until a loss is noticed: HELLO is sent once, with a 10 s timeout
+_SLACK = SECOND  # clocks drift, and a node handles an event after it has happened
 
 
 class NoFalseBlame(Checker):
@@ -48,11 +49,20 @@ class NoFalseBlame(Checker):
 def _excused(world: World, process: Running, effect: Disconnect) -> bool:
     """Return True if the node has no room, or if a network fault, a pause or its own departure explains a timeout."""
     if effect.reason.startswith(_SILENCE):
-        disturbed = world.links.disturbed(process.host, effect.peer)
-        longest = process.node.context.links.stretched(_LONGEST)  # slow round trips extend it in a large federation
-        late = disturbed is not None and world.now <= disturbed + longest
-        return late or bool(process.inbox) or not world.member(process.host)
+        return _disturbed(world, process, effect.peer) or bool(process.inbox) or not world.member(process.host)
     return effect.reason.startswith(_EXCUSES)
+
+
+def _disturbed(world: World, process: Running, peer: PeerId) -> bool:
+    """Return True if a fault hit the link while the node waited for HELLO, or for the answer to a ping.
+
+    No fixed time after the fault would do, because a node's timeouts grow and shrink while it waits.
+    """
+    link, disturbed = process.node.context.links.get(peer), world.links.disturbed(process.host, peer)
+    if link is None or disturbed is None:
+        return disturbed is not None
+    asked = link.unanswered[1] if link.established else link.last_ping
+    return world.now - disturbed <= process.host.clocks.monotonic(world.now) - asked + _SLACK
 
 
 def _strangers(world: World, process: Running, accused: Host) -> bool:

@@ -81,7 +81,7 @@ class Actor:
         self.opening: bytes | None = None  # its current NEW_VIEW
         self.submitted = 0
         self.patience = 1_000_000
-        self.slowed = 1.0  # the factor by which its timeouts are stretched
+        self.link: object = None  # its link to any peer
         self.store = SimpleNamespace(doubt=Doubt.NONE)
 
     @property
@@ -138,8 +138,8 @@ class _Links:
     def __len__(self) -> int:
         return len(self._actor.links)
 
-    def stretched(self, duration: int) -> int:
-        return int(duration * self._actor.slowed)
+    def get(self, peer: str) -> object:
+        return self._actor.link
 
     def strangers(self) -> list[object]:
         return self._actor.strangers

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from types import SimpleNamespace
 
 import pytest
 
@@ -29,9 +30,12 @@ def closed(whom: str, reason: str = "not-a-member") -> Effect:
 
 @dataclass(frozen=True, slots=True)
 class Linked:
-    """A trace step that waits 20 s and links `s1` and `s2`. The link last lost a probe at the time `disturbed`."""
+    """A trace step after which `s1` has waited for `s2` from second 3 to second 20: for HELLO, or after `hello` for a
+    pong. The link last lost a message at the time `disturbed`.
+    """
 
     disturbed: int
+    hello: bool
 
     def shown(self, harness: CheckerHarness) -> Iterator[str]:
         world, (one, other) = harness.world, (harness.world.hosts["s1"], harness.world.hosts["s2"])
@@ -39,17 +43,9 @@ class Linked:
         ways = {one.name: Conditions(), other.name: Conditions()}
         link = Connection({one.name: other, other.name: one}, ways, {one.name, other.name}, disturbed=self.disturbed)
         world.links.of(one)[other.peer] = link
-        return iter(())
-
-
-@dataclass(frozen=True, slots=True)
-class Slowed:
-    """A trace step that multiplies the timeouts of `s1` by `times`, as slow round trips do."""
-
-    times: float
-
-    def shown(self, harness: CheckerHarness) -> Iterator[str]:
-        harness.actors["s1"].slowed = self.times
+        asked = one.clocks.monotonic(3 * SECOND)
+        pinged = SimpleNamespace(established=True, unanswered=(1, asked), last_ping=asked + 10 * SECOND)
+        harness.actors["s1"].link = pinged if self.hello else SimpleNamespace(established=False, last_ping=asked)
         return iter(())
 
 
@@ -93,18 +89,15 @@ RULES = {
         )
         for reason in ("no answer to 6 probes", "no HELLO in time: a lane", "too many links", "its place is needed")
     },
-    "unless nothing kept the answers away": Rule(
-        checker=NoFalseBlame,
-        good=(Linked(disturbed=9 * SECOND), Releases("s1", closed("s2", "no answer to 6 probes"))),
-        bad=(Linked(disturbed=8 * SECOND), Releases("s1", closed("s2", "no answer to 6 probes"))),
-        said=("it closes its link to s2, which is honest: no answer to 6 probes",),
-    ),
-    "a node that waits longer closes later": Rule(
-        checker=NoFalseBlame,
-        good=(Linked(disturbed=4 * SECOND), Slowed(1.5), Releases("s1", closed("s2", "no HELLO in time"))),
-        bad=(Linked(disturbed=3 * SECOND), Slowed(1.5), Releases("s1", closed("s2", "no HELLO in time"))),
-        said=("it closes its link to s2, which is honest: no HELLO in time",),
-    ),
+    **{
+        f"unless nothing kept the answer away while the node waited: {reason}": Rule(
+            checker=NoFalseBlame,
+            good=(Linked(disturbed=3 * SECOND, hello=hello), Releases("s1", closed("s2", reason))),
+            bad=(Linked(disturbed=SECOND, hello=hello), Releases("s1", closed("s2", reason))),
+            said=(f"it closes its link to s2, which is honest: {reason}",),
+        )
+        for reason, hello in (("no answer to 6 probes", True), ("no HELLO in time", False))
+    },
     "or after it forgot who is a member": Rule(
         checker=NoFalseBlame,
         good=(Is("s1", rotten=True), Releases("s1", closed("s2"))),
