@@ -82,4 +82,4 @@ def lifecycle_reason(state: Lifecycle, seen: LifecycleInputs) -> str:
                 return "another queen took over for this swarm meanwhile: `read-only` says what can be done"
             if seen.missing:
                 return f"only {seen.linked} of {others} other member(s) are linked: waiting for {seen.missing} more"
-            return "catching up after a gap in contact"
+            return "catching up with the other members"

@@ -59,7 +59,7 @@ class AddressQuery(Service):
         context = self._context
         slowness = context.links.timeout - context.config.profile.probe
         self._set_timer(now + 1 + max(slowness, context.dialer.crowding()))
-        context.dialer.visit(self._last_resorts(now), out)
+        context.dialer.visit(self._fallback_peers(now), out)
         if not context.dialer.missing:
             return
         links = context.links.members()
@@ -72,10 +72,10 @@ class AddressQuery(Service):
         """Search once a probe period while a member is missing. Periods count from this node's start, so that the
         two ends of a lost link do not dial each other at the same moment."""
         context = self._context
-        if context.timers.when(TIMER) is None and (context.dialer.missing or self._last_resorts(None)):
+        if context.timers.when(TIMER) is None and (context.dialer.missing or self._fallback_peers(None)):
             context.timers.set(TIMER, now + (context.started - now) % context.config.profile.probe, self.search)
 
-    def _last_resorts(self, now: Instant | None) -> list[PeerId]:
+    def _fallback_peers(self, now: Instant | None) -> list[PeerId]:
         """Return the peers of the address book that a node without any link dials; with `now`, those that are due.
 
         Former members are left out, and a swarm that has left dials nobody.

@@ -26,7 +26,7 @@ link alone, and its own node relies on the voters' accusations. The detector is 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from enum import StrEnum
 from functools import partial
@@ -200,7 +200,7 @@ class Detector(Service):
         silent = frozenset(self._probes.silent(now))
         if not silent and not self._cases:
             return
-        not_pursued = self._not_pursued() | self._waiting(silent)
+        not_pursued = self._not_pursued() | self._deferred(silent, MOST_ACCUSED)
         mine = self._context.me.swarm
         heard = voters.weight(swarm for swarm in others if swarm not in silent and swarm != mine)
         with_mine = heard + voters.weight([mine])
@@ -217,16 +217,14 @@ class Detector(Service):
                 self._confirm(swarm, case, voters, now, out)
 
     def _not_pursued(self) -> frozenset[SwarmId]:
-        """Return the failed voters that are not accused again for now. All nodes sort by swarm id, so they agree."""
-        if not is_large(self._context):
-            return frozenset()
-        failed = (self._context.chain.member(swarm) for swarm, case in self._cases.items() if case.failed_at)
-        return frozenset(sorted(member.swarm for member in failed if member and not member.backups)[MOST_PURSUED:])
+        """Return the failed voters that are not accused again for now."""
+        failed = [swarm for swarm, case in self._cases.items() if case.failed_at]
+        return self._deferred(failed, MOST_PURSUED) if is_large(self._context) else frozenset()
 
-    def _waiting(self, silent: frozenset[SwarmId]) -> frozenset[SwarmId]:
-        """Return the silent voters that are not accused until others are suspended. All nodes sort by swarm id."""
-        members = map(self._context.chain.member, sorted(silent))
-        return frozenset([member.swarm for member in members if member and not member.backups][MOST_ACCUSED:])
+    def _deferred(self, voters: Iterable[SwarmId], most: int) -> frozenset[SwarmId]:
+        """Return the `voters` without a backup, after the first `most`. All nodes sort by swarm id, so they agree."""
+        members = map(self._context.chain.member, sorted(voters))
+        return frozenset([member.swarm for member in members if member and not member.backups][most:])
 
     def _in_touch(self, swarm: SwarmId, now: Instant) -> bool:
         """Return True if this node has heard enough peers, for long enough, to confirm the failure of `swarm`."""

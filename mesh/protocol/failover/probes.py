@@ -43,8 +43,7 @@ class Probes(Service):
     def __init__(self, context: Context) -> None:
         self._context = context
         self._silent_since: dict[SwarmId, Instant] = {}
-        self._asked_at: dict[SwarmId, Instant] = {}  # when others were asked to probe it
-        self._asked: dict[SwarmId, dict[PeerId, Instant]] = {}  # the same, for each peer that was asked
+        self._asked: dict[SwarmId, dict[PeerId, Instant]] = {}  # by target: when each peer was asked to probe it
         self._askers: dict[SwarmId, dict[SwarmId, None]] = {}  # by target: the peers that wait for its answer
         self._last_heard: dict[SwarmId, Instant] = {}  # when each neighbour was last heard; used if its link is down
         self._next: Instant = context.started
@@ -128,7 +127,6 @@ class Probes(Service):
         self.linking = many and self._context.links.linking(now)
         for swarm in () if self.linking or self._context.backup() is not None else silent:
             self._ask_others(swarm, now, out, many=many)
-        self._asked_at = {swarm: at for swarm, at in self._asked_at.items() if swarm in self._silent_since}
         self._asked = {swarm: peers for swarm, peers in self._asked.items() if swarm in self._silent_since}
         period = self._context.config.profile.probe
         lately = now - 2 * self.patience
@@ -170,15 +168,17 @@ class Probes(Service):
     def _ask_others(self, swarm: SwarmId, now: Instant, out: Outbox, *, many: bool) -> None:
         """Request indirect probes. If `many` are silent, as in a partition, ask only one peer and back off."""
         config, timeout = self._context.config, self._context.links.timeout
-        asked = self._asked_at.get(swarm)
+        asked = self._last_asked(swarm)
         pause = min(self.silence(swarm, now) // 2, max(LONGEST_PAUSE * timeout, self._ration())) if many else 0
         if asked is not None and now < asked + max(timeout, pause):
             return
-        self._asked_at[swarm] = now
         able = [link for link in self._context.links.members() if link.swarm != swarm and link.ping_sent is None]
         for link in self._context.rng.sample(able, 1 if many else config.indirect_probes):
             self._asked.setdefault(swarm, {})[link.peer] = now
             out.send(link.peer, Channel.PRIORITY, MessageType.PROBE_REQUEST, ProbeRequest(swarm=swarm))
+
+    def _last_asked(self, swarm: SwarmId) -> Instant | None:
+        return max(self._asked.get(swarm, {}).values(), default=None)
 
     def _ration(self) -> int:
         """Return the time in which all silent members can be probed once through others; 0 if they are few."""
@@ -212,7 +212,7 @@ class Probes(Service):
         """
         swarm = SwarmId(report.swarm)
         since = self._silent_since.get(swarm)
-        asked = self._asked_at.get(swarm) if sender is None else self._asked.get(swarm, {}).get(sender.peer)
+        asked = self._last_asked(swarm) if sender is None else self._asked.get(swarm, {}).get(sender.peer)
         if since is not None and asked is not None:
             self._silent_since[swarm] = max(since, asked + self._ration())
             if link := self._context.links.of_swarm(swarm):
