@@ -17,7 +17,7 @@ import trio
 FEW = 16  # links and dials together; up to this many, no dial waits
 AT_ONCE = 2
 # A dial gives its slot back after so many steps without a connection, the peer's first byte, or the end of the
-# handshake. The steps take longer while the node gets little CPU, but not when a peer stalls.
+# handshake: 0.1, 0.5 and 1.5 s. Unlike a timeout, steps take longer while the node gets little CPU.
 STEPS, CONNECT_STEP_S, ANSWER_STEP_S, HANDSHAKE_STEP_S = 50, 0.002, 0.01, 0.03
 DIAL_S, CROWDED_DIAL_S = 5.0, 10.0  # for one address. The library gives an inbound handshake 10 s
 
@@ -25,26 +25,32 @@ Dial = Callable[[float], Awaitable[bool]]
 
 
 @dataclass(slots=True)
-class _Progress:
-    connected: bool = False
-    answered: bool = False
+class _Patience:
+    """How much longer a dial may keep its slot."""
+
+    step_s: float = CONNECT_STEP_S
+    steps: int = STEPS
 
 
-_progress: ContextVar[_Progress | None] = ContextVar("progress", default=None)
+_patience: ContextVar[_Patience | None] = ContextVar("patience", default=None)
 
 
 def await_answer() -> None:
     """Let the current dial wait a little longer in its slot, because it has a connection."""
-    if (progress := _progress.get()) is not None:
-        progress.connected = True
+    _extend(ANSWER_STEP_S)
 
 
 def keep_slot() -> None:
     """Let the current dial keep its slot, because the peer has begun the handshake. A connection alone proves
     nothing: proxies and frozen nodes accept it too.
     """
-    if (progress := _progress.get()) is not None:
-        progress.answered = True
+    _extend(HANDSHAKE_STEP_S)
+
+
+def _extend(step_s: float) -> None:
+    patience = _patience.get()
+    if patience is not None and step_s > patience.step_s:
+        patience.step_s, patience.steps = step_s, STEPS
 
 
 class DialQueue:
@@ -72,30 +78,20 @@ class DialQueue:
         queued, self._waiting[target] = target in self._waiting, dial
         if queued:
             return
-        progress, ended, linked = _Progress(), trio.Event(), False
+        patience, ended, linked = _Patience(), trio.Event(), False
 
         async def run() -> None:
             nonlocal linked
-            _progress.set(progress)
+            _patience.set(patience)
             linked = await self._waiting.pop(target)(CROWDED_DIAL_S)
             ended.set()
 
         async with trio.open_nursery() as nursery, self._slots:
             began = trio.current_time()
             nursery.start_soon(run)
-            await _briefly(lambda: progress.connected, ended, CONNECT_STEP_S)
-            if progress.connected:
-                await _briefly(lambda: progress.answered, ended, ANSWER_STEP_S)
-            if progress.answered:
-                await _briefly(lambda: False, ended, HANDSHAKE_STEP_S)
+            while patience.steps and not ended.is_set():
+                patience.steps -= 1
+                with trio.move_on_after(patience.step_s):
+                    await ended.wait()
             if linked:  # to open the link's streams takes as long again
                 await trio.sleep(trio.current_time() - began)
-
-
-async def _briefly(holds: Callable[[], bool], ended: trio.Event, step_s: float) -> None:
-    """Wait at most `STEPS` steps until the condition holds, or the dial has ended."""
-    for _ in range(STEPS):
-        if holds() or ended.is_set():
-            return
-        with trio.move_on_after(step_s):
-            await ended.wait()
