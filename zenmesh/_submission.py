@@ -226,6 +226,8 @@ def _file_fields(
             if last_turn["repo"]:
                 return _repository_fields(session, chunks(), root, path, options, (bytes.fromhex(sent), result))
         return {"files": root.hex(), "repo": False, "want_files": True}
+    if last_turn is not None and last_turn.get("repo"):  # a new send would lack the conversation's excludes
+        raise UsageError(f"the files of task {last_turn['id'][:8]} are older than 7 days: start a new conversation")
     if path is not None:
         from zenmesh.files import send_directory, send_repository
 
@@ -233,8 +235,6 @@ def _file_fields(
             return {"files": send_directory(path, chunks(), session.warn, exclude).hex()}
         root = send_repository(path, chunks(), session.warn, exclude, include)
         return _repository_fields(session, chunks(), root, path, options, None)
-    if last_turn is not None and last_turn.get("repo"):
-        raise UsageError(f"the node no longer has the files of task {last_turn['id'][:8]}: name the repository again")
     if exclude or include:
         raise UsageError("there is nothing to exclude or include: the task has no repository and no directory")
     return {}

@@ -27,12 +27,5 @@ class Wishes:
         return Conversation(client, type=type_, **options)
 
     def resumed(self, client: Client, id_: str) -> Conversation:
-        """Return an existing conversation.
-
-        If the node has lost its files and `directory` has the same name as its repository, use `directory`.
-        """
-        conversation = Conversation(client, id_, type=self.type, **self.options)
-        info = conversation.info()
-        if not info["last_turn"].get("sent_files") and info["repository"] == self.directory.name:
-            conversation.options["repo"] = self.directory
-        return conversation
+        """Return an existing conversation."""
+        return Conversation(client, id_, type=self.type, **self.options)
