@@ -322,13 +322,12 @@ class Client:
         return cast("results.Move", self.call("migration/cancel", {"move": id}))
 
     def drain(self, *, undo: bool = False, wait: bool = False, timeout: float | None = None) -> results.Drain:
-        """Take no new work, and move all working agents away. `wait` returns once none works here."""
+        """Take no new work, and move all work away. `wait` returns once no agent works and nothing moves."""
         deadline = Deadline(timeout, "the node did not drain")
         state = self.call("drain", {"undo": undo})
-        while wait and state["draining"] and state["working"]:
+        while wait and state["draining"] and (state["working"] or state.get("moving")):
             deadline.pause(_LOOK_S)
-            work = self._session.retry("status", None, deadline)["work"]
-            state |= {"draining": work["draining"], "working": work["agents_busy"], "migrations": self.migrations()}
+            state = self._session.retry("drain/status", None, deadline)
         return cast("results.Drain", state)
 
     # the federation

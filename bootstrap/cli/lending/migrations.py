@@ -31,13 +31,9 @@ def migrate(
     credentials: CredentialsOption = None,
 ) -> int:
     """Move an agent's task or last conversation to another swarm."""
-    node = node_of(home, credentials)
-    result = node.call("migrate", {"agent": agent} | ({} if to is None else {"swarm": to}))
-    while wait and result["state"] == "MOVING":  # no timeout: a large copy may take hours
-        time.sleep(LOOK_S)
-        (result,) = node.call("migrations", {"move": result["id"]})["migrations"]
+    result = node_of(home, credentials).migrate(agent, to=to, wait=wait)
     hand_over(result, as_json, _show_started)
-    return int(FailureKind.REJECTED) if result["state"] == "ABORTED" else 0
+    return 0 if result["state"] in ("MOVING", "DONE") else int(FailureKind.REJECTED)
 
 
 def list_(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:

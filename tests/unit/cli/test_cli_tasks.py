@@ -124,6 +124,13 @@ def test_files_are_asked_for_with_the_task(
     assert agents.runs[-1].order.want_files
 
 
+def test_an_unconfirmed_move_is_no_success(
+    machines: tuple[Machine, Machine, SimulatedAgents], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("zenmesh.Client.migrate", lambda *_, **__: {"state": "UNCERTAIN"})
+    assert machines[1]("migrate", "indexer-1", "--wait", "--json").code == 6
+
+
 def test_a_drained_node_is_waited_for(
     machines: tuple[Machine, Machine, SimulatedAgents], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -95,6 +95,19 @@ def test_a_move_is_followed_to_its_end() -> None:
     assert zenmesh.Client(Scripted(lambda name, _: answers[name])).migrate("a-1", to="beta")["state"] == "DONE"
 
 
+def test_a_drain_waits_for_conversations_that_move() -> None:
+    states = iter({"draining": True, "working": 0, "moving": moving} for moving in (2, 1, 0))
+    assert zenmesh.Client(Scripted(lambda *_: next(states))).drain(wait=True)["moving"] == 0
+
+
+def test_a_conversation_without_its_files_sends_no_new_ones(tmp_path: Path) -> None:
+    """Its excludes are known only by those files."""
+    turn = {"id": "0a" * 16, "state": "DONE", "repo": True, "sent_files": None}
+    answers = {"conversation/show": {"id": turn["id"], "turns": [turn]}, "task/show": turn}
+    with pytest.raises(zenmesh.UsageError, match="start a new conversation"):
+        zenmesh.Client(Scripted(lambda name, _: answers[name])).submit(text="more", continues="0a0a", repo=tmp_path)
+
+
 def test_an_open_proposal_is_waited_for() -> None:
     answers = iter([*[Failure(kind=FailureKind.NO_QUORUM, message="open")] * 2, {"status": "APPROVED"}])
     node = zenmesh.Client(Scripted(lambda *_: next(answers)))
