@@ -100,6 +100,8 @@ def _answers(question: TaskEvent | None, given: list[str]) -> dict[str, list[str
 
 def _where_words_go(node: Client, turn: Task, *, is_new: bool) -> str:
     info, short = turn.info, turn.id[:8]
+    if info.get("comparison"):
+        return f"the attempts of task {short} take no words: yours become the next turn of the winner"
     if is_new or info["state"] != "RUNNING":
         what = "is the next turn" if is_new else "begins with your words too"
         return f"task {short} {what}: `zenmesh task wait {short}` brings its result"
