@@ -15,7 +15,7 @@ argument; entropy comes from the machine.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal
 
@@ -167,6 +167,8 @@ def begin_new_term(home: Home, root_file: Path | None, wall_ms: int, *, alone: b
         if cert is None or not prepared or home.restored:
             used = [ordered, held.term if held else ordered, *(queen_terms(home.keys) if home.restored else ())]
             claims, ends_ms = _claims(home, held, member, chain), year_from(wall_ms, known_ms)
+            if home.restored:  # a backup in the archive may have been removed since, because its key was stolen
+                claims = replace(claims, backups=())
             raw = certify_term(home, genesis.federation_id, root, max(used) + 1, claims, ends_ms)
             cert = parse_member_cert(raw, genesis.federation_id)
             home.clear_restored()

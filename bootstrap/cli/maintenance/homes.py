@@ -163,6 +163,7 @@ def restore(
 def _show_restore(result: Result) -> None:
     say(f"{result['home']} is restored from {result['file']}.")
     say("Make sure that the node it was taken from never runs again. Next: `zenmesh recover --new-term`.")
+    say("The new term has no backups. Check in config.toml to whom you lend: it is as old as the archive.")
 
 
 def version(as_json: JsonOption = False) -> None:

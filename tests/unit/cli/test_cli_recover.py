@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from bootstrap.home.archive import export_home, restore_home
 from bootstrap.home.home import Home
-from bootstrap.home.keyfiles import ROOT, queen, queen_terms, read_key, write_key
+from bootstrap.home.keyfiles import ROOT, new_key, queen, queen_terms, read_key, write_key
 from bootstrap.home.stored import chain_on_disk
-from bootstrap.identity.certificates import certify
-from bootstrap.identity.founding import begin_new_term, found_federation
+from bootstrap.identity.certificates import Claims, certify, certify_term, root_of
+from bootstrap.identity.founding import begin_new_term, found_federation, genesis_of
 from bootstrap.identity.identity import Member, load_membership
 from consensus.blocks import join_tx, term_bump_tx
-from consensus.certificates import parse_member_cert
+from consensus.certificates import Backup, parse_member_cert
 from consensus.chain import Chain
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import BlockRecord
@@ -23,7 +24,7 @@ from mesh.storage.store import Record, Store
 from tests.support.commands import Machine, machine
 from tests.support.processes import zenmesh
 from wire import cbor
-from wire.ids import ZERO_DIGEST
+from wire.ids import ZERO_DIGEST, peer_id_of
 from wire.keys import SigningKey
 
 NOW_MS = 1_800_000_000_000
@@ -109,6 +110,19 @@ def test_a_restored_home_begins_a_new_term_and_says_so_first(alpha: Machine, tmp
     assert restored.json("recover", "--new-term")["term"] == 2
     assert not restored.home.restored
     assert term_of(restored.home) == 2
+
+
+@pytest.mark.parametrize("restored", [False, True])
+def test_a_new_term_keeps_the_backups_but_none_of_an_archive(alpha: Machine, tmp_path: Path, restored: bool) -> None:
+    home, spare = alpha.home, Backup(new_key().public, peer_id_of(new_key().public), 0, NOW_MS + 1000)
+    federation = genesis_of(home).federation_id
+    certify_term(home, federation, root_of(home), 2, replace(Claims.of(home.config()), backups=(spare,)), 2 * NOW_MS)
+    order_term(home)
+    if restored:
+        export_home(home, tmp_path / "a.tar", with_root_key=True)
+        home = restore_home(tmp_path / "a.tar", tmp_path / "back")
+    assert begin_new_term(home, None, NOW_MS).term == 3
+    assert parse_member_cert(home.certificate(), federation).body.backups == (() if restored else (spare,))
 
 
 def test_a_restored_home_reuses_no_key(alpha: Machine, tmp_path: Path) -> None:
