@@ -64,7 +64,7 @@ def _keep(home: Home, request: Request, ticket: Ticket) -> None:
 
 
 def named(row: Row, federation: str, request: Request, rank: int | None, until_ms: int) -> list[Backup]:
-    """Return a member's backups with this one added, or replaced if it is listed.
+    """Return a member's backups with this one added, or replaced if it is listed. By default it keeps its rank.
 
     Raises:
         UsageError: the request is for another swarm or federation, or there are too many.
@@ -79,8 +79,10 @@ def named(row: Row, federation: str, request: Request, rank: int | None, until_m
     others = [backup for backup in backups_of(row) if backup.peer != request.peer]
     if len(others) >= MAX_BACKUPS:
         raise UsageError(f"a swarm has at most {MAX_BACKUPS} backups: remove one first (`zenmesh backup remove`)")
-    last = max((backup.rank for backup in others), default=-1) + 1
-    return [*others, Backup(request.key, request.peer, last if rank is None else rank, until_ms)]
+    if rank is None:
+        last = max((backup.rank for backup in others), default=-1) + 1
+        rank = next((backup.rank for backup in backups_of(row) if backup.peer == request.peer), last)
+    return [*others, Backup(request.key, request.peer, rank, until_ms)]
 
 
 def without(row: Row, peer: str) -> list[Backup]:

@@ -24,7 +24,7 @@ def add(
     ],
     root_key: RootOption = None,
     rank: Annotated[
-        int | None, typer.Option("--rank", min=0, metavar="N", help="0 takes over first. Default: after all others.")
+        int | None, typer.Option("--rank", min=0, metavar="N", help="0 takes over first. A new one comes last.")
     ] = None,
     expires: Annotated[
         str, typer.Option("--expires", metavar="DURATION", help="How long it stays a backup, 365d at most.")
