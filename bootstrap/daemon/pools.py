@@ -156,12 +156,12 @@ def status_of(pool: Pool, sandbox: Sandbox, on_ray: Sequence[RayAgent] = ()) -> 
 
 
 def sandbox_of(home: Home, config: Config | None = None) -> Sandbox:
-    """Return the sandbox that hides `home`, its socket and all key files from agents, if this machine has one."""
+    """Return the sandbox that hides `home`, its copies, its socket and all key files, if this machine has one."""
     pools = config.agents if config else ()
     keys = sorted(Path(os.path.expanduser(pool.key_file)) for pool in pools if pool.key_file)
     if any(pool.engine is Engine.RAY for pool in pools):  # with Ray's credentials, an agent could run any code
         keys += ray_secrets()
-    return find_sandbox(*dict.fromkeys((home.path, socket_directory(home.path), *keys)))
+    return find_sandbox(*dict.fromkeys((home.path, *home.copies(), socket_directory(home.path), *keys)))
 
 
 @contextmanager

@@ -325,6 +325,13 @@ class Home:
             path.unlink(missing_ok=True)
             POSIX.sync_directory(self.path)
 
+    def copies(self) -> list[Path]:
+        """Return the copies that migrations have left beside the home. They hold its keys."""
+        return list(filter(Path.exists, map(self._copy_of, range(1, FORMAT))))
+
+    def _copy_of(self, version: int) -> Path:
+        return self.path.with_name(f"{self.path.name}.format-{version}")
+
     def _migrate(self) -> None:
         """Migrate the home one format at a time: copy it, run the step, then record the new format."""
         with self.lock():
@@ -332,7 +339,7 @@ class Home:
                 if version not in MIGRATIONS:
                     rule = f"this zenmesh cannot migrate format {version}; use an older version first"
                     raise ConfigError(str(self.format_file), version, rule)
-                copy = self.path.with_name(f"{self.path.name}.format-{version}")
+                copy = self._copy_of(version)
                 copy_home(self.path, copy)
                 MIGRATIONS[version](self.path)
                 self.mark_format(version + 1)

@@ -93,3 +93,8 @@ def test_local_agents_do_not_see_what_opens_the_ray_cluster_of_another_pool(home
     table = {"type": "test", "command": ["true"], "engine": "ray", "address": "auto"}
     config = check_config({"swarm": "alpha", "project": "demo", "agents": [table]})
     assert {tmp_path / "token", Path.home() / ".ray"} <= set(sandbox_of(home, config).hidden)
+
+
+def test_agents_do_not_see_the_keys_in_the_copy_that_an_upgrade_has_left(home, tmp_path):
+    (tmp_path / "home.format-1").mkdir()
+    assert tmp_path / "home.format-1" in sandbox_of(home).hidden
