@@ -422,6 +422,7 @@ def _free_disk(directory: Path) -> int:
 def _without_terms(pool: Pool) -> Pool:
     """Return the pool without the settings that only the node reads, so that changing them restarts no process."""
     count = min(pool.count, 2) if pool.standby else 0  # the paths of standbys differ if count is 1
-    pool = replace(pool, count=count, cost_milli=0, tags=(), max_duration_s=0, keep_mib=0)
+    longest_s = pool.max_duration_s if pool.preset else 0  # a preset limits its agent's commands by it
+    pool = replace(pool, count=count, cost_milli=0, tags=(), max_duration_s=longest_s, keep_mib=0)
     pool = replace(pool, about="", review_days=0, notify=())
     return replace(pool, lend_to=(), move_to=None, tokens_per_day=0, usd_per_day=0, unpriced_quota=0, available="")

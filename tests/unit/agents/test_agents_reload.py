@@ -42,6 +42,17 @@ async def test_new_terms_restart_no_process_and_a_removed_pool_leaves_none(tmp_p
         await eventually(lambda: not Path("/proc", process).exists())
 
 
+async def test_claude_code_gets_a_new_time_limit_for_its_commands(tmp_path: Path) -> None:
+    pool = shell(preset="claude", max_duration_s=60)
+    async with working(tmp_path, pool) as driver:
+        run = await driver.start("test-1", input=WAIT, raw=True)
+        await driver.heard(RunOutput)
+        driver.agents.change([replace(pool, max_duration_s=7200)], Sandbox())
+        driver.stop(run)
+        await driver.ended(run)
+        assert await driver.printed("echo $BASH_MAX_TIMEOUT_MS") == "7200000"
+
+
 async def test_standbys_follow_their_pool(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLOUR", "green")
     pool = shell(Mode.LINES, standby=1)
