@@ -95,6 +95,8 @@ def index_variables(indexes: Iterable[str]) -> dict[str, str]:
         variables |= dict.fromkeys(INDEXES[kind], url)
         if kind == "pypi" and url.startswith("http:"):  # else pip ignores it
             variables["PIP_TRUSTED_HOST"] = urlsplit(url).netloc
+        if kind == "npm" and url.startswith("http:"):  # else Yarn 2 and later refuse it
+            variables["YARN_UNSAFE_HTTP_WHITELIST"] = urlsplit(url).hostname or ""
     return variables
 
 

@@ -1,8 +1,9 @@
-"""Real pip, uv and npm install in a closed sandbox, from an index on the lender's loopback."""
+"""Real pip, uv, npm and Yarn install in a closed sandbox, from an index on the lender's loopback."""
 
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -21,6 +22,7 @@ pytestmark = pytest.mark.processes
 MODELS = {"claude": [], "codex": [], "gemini": ["--model", "gemini-3.8-flash"], "opencode": ["--model", "qwen3:8b"]}
 PYTHON = Path(sys.base_prefix, "bin", "python3")
 VENV = "python3 -m venv /tmp/v && /tmp/v/bin/pip install -q greet && /tmp/v/bin/greet"
+YARN = "echo {} > package.json && YARN_NPM_MINIMAL_AGE_GATE=0 yarn add wave"  # the index gives no dates
 # Each command installs a package and runs it. It must leave files only where a workspace keeps them.
 INSTALLS = {
     "pip --user": ("python3 -m pip install -q --user greet && greet", "greet 1.0"),
@@ -29,6 +31,7 @@ INSTALLS = {
     "uv tool": ("uv tool install -q greet && greet", "greet 1.0"),
     "npm -g": ("npm install -g --silent wave && wave", "wave 1.0.0"),
     "npm": ("npm install --silent wave && node -p 'require(\"wave\")'", "wave 1.0.0"),
+    "yarn": (f"{YARN} >/dev/null && yarn wave", "wave 1.0.0"),
 }
 
 
@@ -43,6 +46,7 @@ def index():
 @pytest.fixture(scope="module")
 def options(index):
     tools = (PYTHON, pypi.installed("uv", "uv==0.12.21").with_name("uv"), npm.node_directory() / "node")
+    tools += (shutil.which("yarn", path=npm.install("yarn", "@yarnpkg/cli-dist@4.19.0")),)
     indexes = ("--index", f"pypi={index.pypi}", "--index", f"npm={index.npm}")
     return ("--to", "bob", *indexes, *(word for tool in tools for word in ("--tool", str(tool))))
 
@@ -63,6 +67,12 @@ def test_a_package_is_installed_below_the_kept_directories(swarms, index, how):
     task = submit(swarms[1], f"{{ {command}; }} 2>&1; {strays}", "--type", "shell", "--wait")
     assert task["result"] == printed, task
     assert index.downloads.total() > before
+
+
+def test_yarn_asks_the_gateway_for_other_hosts(swarms):
+    command = f"export YARN_NPM_REGISTRY_SERVER=https://packages.test YARN_HTTP_RETRY=0; {YARN}; true"
+    task = submit(swarms[1], command, "--type", "shell", "--wait")
+    assert "the task may not reach packages.test (" in task["warnings"][0]
 
 
 @pytest.mark.parametrize("preset", MODELS)
