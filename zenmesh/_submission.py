@@ -226,8 +226,11 @@ def _file_fields(
             if last_turn["repo"]:
                 return _repository_fields(session, chunks(), root, path, options, (bytes.fromhex(sent), result))
         return {"files": root.hex(), "repo": False, "want_files": True}
-    if last_turn is not None and last_turn.get("repo"):  # a new send would lack the conversation's excludes
-        raise UsageError(f"the files of task {last_turn['id'][:8]} are older than 7 days: start a new conversation")
+    if last_turn is not None and last_turn.get("repo"):
+        expired = f"the node no longer has the files of task {last_turn['id'][:8]}, nor their excludes"
+        if path is None:
+            raise UsageError(f"{expired}: start a new conversation, or name the repository again")
+        session.warn(f"{expired}: the repository is sent as for a new task")
     if path is not None:
         from zenmesh.files import send_directory, send_repository
 

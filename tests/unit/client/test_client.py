@@ -100,12 +100,16 @@ def test_a_drain_waits_for_conversations_that_move() -> None:
     assert zenmesh.Client(Scripted(lambda *_: next(states))).drain(wait=True)["moving"] == 0
 
 
-def test_a_conversation_without_its_files_sends_no_new_ones(tmp_path: Path) -> None:
+def test_a_conversation_without_its_files_sends_only_a_repository_that_is_named(tmp_path: Path, caplog) -> None:
     """Its excludes are known only by those files."""
     turn = {"id": "0a" * 16, "state": "DONE", "repo": True, "sent_files": None}
     answers = {"conversation/show": {"id": turn["id"], "turns": [turn]}, "task/show": turn}
+    node = zenmesh.Client(Scripted(lambda name, _: answers[name]))
     with pytest.raises(zenmesh.UsageError, match="start a new conversation"):
-        zenmesh.Client(Scripted(lambda name, _: answers[name])).submit(text="more", continues="0a0a", repo=tmp_path)
+        node.submit(text="more", continues="0a0a")
+    with pytest.raises(zenmesh.ZenmeshError, match="git repository"):
+        node.submit(text="more", continues="0a0a", repo=tmp_path)
+    assert "nor their excludes" in caplog.text
 
 
 def test_an_open_proposal_is_waited_for() -> None:
