@@ -156,6 +156,21 @@ class ReplicaGroup:
         if member.up:
             self._carry_out(member, member.replica.submit(tx, self.now, self.wall_ms))
 
+    def put(self, number: int, *, voters: list[str] | None = None, at: list[str] | None = None) -> None:
+        """Submit a proposal and the approvals of `voters` to the replicas `at`. Both default to everyone."""
+        voters = voters or self.names
+        tx, raw = proposal_tx(self.federation, voters[0], number, self.wall_ms)
+        ballots = [ballot_tx(self.federation, name, number, raw) for name in voters]
+        for name in at or self.names:
+            for one in (tx, *ballots):
+                with suppress(RemoteError, Overloaded):  # that replica has already decided it
+                    self.submit(name, one)
+
+    def decided(self, number: int) -> bool:
+        """Return True if every running replica has decided proposal `number`."""
+        id_ = sha256(b"proposal %d" % number)[:16]
+        return all(id_ in member.chain.standing.outcomes for member in self.members.values() if member.up)
+
     def crash(self, name: str) -> None:
         self.members[name].up = False
 

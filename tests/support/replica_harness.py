@@ -16,6 +16,9 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Any, TypeVar
 
+import msgspec
+
+from consensus.accusations import Accusation
 from consensus.bft.effects import Blame, Effect, Say, Store
 from consensus.bft.messages import (
     CONTENT,
@@ -33,8 +36,9 @@ from consensus.bft.messages import (
 from consensus.bft.replica import Replica
 from consensus.bft.replica_state import ReplicaConfig
 from consensus.bft.safety import SafetyRules
-from consensus.blocks import Block, Core, block_hash, sign_core
+from consensus.blocks import Block, Core, QuarantineTx, block_hash, encode_tx, sign_core
 from consensus.chain import Chain
+from consensus.membership import Member
 from tests.support.chain_builder import ChainBuilder, queen, swarm
 from tests.support.replica_group import NAMES, ballot_tx, governed_builder, proposal_tx
 from wire import cbor, cose, keys
@@ -107,6 +111,18 @@ class ReplicaHarness:
         proof = certificate or self.certificate(Phase.COMMIT, self.core(block), voters)
         assert self.chain.append(block, proof)
         return self._did(self.replica.chain_grew(self.now, self.wall_ms))
+
+    def append(self, *txs: bytes) -> list[Effect]:
+        """Append a block with these transactions, at the current time."""
+        return self.grow(self.block(1, *txs))
+
+    def check(self, tx: bytes) -> None:
+        """Raise if the next block may not hold `tx`."""
+        self.chain.check_transaction(tx, self.wall_ms)
+
+    def member(self, name: str) -> Member:
+        """Return a member in any state, also one that has left or was expelled."""
+        return self.chain.state.membership.everyone[swarm(name)]
 
     def grow_to(self, height: int) -> None:
         """Append blocks until `height` is the next one to decide."""
@@ -210,6 +226,12 @@ class ReplicaHarness:
         signature = sign_core(core, key, CONTENT[Phase.PRE_PREPARE])
         return cbor.encode_struct(PrePrepare(cbor.encode_struct(core), signature, block))
 
+    def offer(self, block: bytes | None = None) -> bytes:
+        """Deliver the leader's PRE_PREPARE of view 0 for a block, and return the block."""
+        block = block or self.block()
+        self.hear(MessageType.PRE_PREPARE, self.pre_prepare(block))
+        return block
+
     def vote(self, phase: Phase, core: Core, name: str, signer: str | None = None) -> bytes:
         signature = sign_core(core, queen(signer or name), CONTENT[phase])
         return cbor.encode_struct(Vote(cbor.encode_struct(core), swarm(name), signature))
@@ -254,6 +276,11 @@ class ReplicaHarness:
         message = cbor.encode_struct(self.change(view, name, lock, **changes))
         return self.hear(MessageType.VIEW_CHANGE, message, name)
 
+    def call_with_two(self, view: int) -> None:
+        """Deliver the VIEW_CHANGEs of two others. With the replica's own, they are a quorum of four."""
+        for name in self.others[:2]:
+            self.call(view, name)
+
     def new_view(
         self,
         view: int,
@@ -280,3 +307,27 @@ class ReplicaHarness:
         """Deliver the leader's NEW_VIEW to the replica."""
         message = cbor.encode_struct(self.new_view(view, *args, **says))
         return self.hear(MessageType.NEW_VIEW, message, self.leader(view))
+
+
+def contradiction(harness: ReplicaHarness, name: str, term: int = 1) -> bytes:
+    """Return the evidence of two PREPAREs of one queen for one slot, as a transaction."""
+    cores = [cbor.encode_struct(harness.core(block)) for block in (b"one", b"other")]
+    sealed = [cose.seal(ContentType.PREPARE, core, queen(name, term), harness.federation) for core in cores]
+    return encode_tx(QuarantineTx(*sealed))
+
+
+def accusation(harness: ReplicaHarness, by: str, of: str, signer: str = "", **changes: Any) -> bytes:
+    """Return an accusation that is made now. `changes` override its fields."""
+    body = Accusation(
+        federation=harness.federation,
+        epoch=harness.chain.epoch,
+        accuser=swarm(by),
+        accused=swarm(of),
+        term=1,
+        incarnation=0,
+        seq=0,
+        head=bytes(32),
+        made_ms=harness.wall_ms,
+    )
+    payload = cbor.encode_struct(msgspec.structs.replace(body, **changes))
+    return cose.seal(ContentType.ACCUSE, payload, queen(signer or by), harness.federation)

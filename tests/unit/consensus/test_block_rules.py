@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from itertools import permutations
 
 import pytest
 
 from consensus import chain
 from consensus.bft.messages import Phase
-from consensus.blocks import MAX_BLOCK, MAX_TX, Block, GovernTx, LeaveTx, QuarantineTx, encode_tx, support
+from consensus.blocks import MAX_BLOCK, MAX_TX, Block, GovernTx, LeaveTx, encode_tx, support
 from consensus.governance.proposals import Choice
 from consensus.governance.state import (
     Outcome,
@@ -17,15 +17,15 @@ from consensus.governance.tally import Status
 from consensus.membership import MemberState
 from tests.support.chain_builder import ChainBuilder, queen, swarm
 from tests.support.replica_group import ballot_tx, proposal_tx
-from tests.support.replica_harness import ReplicaHarness
-from wire import cbor, cose
+from tests.support.replica_harness import ReplicaHarness, contradiction
+from wire import cbor
 from wire.errors import BadSignature, Equivocation, ProtocolViolation, Stale
-from wire.ids import sha256
-from wire.types import ContentType
 
 
-def outcome_of(harness: ReplicaHarness, number: int) -> Outcome | None:
-    return harness.chain.standing.outcomes.get(sha256(b"proposal %d" % number)[:16])
+def outcome_of(harness: ReplicaHarness) -> Outcome:
+    """Return the only decision."""
+    (outcome,) = harness.chain.standing.outcomes.values()
+    return outcome
 
 
 # order within a block
@@ -33,27 +33,25 @@ def outcome_of(harness: ReplicaHarness, number: int) -> Outcome | None:
 
 def test_a_ballot_in_the_block_of_the_deadline_is_too_late(harness: ReplicaHarness) -> None:
     tx, *ballots = harness.ballots()
-    harness.grow(harness.block(1, tx))
+    harness.append(tx)
     deadline = harness.wall_ms + 60_000
     late = harness.block(1, *ballots, time_ms=deadline)
     with pytest.raises(Stale, match="not open"):
         harness.chain.check_block(late)
     harness.grow(harness.block(1, *ballots[:3], time_ms=deadline - 1))
-    outcome = outcome_of(harness, 1)
-    assert outcome is not None
+    outcome = outcome_of(harness)
     assert outcome.status is Status.APPROVED
 
 
 def test_what_nobody_decides_expires_with_the_first_block_from_its_deadline_on(harness: ReplicaHarness) -> None:
     tx, *ballots = harness.ballots()
-    harness.grow(harness.block(1, tx, ballots[0]))
+    harness.append(tx, ballots[0])
     state = harness.chain.state
     deadline = harness.wall_ms + 60_000
     assert state.next_expiry_ms() == deadline
     assert (state.overdue(deadline - 1), state.overdue(deadline)) == (False, True)
     harness.grow(harness.block(1, harness.builder.leave("beta"), time_ms=deadline))
-    outcome = outcome_of(harness, 1)
-    assert outcome is not None
+    outcome = outcome_of(harness)
     assert (outcome.status, outcome.tally.approve, outcome.time_ms) == (Status.EXPIRED, 1, deadline)
 
 
@@ -63,15 +61,14 @@ def test_a_block_without_transactions_closes_a_proposal(harness: ReplicaHarness)
     with pytest.raises(ProtocolViolation, match="empty block"):
         harness.chain.check_block(harness.block(txs=(), time_ms=deadline - 1))
     harness.grow(harness.block(txs=(), time_ms=deadline))
-    assert outcome_of(harness, 1) is not None
+    assert outcome_of(harness).status is Status.EXPIRED
 
 
 def test_what_is_rejected_is_closed_and_changes_nothing(harness: ReplicaHarness) -> None:
     tx, raw = proposal_tx(harness.federation, harness.order[0], 1, harness.wall_ms)
     noes = [ballot_tx(harness.federation, name, 1, raw, Choice.REJECT) for name in harness.order[:2]]
-    harness.grow(harness.block(1, tx, *noes))
-    outcome = outcome_of(harness, 1)
-    assert outcome is not None
+    harness.append(tx, *noes)
+    outcome = outcome_of(harness)
     assert (outcome.status, outcome.tally.reject) == (Status.REJECTED, 2)
     assert harness.chain.standing.priorities == {}
 
@@ -79,52 +76,30 @@ def test_what_is_rejected_is_closed_and_changes_nothing(harness: ReplicaHarness)
 def test_ballots_of_who_departed_drop_out(harness: ReplicaHarness) -> None:
     tx, *ballots = harness.ballots()
     voter = harness.order[0]
-    harness.grow(harness.block(1, tx, *ballots[:2]))
-    harness.grow(harness.block(1, harness.builder.leave(voter)))
-    assert outcome_of(harness, 1) is None, "one of the three who are left"
-    harness.grow(harness.block(1, ballots[2]))
-    outcome = outcome_of(harness, 1)
-    assert outcome is not None
+    harness.append(tx, *ballots[:2])
+    harness.append(harness.builder.leave(voter))
+    assert not harness.chain.standing.outcomes, "one of the three who are left"
+    harness.append(ballots[2])
+    outcome = outcome_of(harness)
     assert (outcome.tally.approve, outcome.tally.total) == (2, 3)
 
 
 # how many voters a block changes
 
 
-@pytest.mark.parametrize(("size", "leaving", "may"), [(4, 1, True), (4, 2, False), (10, 1, True), (10, 2, False)])
-def test_a_block_changes_one_voter(size: int, leaving: int, may: bool) -> None:
+@pytest.mark.parametrize(("size", "most"), [(4, 1), (10, 1), (12, 2)])
+def test_a_block_changes_one_voter_or_a_sixth_of_the_weight(size: int, most: int) -> None:
     harness = ReplicaHarness(size)
-    block = harness.block(1, *(harness.builder.leave(name) for name in harness.order[:leaving]))
-    if may:
-        harness.chain.check_block(block)
-        return
+    leaves = [harness.builder.leave(name) for name in harness.order[: most + 1]]
+    harness.chain.check_block(harness.block(1, *leaves[:most]))
     with pytest.raises(ProtocolViolation, match="too many voters at once"):
-        harness.chain.check_block(block)
+        harness.chain.check_block(harness.block(1, *leaves))
 
 
-@pytest.mark.parametrize(("leaving", "may"), [(2, True), (3, False)])
-def test_a_block_changes_a_sixth_of_the_weight(leaving: int, may: bool) -> None:
-    harness = ReplicaHarness(12)
-    block = harness.block(1, *(harness.builder.leave(name) for name in harness.order[:leaving]))
-    if may:
-        harness.chain.check_block(block)
-        return
-    with pytest.raises(ProtocolViolation, match="too many voters at once"):
-        harness.chain.check_block(block)
-
-
-@pytest.mark.parametrize(
-    "change",
-    [
-        pytest.param(lambda r: [r.bump("beta", 2), r.leave("gamma")], id="a new key counts as a change"),
-        pytest.param(lambda r: [r.leave("gamma"), r.bump("beta", 2)], id="whatever comes first"),
-    ],
-)
-def test_what_counts_as_a_change_of_voters(
-    harness: ReplicaHarness, change: Callable[[ChainBuilder], list[bytes]]
-) -> None:
-    with pytest.raises(ProtocolViolation, match="too many voters at once"):
-        harness.chain.check_block(harness.block(1, *change(harness.builder)))
+def test_a_new_key_counts_as_a_change_of_voters(harness: ReplicaHarness) -> None:
+    for txs in permutations([harness.builder.bump("beta", 2), harness.builder.leave("gamma")]):
+        with pytest.raises(ProtocolViolation, match="too many voters at once"):
+            harness.chain.check_block(harness.block(1, *txs))
 
 
 @pytest.mark.parametrize("away", ["alpha", "beta"])
@@ -132,29 +107,19 @@ def test_the_last_voter_stays(away: str) -> None:
     """The last voter can neither leave nor be quarantined, because no decision would be possible afterwards."""
     harness = ReplicaHarness(2)
     last = next(name for name in harness.order if name != away)
-    harness.grow(harness.block(1, harness.builder.join("guest")))
-    harness.grow(harness.block(1, harness.builder.leave(away)))
+    harness.append(harness.builder.join("guest"))
+    harness.append(harness.builder.leave(away))
     for tx in (harness.builder.leave(last), contradiction(harness, last)):
         with pytest.raises(ProtocolViolation, match="no voter would be left"):
-            harness.chain.check_transaction(tx, harness.wall_ms)
+            harness.check(tx)
     with pytest.raises(ProtocolViolation, match="no voter would be left"):
         ReplicaHarness(1, at=0).submit(harness.builder.leave("alpha"))
-    harness.chain.check_transaction(harness.builder.leave("guest"), harness.wall_ms)
-
-
-def contradiction(harness: ReplicaHarness, name: str) -> bytes:
-    """Two PREPAREs of one queen for one slot."""
-    cores = [harness.core(block) for block in (b"one", b"other")]
-    sealed = [
-        cose.seal(ContentType.PREPARE, cbor.encode_struct(core), queen(name), harness.federation) for core in cores
-    ]
-    return encode_tx(QuarantineTx(*sealed))
+    harness.check(harness.builder.leave("guest"))
 
 
 def test_learners_come_and_go_without_limit(harness: ReplicaHarness) -> None:
-    guests = [f"guest{number}" for number in range(5)]
-    harness.grow(harness.block(1, *(harness.builder.join(name) for name in guests[:1])))
-    harness.grow(harness.block(1, harness.builder.leave(guests[0]), harness.builder.leave("beta")))
+    harness.append(harness.builder.join("guest"))
+    harness.append(harness.builder.leave("guest"), harness.builder.leave("beta"))
     assert len(harness.chain.members()) == 3
 
 
@@ -172,13 +137,12 @@ def test_an_approved_action_that_changes_too_many_waits_for_the_next_block(
         harness.federation, "alpha", 1, harness.wall_ms, action, swarm=swarm("delta").hex(), **details
     )
     ballots = [ballot_tx(harness.federation, name, 1, raw) for name in ("alpha", "beta", "gamma")]
-    harness.grow(harness.block(1, tx, *ballots, harness.builder.bump("beta", 2)))
-    assert outcome_of(harness, 1) is None
+    harness.append(tx, *ballots, harness.builder.bump("beta", 2))
+    assert not harness.chain.standing.outcomes
     assert harness.chain.state.overdue(harness.wall_ms)
     draft = harness.chain.draft([], harness.wall_ms)
     assert (draft.decides, draft.included) == (True, ())
-    delta = harness.chain.member(swarm("delta"))
-    assert delta is not None
+    delta = harness.member("delta")
     assert (delta.state, delta.certified_weight) == (MemberState.ACTIVE, 1)
 
 

@@ -45,8 +45,7 @@ def test_a_view_is_begun_by_who_leads_it_at_the_height_that_comes_next(height: i
     """After a planned rotation of leaders, the leader of the next height sends the NEW_VIEW."""
     harness = ReplicaHarness(at=place)
     harness.grow_to(height)
-    for name in harness.others[:2]:
-        harness.call(2, name)
+    harness.call_with_two(2)
     assert len(harness.says(NEW_VIEW)) == 1
     other = ReplicaHarness(at=0)
     other.grow_to(height)
@@ -87,8 +86,7 @@ def test_how_a_view_began_that_was_left_is_nobodys_business(harness: ReplicaHarn
 
 def test_after_a_restart_a_leader_is_in_the_view_that_it_began(harness: ReplicaHarness) -> None:
     harness.time_out()
-    for name in harness.others[:2]:
-        harness.call(1, name)
+    harness.call_with_two(1)
     body = harness.says(NEW_VIEW)
     harness.restart()
     assert (harness.replica.view, harness.replica.entered) == (1, True)
@@ -100,8 +98,7 @@ def test_after_a_restart_its_own_call_still_counts(harness: ReplicaHarness) -> N
     harness.time_out()
     harness.restart()
     assert (harness.replica.view, harness.replica.entered) == (1, False)
-    for name in harness.others[:2]:
-        harness.call(1, name)
+    harness.call_with_two(1)
     assert [len(cbor.decode_as(body, NewView).changes) for body in harness.says(NEW_VIEW)] == [3]
 
 
@@ -111,13 +108,11 @@ def test_a_leader_that_lost_the_base_begins_its_view_once_it_has_it_again(harnes
     certificate = harness.certificate(Phase.COMMIT, harness.core(block))
     harness.grow(block, certificate)
     harness.time_out()
-    for name in harness.others[:2]:
-        harness.call(1, name)
+    harness.call_with_two(1)
     body = harness.says(NEW_VIEW)
     harness.restart(before)
     assert (harness.replica.view, harness.replica.entered) == (1, False)
     harness.grow(block, certificate)
-    for name in harness.others[:2]:
-        harness.call(1, name)
+    harness.call_with_two(1)
     assert harness.says(NEW_VIEW) == body
     assert harness.replica.entered

@@ -55,12 +55,10 @@ def test_nobody_hurries_it_on() -> None:
     ("skew_ms", "accepted"),
     [(1, True), (WINDOW_MS, True), (WINDOW_MS + 1, False)],
 )
-def test_queens_go_on_from_a_block_of_next_year(skew_ms: int, accepted: bool) -> None:
-    harness = ReplicaHarness()
+def test_queens_go_on_from_a_block_of_next_year(harness: ReplicaHarness, skew_ms: int, accepted: bool) -> None:
     proposal = harness.proposal_tx(1)
     harness.wall_ms -= YEAR_MS
-    block = harness.block(1, proposal, time_ms=harness.chain.time_ms + skew_ms)
-    harness.hear(MessageType.PRE_PREPARE, harness.pre_prepare(block))
+    block = harness.offer(harness.block(1, proposal, time_ms=harness.chain.time_ms + skew_ms))
     assert harness.voted(MessageType.PREPARE) == ([sha256(block)] if accepted else [])
     assert not harness.blamed
 

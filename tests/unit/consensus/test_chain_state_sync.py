@@ -7,11 +7,12 @@ from typing import Any
 
 import cbor2
 import pytest
+from msgspec.structs import replace
 
 from consensus import history, snapshot
-from consensus.bft.messages import Phase
-from consensus.blocks import Block
+from consensus.blocks import Block, sign_core
 from consensus.chain import Chain
+from consensus.governance.state import GovernanceState
 from consensus.history import Record
 from consensus.membership import MemberState
 from consensus.tickets import Anchor
@@ -19,11 +20,14 @@ from tests.support.chain_builder import queen, swarm
 from tests.support.long_chains import SPACING, Story, caught_up, creators, told
 from wire import cbor
 from wire.errors import Equivocation, ProtocolViolation, RemoteError, Stale
-from wire.ids import Digest
 
 
-def test_a_newcomer_syncs_epoch_by_epoch_and_reaches_the_common_state() -> None:
-    story = told()
+@pytest.fixture
+def story() -> Story:
+    return told()
+
+
+def test_a_newcomer_syncs_epoch_by_epoch_and_reaches_the_common_state(story: Story) -> None:
     course = story.course()
     assert len(course) < story.chain.height // 2, "most blocks are passed over"
     newcomer = caught_up(story.fresh(), story)
@@ -40,11 +44,8 @@ def test_a_newcomer_syncs_epoch_by_epoch_and_reaches_the_common_state() -> None:
 
 
 @pytest.mark.parametrize("from_end", [1, 2, 8, 9, 21, 30, 50, 60])
-def test_a_laggard_begins_at_its_own_last_block(from_end: int) -> None:
-    story = told()
-    laggard = story.fresh()
-    for block, certificate in story.chain.all_blocks()[:-from_end]:
-        laggard.append(block, certificate)
+def test_a_laggard_begins_at_its_own_last_block(story: Story, from_end: int) -> None:
+    laggard = standing_at(story, story.chain.height - from_end)
     held = laggard.height
     assert caught_up(laggard, story).state == story.chain.state
     assert laggard.records()[:held] == [Record(*pair) for pair in story.chain.all_blocks()[:held]], (
@@ -52,8 +53,7 @@ def test_a_laggard_begins_at_its_own_last_block(from_end: int) -> None:
     )
 
 
-def test_a_synced_chain_serves_the_same_records_to_others() -> None:
-    story = told()
+def test_a_synced_chain_serves_the_same_records_to_others(story: Story) -> None:
     second = caught_up(story.fresh(), story)
     third = story.fresh()
     for record in second.course(0, None, 1 << 30):
@@ -63,8 +63,7 @@ def test_a_synced_chain_serves_the_same_records_to_others() -> None:
     assert third.state == story.chain.state
 
 
-def test_what_it_has_leads_from_the_genesis_again() -> None:
-    story = told()
+def test_what_it_has_leads_from_the_genesis_again(story: Story) -> None:
     newcomer = caught_up(story.fresh(), story)
     again = story.fresh()
     for record in newcomer.records():
@@ -84,8 +83,7 @@ def test_a_chain_of_a_creator_supports_state_sync() -> None:
 
 
 @pytest.mark.parametrize("leaped", [False, True], ids=["from the genesis", "behind a leap"])
-def test_a_block_is_proven_by_few(leaped: bool) -> None:
-    story = told()
+def test_a_block_is_proven_by_few(story: Story, leaped: bool) -> None:
     chain = caught_up(story.fresh(), story) if leaped else story.chain
     for height in range(chain.first, chain.height + 1):
         way = chain.proof_of(height)
@@ -106,43 +104,51 @@ def test_a_block_whose_way_is_too_large_is_proven_by_all_before_it(monkeypatch: 
 # refusals
 
 
-HOSTILE: dict[str, tuple[Callable[[Story], Record], str]] = {
-    "another state": (
-        lambda s: Record(*pair(s, 16), snapshot.encode(s.states[14], whole=True)),
-        "a snapshot of another state",
-    ),
-    "a state of another epoch": (
-        lambda s: Record(*pair(s, 16), snapshot.encode(s.states[40], whole=True)),
-        "another",
-    ),
-    "a weight": (
-        lambda s: Record(*pair(s, 16), changed(s, 15, lambda rows: rows[2][0].__setitem__(5, 9))),
-        "a snapshot of another state",
-    ),
-    "a truncated snapshot": (lambda s: Record(*pair(s, 16), snapshot.encode(s.states[15], whole=True)[:-1]), "."),
-    "no snapshot": (lambda s: Record(*pair(s, 16), b"\x80"), "."),
-    "a huge one": (lambda s: Record(*pair(s, 16), bytes(snapshot.MAX_SNAPSHOT + 1)), "."),
-    "a term that was never": (
-        lambda s: Record(*pair(s, 16), changed(s, 15, lambda rows: rows[2][0].__setitem__(7, 9))),
-        "a term that it never had",
-    ),
-    "outcomes left out": (
-        lambda s: Record(*pair(s, 16), changed(s, 15, lambda rows: fewer(rows))),
-        "without outcomes that its state remembers",
-    ),
-    "an outcome that was not": (
-        lambda s: Record(*pair(s, 16), changed(s, 15, lambda rows: rows[9][0].__setitem__(1, "REJECTED"))),
-        "a snapshot of another state",
-    ),
-    "a certificate that is too light": (
-        lambda s: Record(pair(s, 16)[0], light(s, 16), snapshot.encode(s.states[15], whole=True)),
-        "too little weight",
-    ),
-    "another block's certificate": (
-        lambda s: Record(pair(s, 16)[0], pair(s, 17)[1], snapshot.encode(s.states[15], whole=True)),
-        "a certificate of another block",
-    ),
-    "a later epoch": (lambda s: s.sync_to(40), "of another epoch"),
+def with_state(state: bytes) -> Record:
+    """Block 16 and its certificate, with this snapshot in place of the state before it."""
+    return Record(*pair(told(), 16), state)
+
+
+def with_certificate(certificate: bytes) -> Record:
+    return told().sync_to(16)._replace(certificate=certificate)
+
+
+def state_at(height: int) -> bytes:
+    return snapshot.encode(told().states[height], whole=True)
+
+
+def with_changed(table: int, column: int, value: object) -> Record:
+    """The right snapshot, but for one value in the first row of one of its tables."""
+    rows = cbor2.loads(state_at(15))
+    rows[table][0][column] = value
+    return with_state(cbor.encode(rows))
+
+
+def without_an_outcome() -> Record:
+    """Fold the oldest outcome into the digest of earlier ones. The hash stays the same."""
+    rows, first = cbor2.loads(state_at(15)), next(iter(told().states[15].standing.outcomes.values()))
+    rows[8], rows[9] = GovernanceState(params=told().chain.params).closed(first).history, rows[9][1:]
+    return with_state(cbor.encode(rows))
+
+
+def signed_by_one_of_four() -> Record:
+    core, _, signatures = cbor2.loads(pair(told(), 16)[1])
+    return with_certificate(cbor.encode([core, b"\x01", signatures[:1]]))
+
+
+HOSTILE: dict[str, tuple[Callable[[], Record], str]] = {
+    "another state": (lambda: with_state(state_at(14)), "a snapshot of another state"),
+    "a state of another epoch": (lambda: with_state(state_at(40)), "another"),
+    "a weight": (lambda: with_changed(2, 5, 9), "a snapshot of another state"),
+    "a truncated snapshot": (lambda: with_state(state_at(15)[:-1]), "."),
+    "no snapshot": (lambda: with_state(b"\x80"), "."),
+    "a huge one": (lambda: with_state(bytes(snapshot.MAX_SNAPSHOT + 1)), "."),
+    "a term that was never": (lambda: with_changed(2, 7, 9), "a term that it never had"),
+    "outcomes left out": (without_an_outcome, "without outcomes that its state remembers"),
+    "an outcome that was not": (lambda: with_changed(9, 1, "REJECTED"), "a snapshot of another state"),
+    "a certificate that is too light": (signed_by_one_of_four, "too little weight"),
+    "another block's certificate": (lambda: with_certificate(pair(told(), 17)[1]), "a certificate of another block"),
+    "a later epoch": (lambda: told().sync_to(40), "of another epoch"),
 }
 
 
@@ -150,39 +156,13 @@ def pair(story: Story, height: int) -> tuple[bytes, bytes]:
     return story.chain.blocks(height, 0)[0]
 
 
-def changed(story: Story, height: int, change: Callable[[list[Any]], Any]) -> bytes:
-    rows = cbor2.loads(snapshot.encode(story.states[height], whole=True))
-    change(rows)
-    return cbor.encode(rows)
-
-
-def fewer(rows: list[Any]) -> None:
-    """Fold the oldest outcome into the digest of earlier ones. The hash stays the same."""
-    standing = snapshot.decode(cbor.encode(rows), told().chain.genesis, 0)[0].standing
-    first = next(iter(standing.outcomes.values()))
-    rows[8], rows[9] = history_after(first), rows[9][1:]
-
-
-def history_after(outcome: Any) -> Digest:
-    from consensus.governance.state import GovernanceState
-
-    return GovernanceState(params=told().chain.params).closed(outcome).history
-
-
-def light(story: Story, height: int) -> bytes:
-    """A certificate signed by one of four."""
-    certificate = cbor2.loads(pair(story, height)[1])
-    return cbor.encode([certificate[0], b"\x01", certificate[2][:1]])
-
-
 @pytest.mark.parametrize("name", HOSTILE)
-def test_a_hostile_state_sync_leaves_the_chain_as_it_was(name: str) -> None:
-    story = told()
+def test_a_hostile_state_sync_leaves_the_chain_as_it_was(story: Story, name: str) -> None:
     make, why = HOSTILE[name]
     chain = standing_at(story, 9)
     before = (chain.height, chain.state, chain.head_hash, chain.records())
     with pytest.raises(RemoteError, match=why):
-        chain.append(*make(story))
+        chain.append(*make())
     assert (chain.height, chain.state, chain.head_hash, chain.records()) == before
     assert caught_up(chain, story).state == story.chain.state, "and it goes on"
 
@@ -194,32 +174,25 @@ def standing_at(story: Story, height: int, anchor: Anchor | None = None) -> Chai
     return chain
 
 
-def test_a_state_sync_to_an_invalid_block_is_refused() -> None:
+def test_a_state_sync_to_an_invalid_block_is_refused(story: Story) -> None:
     """A lying quorum can make a valid certificate, so the block's rules are still checked."""
-    story = told()
     chain = standing_at(story, 9)
-    block = cbor.decode_as(pair(story, 16)[0], Block)
-    bad = cbor.encode_struct(
-        Block(block.height, block.epoch, block.parent_hash, block.time_ms, block.prev_state_hash, ())
-    )
-    core = story.harness.core(bad, height=16, epoch=block.epoch)
-    signed = {s.swarm: signature(story, core, s.swarm) for s in chain.validators().validators}
     with pytest.raises(ProtocolViolation, match="empty block"):
-        chain.append(bad, chain.validators().certify(core, signed), snapshot.encode(story.states[15], whole=True))
+        chain.append(*certified_variant(story, chain, 16, txs=()), state_at(15))
     assert chain.height == 9
 
 
-def signature(story: Story, core: Any, voter: bytes) -> bytes:
-    from consensus.bft.messages import CONTENT
-    from consensus.blocks import sign_core
-
-    name = next(name for name in story.harness.order if swarm(name) == voter)
-    return sign_core(core, queen(name), CONTENT[Phase.COMMIT])
+def certified_variant(story: Story, chain: Chain, height: int, **changes: Any) -> tuple[bytes, bytes]:
+    """Return the story's block of this height with other fields, and a certificate of all voters for it."""
+    block = replace(cbor.decode_as(pair(story, height)[0], Block), **changes)
+    raw = cbor.encode_struct(block)
+    core = story.harness.core(raw, height=height, epoch=block.epoch)
+    signed = {swarm(name): sign_core(core, queen(name)) for name in story.harness.order}
+    return raw, chain.validators().certify(core, signed)
 
 
 @pytest.mark.parametrize("at", [0, 12, 15, 16, 17, 25])
-def test_no_state_sync_passes_over_the_anchor(at: int) -> None:
-    story = told()
+def test_no_state_sync_passes_over_the_anchor(story: Story, at: int) -> None:
     anchor = Anchor(0, at, story_hash(story, at))
     chain = standing_at(story, 9, anchor)
     if 9 < at < 15:
@@ -231,8 +204,7 @@ def test_no_state_sync_passes_over_the_anchor(at: int) -> None:
 
 
 @pytest.mark.parametrize("at", [15, 16])
-def test_a_state_sync_to_another_anchor_is_refused(at: int) -> None:
-    story = told()
+def test_a_state_sync_to_another_anchor_is_refused(story: Story, at: int) -> None:
     chain = standing_at(story, 9, Anchor(0, at, bytes(32)))
     with pytest.raises(ProtocolViolation, match="is not the one that our ticket names"):
         chain.append(*story.sync_to(16))
@@ -243,8 +215,7 @@ def story_hash(story: Story, height: int) -> bytes:
     return known or story.chain.federation_id
 
 
-def test_a_course_does_not_pass_the_anchor() -> None:
-    story = told()
+def test_a_course_does_not_pass_the_anchor(story: Story) -> None:
     last = max(story.chain.checkpoints._checkpoints)
     (*_, landing) = story.chain.course(0, last - 1, 1 << 30)
     assert cbor.decode_as(landing.block, Block).height == last - SPACING + 1
@@ -252,9 +223,8 @@ def test_a_course_does_not_pass_the_anchor() -> None:
     assert story.chain.course(story.chain.height, None, 1 << 30) == []
 
 
-def test_a_synced_chain_proves_an_anchor_by_the_ends_of_epochs() -> None:
+def test_a_synced_chain_proves_an_anchor_by_the_ends_of_epochs(story: Story) -> None:
     """The server lacks the earlier blocks. It proves an anchor that ended an epoch by each epoch's last block."""
-    story = told()
     server = caught_up(story.fresh(), story)
     way = server.course(0, 7, 1 << 30)
     assert [cbor.decode_as(record.block, Block).height for record in way] == list(range(1, 8))
@@ -284,8 +254,7 @@ def test_a_course_comes_in_parts() -> None:
     assert chain.state == story.chain.state
 
 
-def test_it_is_whole_once_it_has_the_blocks_that_a_promotion_may_name() -> None:
-    story = told()
+def test_it_is_whole_once_it_has_the_blocks_that_a_promotion_may_name(story: Story) -> None:
     chain = standing_at(story, 9)
     chain.append(*story.sync_to(16))
     for height in range(17, 23):
@@ -295,8 +264,7 @@ def test_it_is_whole_once_it_has_the_blocks_that_a_promotion_may_name() -> None:
     assert chain.whole
 
 
-def test_without_its_outcomes_it_is_not_whole_until_another_state_sync_brings_them() -> None:
-    story = told()
+def test_without_its_outcomes_it_is_not_whole_until_another_state_sync_brings_them(story: Story) -> None:
     chain = standing_at(story, 9)
     chain.append(*story.sync_to(16, whole=False))
     for height in range(17, 25):
@@ -309,58 +277,38 @@ def test_without_its_outcomes_it_is_not_whole_until_another_state_sync_brings_th
     assert chain.whole
 
 
-def test_a_block_that_it_passed_over_is_no_fork_and_no_news() -> None:
-    story = told()
+def test_it_goes_on_from_the_target_and_a_skipped_block_is_no_fork(story: Story) -> None:
     chain = standing_at(story, 9)
     chain.append(*story.sync_to(16))
+    assert chain.time_ms == cbor.decode_as(pair(story, 16)[0], Block).time_ms
     assert not chain.append(*pair(story, 12))
     assert not chain.append(*pair(story, 16))
 
 
-def test_a_fork_after_the_state_sync_is_proven() -> None:
-    story = told()
+def test_a_fork_after_the_state_sync_is_proven(story: Story) -> None:
     chain = standing_at(story, 9)
     chain.append(*story.sync_to(16))
     chain.append(*pair(story, 17))
-    block = cbor.decode_as(pair(story, 17)[0], Block)
-    other = cbor.encode_struct(
-        Block(17, block.epoch, block.parent_hash, block.time_ms + 1, block.prev_state_hash, block.txs)
-    )
-    core = story.harness.core(other, height=17, epoch=block.epoch)
-    signed = {s.swarm: signature(story, core, s.swarm) for s in chain.validators().validators}
     with pytest.raises(Equivocation, match="two blocks are certified for height 17"):
-        chain.append(other, chain.validators().certify(core, signed))
+        chain.append(*certified_variant(story, chain, 17, time_ms=chain.time_ms + 1))
 
 
 def test_a_promotion_by_a_block_before_the_state_sync_is_taken_from_a_quorum() -> None:
     """A chain cannot check a promotion right after a state sync, since it lacks the named block. Voters have it."""
     story = Story(epochs=0, calm=2)
     gone, harness = story.harness.order[-1], story.harness
-    builder = harness.builder
     state = harness.chain.state
     learner = state.membership.put(swarm(gone), MemberState.LEARNER).weighed()
     harness.chain.state = type(state)(learner, state.standing, state.epoch)
-    built_chain, builder.chain = builder.chain, harness.chain
-    try:
-        promotion = builder.promote(gone)
-    finally:
-        builder.chain = built_chain
+    promotion = harness.writer().promote(gone)
     harness.order = [name for name in harness.order if name != gone]
     with pytest.raises(Stale):
         for _ in range(12):
-            harness.chain.check_transaction(promotion, harness.wall_ms)
+            harness.check(promotion)
             story.decide()
 
 
-def test_the_time_goes_on_after_a_state_sync() -> None:
-    story = told()
-    chain = standing_at(story, 9)
-    assert chain.append(*story.sync_to(16))
-    assert chain.time_ms == cbor.decode_as(pair(story, 16)[0], Block).time_ms
-
-
-def test_blocks_that_changed_the_membership_are_found_after_any_state_sync() -> None:
-    story = told()
+def test_blocks_that_changed_the_membership_are_found_after_any_state_sync(story: Story) -> None:
     chain = caught_up(story.fresh(), story)
     assert chain.changes(0) == story.chain.changes(0)
     heights = [cbor.decode_as(block, Block).height for block in story.chain.changes(20)]

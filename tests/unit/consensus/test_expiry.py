@@ -8,8 +8,7 @@ import pytest
 
 from consensus.blocks import ExpireTx, RenewTx, SuspendTx, encode_tx
 from consensus.certificates import YEAR_MS
-from consensus.chain import Chain
-from consensus.membership import Member, MemberState
+from consensus.membership import MemberState
 from consensus.quorum import QuorumName
 from tests.support.chain_builder import CREATED_MS, ChainBuilder, queen, swarm
 from tests.support.replica_group import ballot_tx, proposal_tx
@@ -25,23 +24,11 @@ class Queens:
     def __init__(self, size: int = 4) -> None:
         self.harness = ReplicaHarness(size, at=0)
         self.harness.wall_ms = END_MS
-        self.names = self.harness.order
-
-    @property
-    def chain(self) -> Chain:
-        return self.harness.chain
-
-    def member(self, name: str) -> Member:
-        found = self.chain.member(swarm(name))
-        assert found is not None
-        return found
+        self.names, self.chain = self.harness.order, self.harness.chain
 
     def grow(self, *txs: bytes) -> None:
-        self.harness.grow(self.harness.block(1, *txs))
+        self.harness.append(*txs)
         self.harness.wall_ms += 1_000
-
-    def check(self, tx: bytes) -> None:
-        self.chain.check_transaction(tx, self.harness.wall_ms)
 
     def expire(self, name: str, not_after_ms: int = END_MS) -> bytes:
         return encode_tx(ExpireTx(swarm(name), not_after_ms))
@@ -51,19 +38,24 @@ class Queens:
         return encode_tx(RenewTx(self.harness.builder.certificate(name, **says)))
 
 
+@pytest.fixture
+def fed() -> Queens:
+    return Queens()
+
+
 def test_a_member_that_has_expired_has_no_vote_and_a_decision_takes_as_much_as_before() -> None:
     fed = Queens(7)
     before = fed.chain.validators()
     fed.grow(fed.expire(fed.names[-1]))
     after = fed.chain.validators()
-    assert fed.member(fed.names[-1]).state is MemberState.EXPIRED
+    assert fed.harness.member(fed.names[-1]).state is MemberState.EXPIRED
     assert after.validator(swarm(fed.names[-1])) is None
     assert (after.epoch, len(after)) == (before.epoch + 1, 6)
     assert (after.total, after.rule.needed(after.total)) == (before.total, before.rule.needed(before.total)) == (7, 5)
     proposal, raw = proposal_tx(fed.harness.federation, fed.names[0], 1, fed.harness.wall_ms)
     fed.grow(proposal)
     with pytest.raises(Stale, match="has no vote in this epoch"):
-        fed.check(ballot_tx(fed.harness.federation, fed.names[-1], 1, raw))
+        fed.harness.check(ballot_tx(fed.harness.federation, fed.names[-1], 1, raw))
 
 
 @pytest.mark.parametrize("size", [4, 5, 7, 10])
@@ -73,7 +65,7 @@ def test_so_many_may_expire_that_the_others_still_decide_and_no_more(size: int) 
     for name in fed.names[:can]:
         fed.grow(fed.expire(name))
     with pytest.raises(Stale, match="would have no quorum"):
-        fed.check(fed.expire(fed.names[can]))
+        fed.harness.check(fed.expire(fed.names[can]))
     fed.grow(fed.renew(fed.names[0]))
     fed.grow(fed.expire(fed.names[can]))
     assert fed.chain.validators().rule.name is QuorumName.TWO_THIRDS
@@ -83,9 +75,9 @@ def test_so_many_may_expire_that_the_others_still_decide_and_no_more(size: int) 
 def test_the_only_one_and_one_of_two_keep_their_votes(size: int, why: str) -> None:
     fed = Queens(size)
     with pytest.raises(RemoteError, match=why):
-        fed.check(fed.expire(fed.names[0]))
+        fed.harness.check(fed.expire(fed.names[0]))
     fed.grow(fed.renew(fed.names[0]))
-    assert fed.member(fed.names[0]).not_after_ms == END_MS + YEAR_MS
+    assert fed.harness.member(fed.names[0]).not_after_ms == END_MS + YEAR_MS
 
 
 def test_one_of_three_expires_as_one_that_is_down() -> None:
@@ -95,104 +87,95 @@ def test_one_of_three_expires_as_one_that_is_down() -> None:
     assert (len(voters), voters.total, voters.rule.needed(voters.total)) == (2, 3, 2)
 
 
-def test_the_root_key_brings_it_back_at_once() -> None:
-    fed = Queens()
+def test_the_root_key_brings_it_back_at_once(fed: Queens) -> None:
     gone = fed.names[-1]
     fed.grow(fed.expire(gone))
     with pytest.raises(RemoteError, match="has expired"):
-        fed.check(fed.renew(gone, not_after_ms=END_MS + 1))
+        fed.harness.check(fed.renew(gone, not_after_ms=END_MS + 1))
     fed.grow(fed.renew(gone))
-    assert (fed.member(gone).state, fed.member(gone).weight) == (MemberState.ACTIVE, 1)
+    assert (fed.harness.member(gone).state, fed.harness.member(gone).weight) == (MemberState.ACTIVE, 1)
     assert fed.chain.validators().validator(swarm(gone)) is not None
     with pytest.raises(Stale, match="not in force"):
-        fed.check(fed.expire(gone))
+        fed.harness.check(fed.expire(gone))
     with pytest.raises(Stale, match="has not ended yet"):
-        fed.check(fed.expire(gone, END_MS + YEAR_MS))
+        fed.harness.check(fed.expire(gone, END_MS + YEAR_MS))
 
 
-def test_so_does_a_new_term() -> None:
-    fed = Queens()
+def test_so_does_a_new_term(fed: Queens) -> None:
     gone = fed.names[-1]
     fed.grow(fed.expire(gone))
     with pytest.raises(Stale, match="this new term has expired"):
-        fed.check(fed.harness.builder.bump(gone, 2))
+        fed.harness.check(fed.harness.builder.bump(gone, 2))
     fed.grow(fed.harness.builder.bump(gone, 2, not_after_ms=END_MS + YEAR_MS))
-    assert (fed.member(gone).state, fed.member(gone).term) == (MemberState.ACTIVE, 2)
+    assert (fed.harness.member(gone).state, fed.harness.member(gone).term) == (MemberState.ACTIVE, 2)
 
 
-def test_a_renewal_in_time_keeps_the_vote() -> None:
-    fed = Queens()
+def test_a_renewal_in_time_keeps_the_vote(fed: Queens) -> None:
     fed.grow(fed.renew(fed.names[0]))
     with pytest.raises(Stale, match="not in force"):
-        fed.check(fed.expire(fed.names[0]))
+        fed.harness.check(fed.expire(fed.names[0]))
 
 
-def test_a_certificate_holds_to_its_last_millisecond() -> None:
-    fed = Queens()
+def test_a_certificate_holds_to_its_last_millisecond(fed: Queens) -> None:
     fed.harness.wall_ms = END_MS - 1
     with pytest.raises(Stale, match="has not ended yet"):
-        fed.check(fed.expire(fed.names[0]))
+        fed.harness.check(fed.expire(fed.names[0]))
     fed.harness.wall_ms = END_MS
-    fed.check(fed.expire(fed.names[0]))
+    fed.harness.check(fed.expire(fed.names[0]))
 
 
-def test_what_is_no_vote_does_not_end() -> None:
-    fed = Queens()
+def test_what_is_no_vote_does_not_end(fed: Queens) -> None:
     fed.grow(fed.expire(fed.names[0]))
     for name in (fed.names[0], "nobody"):
         with pytest.raises(Stale, match="not in force"):
-            fed.check(fed.expire(name))
+            fed.harness.check(fed.expire(name))
     with pytest.raises(ProtocolViolation, match="governs alone"):
         ChainBuilder().check(fed.expire("alpha"))
 
 
-def test_nobody_comes_back_with_a_certificate_that_has_ended() -> None:
-    fed = Queens()
+def test_nobody_comes_back_with_a_certificate_that_has_ended(fed: Queens) -> None:
     gone = fed.names[-1]
     state = fed.chain.state
     suspended = state.membership.put(swarm(gone), MemberState.SUSPENDED).weighed()
     fed.chain.state = type(state)(suspended, state.standing, state.epoch)
     with pytest.raises(Stale, match="has expired: a vote takes another one"):
-        fed.check(fed.harness.writer().promote(gone))
+        fed.harness.check(fed.harness.writer().promote(gone))
     fed.grow(fed.renew(gone))
-    assert fed.member(gone).state is MemberState.SUSPENDED
-    fed.check(fed.harness.writer().promote(gone))
+    assert fed.harness.member(gone).state is MemberState.SUSPENDED
+    fed.harness.check(fed.harness.writer().promote(gone))
 
 
-def test_an_expired_one_is_not_taken_over_suspended_or_brought_back_by_a_vote() -> None:
-    fed = Queens()
+def test_an_expired_one_is_not_taken_over_suspended_or_brought_back_by_a_vote(fed: Queens) -> None:
     gone = fed.names[-1]
     fed.grow(fed.expire(gone))
     with pytest.raises(RemoteError):
-        fed.check(encode_tx(SuspendTx((b"\x80",))))
+        fed.harness.check(encode_tx(SuspendTx((b"\x80",))))
     membership = fed.chain.state.membership
     with pytest.raises(Stale, match="is not a learner"):
         membership.promote(swarm(gone))
     assert membership.leave(swarm(gone)).everyone[swarm(gone)].state is MemberState.LEFT
 
 
-def test_what_would_leave_too_few_is_refused_whatever_it_is() -> None:
-    fed = Queens()
+def test_what_would_leave_too_few_is_refused_whatever_it_is(fed: Queens) -> None:
     fed.grow(fed.expire(fed.names[0]))
     with pytest.raises(Stale, match="would have no quorum"):
-        fed.check(fed.harness.builder.leave(fed.names[1]))
+        fed.harness.check(fed.harness.builder.leave(fed.names[1]))
 
 
 # a stolen key
 
 
-def test_a_new_term_ends_what_a_stolen_key_can_do() -> None:
+def test_a_new_term_ends_what_a_stolen_key_can_do(fed: Queens) -> None:
     """A TERM_BUMP (KEY_UPDATE) revokes a stolen queen key. The root key certifies it, and it is ordered without the
     thief, whatever he signs later.
     """
-    fed = Queens()
     fed.harness.wall_ms = CREATED_MS + 1_000_000
     robbed, builder = fed.names[-1], fed.harness.writer()
     invitation = builder.join("eve", robbed)
     proposal, raw = proposal_tx(fed.harness.federation, fed.names[0], 1, fed.harness.wall_ms)
     fed.grow(proposal)
     fed.grow(builder.bump(robbed, 2))
-    assert fed.member(robbed).state is MemberState.ACTIVE
+    assert fed.harness.member(robbed).state is MemberState.ACTIVE
     assert fed.chain.validators().by_key(queen(robbed).public) is None, "no certificate counts his signature"
     by_the_thief = {
         "has no vote in this epoch": ballot_tx(fed.harness.federation, robbed, 1, raw),
@@ -202,4 +185,4 @@ def test_a_new_term_ends_what_a_stolen_key_can_do() -> None:
     }
     for why, tx in by_the_thief.items():
         with pytest.raises(RemoteError, match=why):
-            fed.check(tx)
+            fed.harness.check(tx)

@@ -8,14 +8,13 @@ import pytest
 from msgspec.structs import replace
 
 from consensus import succession
-from consensus.accusations import Accusation, seal_accusation
 from consensus.blocks import FailoverStatement, RenewTx, SuspendTx, encode_tx, failover_tx
 from consensus.certificates import YEAR_MS, Backup
 from consensus.membership import Member, MemberState
 from consensus.quorum import QuorumSetting
 from tests.support.chain_builder import CREATED_MS, ChainBuilder, certificate, key, peer, queen, root, swarm
 from tests.support.replica_group import proposal_tx
-from tests.support.replica_harness import ReplicaHarness
+from tests.support.replica_harness import ReplicaHarness, accusation
 from wire.errors import ProtocolViolation, RemoteError, Stale
 from wire.ids import peer_id_of
 
@@ -35,43 +34,19 @@ class Queens:
     def __init__(self, size: int = 4) -> None:
         self.harness = ReplicaHarness(size)
         self.gone = self.harness.order[-1]
-        self.grow(self.renewal(spare(self.gone), spare(self.gone, 1)))
+        self.harness.append(self.renewal(spare(self.gone), spare(self.gone, 1)))
 
     @property
     def member(self) -> Member:
-        found = self.harness.chain.member(swarm(self.gone))
-        assert found is not None
-        return found
-
-    def grow(self, *txs: bytes) -> None:
-        self.harness.grow(self.harness.block(1, *txs))
-
-    def check(self, tx: bytes) -> None:
-        self.harness.chain.check_transaction(tx, self.harness.wall_ms)
+        return self.harness.member(self.gone)
 
     def renewal(self, *backups: Backup, later: int = 1, **changed: Any) -> bytes:
         says = {"backups": backups, "not_after_ms": CREATED_MS + YEAR_MS + later, **changed}
         return encode_tx(RenewTx(certificate(self.harness.federation, self.gone, **says)))
 
     def accused(self, *by: str, of: str = "", made: int = 0, term: int = 1) -> tuple[bytes, ...]:
-        harness = self.harness
-        return tuple(
-            seal_accusation(
-                Accusation(
-                    federation=harness.federation,
-                    epoch=harness.chain.epoch,
-                    accuser=swarm(who),
-                    accused=swarm(of or self.gone),
-                    term=term,
-                    incarnation=0,
-                    seq=0,
-                    head=bytes(32),
-                    made_ms=harness.wall_ms + made,
-                ),
-                queen(who),
-            )
-            for who in (by or harness.order[:2])
-        )
+        says = {"term": term, "made_ms": self.harness.wall_ms + made}
+        return tuple(accusation(self.harness, who, of or self.gone, **says) for who in by or self.harness.order[:2])
 
     def failover(self, accusations: tuple[bytes, ...], rank: int = 0, **changed: Any) -> bytes:
         statement = FailoverStatement(
@@ -80,10 +55,14 @@ class Queens:
         return failover_tx(replace(statement, **changed), key(self.gone, "spare", rank), accusations)
 
 
-def test_the_backup_is_the_queen_of_the_next_term() -> None:
-    fed = Queens()
+@pytest.fixture
+def fed() -> Queens:
+    return Queens()
+
+
+def test_the_backup_is_the_queen_of_the_next_term(fed: Queens) -> None:
     before = fed.harness.chain.epoch
-    fed.grow(fed.failover(fed.accused()))
+    fed.harness.append(fed.failover(fed.accused()))
     member, chain = fed.member, fed.harness.chain
     assert (member.state, member.term, member.weight) == (MemberState.TAKING_OVER, 2, 1)
     assert (member.queen_key, member.peer) == (spare(fed.gone).key, spare(fed.gone).peer)
@@ -99,40 +78,36 @@ def test_the_backup_is_the_queen_of_the_next_term() -> None:
     assert by_backup(member.peer) is None
 
 
-def test_what_the_old_queen_says_afterwards_is_no_offence_and_counts_nothing() -> None:
-    fed = Queens()
+def test_what_the_old_queen_says_afterwards_is_no_offence_and_counts_nothing(fed: Queens) -> None:
     proposal, _ = proposal_tx(fed.harness.federation, fed.gone, 1, fed.harness.wall_ms)
-    fed.check(proposal)
-    fed.grow(fed.failover(fed.accused()))
+    fed.harness.check(proposal)
+    fed.harness.append(fed.failover(fed.accused()))
     with pytest.raises(Stale, match="has no vote in this epoch"):
-        fed.check(proposal)
+        fed.harness.check(proposal)
     with pytest.raises(Stale, match="of the term before"):
-        fed.check(fed.harness.builder.leave(fed.gone))
+        fed.harness.check(fed.harness.builder.leave(fed.gone))
     with pytest.raises(Stale, match="of the term before"):
-        fed.check(fed.harness.builder.promote(fed.gone))
+        fed.harness.check(fed.harness.builder.promote(fed.gone))
     assert fed.harness.chain.queen_key(swarm(fed.gone), 1) == queen(fed.gone).public, "old batches still verify"
 
 
-def test_it_is_active_once_it_shows_that_it_is_ready() -> None:
-    fed = Queens()
-    fed.grow(fed.failover(fed.accused()))
+def test_it_is_active_once_it_shows_that_it_is_ready(fed: Queens) -> None:
+    fed.harness.append(fed.failover(fed.accused()))
     chain = fed.harness.chain
     membership = chain.state.membership.promote(swarm(fed.gone))
     assert membership.everyone[swarm(fed.gone)].state is MemberState.ACTIVE
     assert membership.weighed().validators(0).total == chain.validators().total
 
 
-def test_a_backup_takes_over_from_a_suspended_queen_and_learns_first() -> None:
-    fed = Queens()
-    fed.grow(encode_tx(SuspendTx(fed.accused())))
-    fed.grow(fed.failover(()))
+def test_a_backup_takes_over_from_a_suspended_queen_and_learns_first(fed: Queens) -> None:
+    fed.harness.append(encode_tx(SuspendTx(fed.accused())))
+    fed.harness.append(fed.failover(()))
     assert (fed.member.state, fed.member.term) == (MemberState.SUSPENDED, 2)
 
 
-def test_one_that_fails_while_it_takes_over_is_replaced_in_turn() -> None:
-    fed = Queens()
-    fed.grow(fed.failover(fed.accused()))
-    fed.grow(fed.failover(fed.accused(term=2), rank=1))
+def test_one_that_fails_while_it_takes_over_is_replaced_in_turn(fed: Queens) -> None:
+    fed.harness.append(fed.failover(fed.accused()))
+    fed.harness.append(fed.failover(fed.accused(term=2), rank=1))
     assert (fed.member.state, fed.member.term) == (MemberState.TAKING_OVER, 3)
     assert [backup.rank for backup in fed.member.backups] == [2, 3]
 
@@ -159,42 +134,33 @@ AHEAD, OLD = 2 * succession.CLOCKS_APART_MS, -succession.FAILOVER_FOR_MS
         pytest.param(lambda t: t.failover(t.accused(), made_ms=t.harness.wall_ms + OLD), "failover that", id="late"),
     ],
 )
-def test_a_failover_is_refused(make: Any, why: str) -> None:
-    fed = Queens()
+def test_a_failover_is_refused(fed: Queens, make: Any, why: str) -> None:
     with pytest.raises(RemoteError, match=why):
-        fed.check(make(fed))
+        fed.harness.check(make(fed))
 
 
-def test_a_backup_is_one_for_as_long_as_its_certificate_says() -> None:
-    fed = Queens()
-    fed.grow(fed.renewal(spare(fed.gone, not_after_ms=fed.harness.wall_ms), later=2))
+def test_a_backup_is_one_for_as_long_as_its_certificate_says(fed: Queens) -> None:
+    fed.harness.append(fed.renewal(spare(fed.gone, not_after_ms=fed.harness.wall_ms), later=2))
     with pytest.raises(Stale, match="whose time has passed"):
-        fed.check(fed.failover(fed.accused()))
+        fed.harness.check(fed.failover(fed.accused()))
 
 
-def test_a_member_that_was_put_in_quarantine_is_not_replaced() -> None:
-    fed = Queens()
+def test_a_member_that_was_put_in_quarantine_is_not_replaced(fed: Queens) -> None:
     chain = fed.harness.chain
-    chain.state = replace_membership(
-        chain.state, chain.state.membership.put(swarm(fed.gone), MemberState.QUARANTINED)
-    )
+    quarantined = chain.state.membership.put(swarm(fed.gone), MemberState.QUARANTINED)
+    chain.state = type(chain.state)(quarantined, chain.standing, chain.epoch)
     with pytest.raises(Stale, match="no vote that somebody could take over"):
-        fed.check(fed.failover(()))
+        fed.harness.check(fed.failover(()))
 
 
-def replace_membership(state: Any, membership: Any) -> Any:
-    return type(state)(membership, state.standing, state.epoch)
-
-
-def test_one_of_two_backups_wins() -> None:
-    fed = Queens()
+def test_one_of_two_backups_wins(fed: Queens) -> None:
     accused = fed.accused()
     first, second = fed.failover(accused), fed.failover(accused, rank=1)
     with pytest.raises(Stale, match="another queen took over"):
-        fed.grow(first, second)
-    fed.grow(second)
+        fed.harness.append(first, second)
+    fed.harness.append(second)
     with pytest.raises(Stale, match="another queen took over"):
-        fed.check(first)
+        fed.harness.check(first)
 
 
 def test_there_is_no_failover_while_the_creator_governs() -> None:
@@ -218,38 +184,31 @@ def test_there_is_no_failover_while_the_creator_governs() -> None:
         pytest.param({"name": "x"}, "keeps the swarm's root key and name", id="name"),
     ],
 )
-def test_a_renewal_is_refused(changes: dict[str, Any], why: str) -> None:
-    fed = Queens()
+def test_a_renewal_is_refused(fed: Queens, changes: dict[str, Any], why: str) -> None:
     with pytest.raises(RemoteError, match=why):
-        fed.check(fed.renewal(**{"later": 2, **changes}))
+        fed.harness.check(fed.renewal(**{"later": 2, **changes}))
 
 
-def test_a_renewal_replaces_the_backups_and_the_hash() -> None:
-    fed = Queens()
+def test_a_renewal_replaces_the_backups_and_the_hash(fed: Queens) -> None:
     hashes = {fed.harness.chain.state.membership.state_hash}
-    fed.grow(fed.renewal(spare(fed.gone, 1), later=2))
+    fed.harness.append(fed.renewal(spare(fed.gone, 1), later=2))
     hashes.add(fed.harness.chain.state.membership.state_hash)
     assert fed.member.backups == (spare(fed.gone, 1),)
-    assert fed.harness.chain.state.membership.by_backup(peer_of(spare(fed.gone))) is None
-    fed.grow(fed.renewal(later=3))
+    assert fed.harness.chain.state.membership.by_backup(spare(fed.gone).peer) is None
+    fed.harness.append(fed.renewal(later=3))
     hashes.add(fed.harness.chain.state.membership.state_hash)
     assert fed.member.backups == ()
     assert len(hashes) == 3
 
 
-def peer_of(backup: Backup) -> Any:
-    return backup.peer
-
-
-def test_a_node_has_one_part_in_one_swarm() -> None:
-    fed = Queens()
+def test_a_node_has_one_part_in_one_swarm(fed: Queens) -> None:
     mine, other = spare(fed.gone), fed.harness.order[0]
     with pytest.raises(ProtocolViolation, match="names a node twice"):
-        fed.check(fed.renewal(mine, mine, later=2))
+        fed.harness.check(fed.renewal(mine, mine, later=2))
     with pytest.raises(ProtocolViolation, match="names a node twice"):
-        fed.check(fed.renewal(replace(mine, peer=peer(fed.gone)), later=2))
+        fed.harness.check(fed.renewal(replace(mine, peer=peer(fed.gone)), later=2))
     with pytest.raises(ProtocolViolation, match="for another member already"):
-        fed.check(fed.renewal(replace(mine, peer=peer(other)), later=2))
+        fed.harness.check(fed.renewal(replace(mine, peer=peer(other)), later=2))
     membership = fed.harness.chain.state.membership
     builder = fed.harness.builder
     for changed in ({"peer": mine.peer}, {"backups": (mine,)}):
@@ -258,7 +217,7 @@ def test_a_node_has_one_part_in_one_swarm() -> None:
         with pytest.raises(ProtocolViolation, match="for another member already"):
             membership.bump(builder.parsed(other, 2, **changed), CLOSE)
     gone = membership.put(swarm(fed.gone), MemberState.EXPELLED)
-    assert gone.by_backup(peer_of(mine)) is None
+    assert gone.by_backup(mine.peer) is None
     taken = gone.join(builder.parsed("omega", peer=mine.peer), MemberState.LEARNER, None, None)
     with pytest.raises(ProtocolViolation, match="its node speaks for another member meanwhile"):
         taken.readmit(swarm(fed.gone))

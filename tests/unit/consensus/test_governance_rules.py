@@ -10,7 +10,6 @@ import pytest
 from consensus import transactions
 from consensus.blocks import (
     BallotTx,
-    Core,
     GovernTx,
     ProposalTx,
     QuarantineTx,
@@ -25,7 +24,7 @@ from consensus.membership import MemberState
 from consensus.transactions import MAX_DEADLINE_MS
 from tests.support.chain_builder import ChainBuilder, queen, swarm
 from tests.support.replica_group import ballot_tx, governed_builder, proposal_tx
-from tests.support.replica_harness import ReplicaHarness
+from tests.support.replica_harness import ReplicaHarness, contradiction
 from wire import cbor, cose
 from wire.errors import RemoteError, Stale
 from wire.ids import sha256
@@ -33,10 +32,6 @@ from wire.types import ContentType
 
 Make = Callable[[ReplicaHarness], bytes]
 DETAILS = cbor.encode({"kind": "task", "target": "t1", "priority": "high"})
-
-
-def check(harness: ReplicaHarness, tx: bytes) -> None:
-    harness.chain.check_transaction(tx, harness.wall_ms)
 
 
 # proposals
@@ -73,7 +68,7 @@ def ordered(tx: Make, *txs: Make) -> Make:
     """Return a maker of `tx` that first appends a block with `txs`."""
 
     def make(harness: ReplicaHarness) -> bytes:
-        harness.grow(harness.block(1, *(other(harness) for other in txs)))
+        harness.append(*(other(harness) for other in txs))
         harness.wall_ms = max(harness.wall_ms, harness.chain.time_ms)
         return tx(harness)
 
@@ -105,22 +100,22 @@ PROPOSALS = [
 def test_a_proposal_is_refused(harness: ReplicaHarness, make: Make, why: str) -> None:
     tx = make(harness)
     with pytest.raises(RemoteError, match=why):
-        check(harness, tx)
+        harness.check(tx)
 
 
 @pytest.mark.parametrize("ahead", [1, MAX_DEADLINE_MS])
 def test_a_proposal_is_open_from_its_block_on(harness: ReplicaHarness, ahead: int) -> None:
     tx = propose(deadline_ms=lambda c: c.wall_ms + ahead)(harness)
-    harness.grow(harness.block(1, tx))
+    harness.append(tx)
     [entry] = harness.chain.standing.open.values()
     assert (entry.height, entry.proposal.proposer) == (harness.chain.height, swarm("alpha"))
 
 
 def test_a_proposal_that_was_decided_does_not_return(harness: ReplicaHarness) -> None:
     tx, *ballots = harness.ballots()
-    harness.grow(harness.block(1, tx, *ballots[:3]))
+    harness.append(tx, *ballots[:3])
     with pytest.raises(Stale, match="on the chain already"):
-        check(harness, tx)
+        harness.check(tx)
 
 
 @pytest.mark.parametrize(
@@ -135,22 +130,22 @@ def test_one_swarm_has_at_most_sixteen_open(harness: ReplicaHarness, open_: int,
     names = ["alpha"] if of_one else harness.order
     proposers = [names[number % len(names)] for number in range(open_)]
     txs = [proposal_tx(harness.federation, name, at, harness.wall_ms)[0] for at, name in enumerate(proposers)]
-    harness.grow(harness.block(1, *txs))
+    harness.append(*txs)
     tx = lasting()(harness)
     if not refused:
-        check(harness, tx)
+        harness.check(tx)
         return
     with pytest.raises(Stale, match="too many proposals are open"):
-        check(harness, tx)
+        harness.check(tx)
 
 
 def test_there_is_a_most_that_are_open_in_all(harness: ReplicaHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transactions, "MAX_OPEN", 3)
     for number, name in enumerate(harness.order[:3]):
-        check(harness, lasting()(harness))
-        harness.grow(harness.block(1, proposal_tx(harness.federation, name, number, harness.wall_ms)[0]))
+        harness.check(lasting()(harness))
+        harness.append(proposal_tx(harness.federation, name, number, harness.wall_ms)[0])
     with pytest.raises(Stale, match="too many proposals are open"):
-        check(harness, lasting()(harness))
+        harness.check(lasting()(harness))
 
 
 # ballots
@@ -191,15 +186,15 @@ BALLOTS = [
 
 @pytest.mark.parametrize(("make", "why"), BALLOTS)
 def test_a_ballot_is_refused(harness: ReplicaHarness, make: Make, why: str) -> None:
-    harness.grow(harness.block(1, lasting()(harness)))
+    harness.append(lasting()(harness))
     tx = make(harness)
     with pytest.raises(RemoteError, match=why):
-        check(harness, tx)
+        harness.check(tx)
 
 
 def test_a_ballot_counts_for_its_voter(harness: ReplicaHarness) -> None:
-    harness.grow(harness.block(1, lasting()(harness)))
-    harness.grow(harness.block(1, vote(choice=Choice.ABSTAIN)(harness)))
+    harness.append(lasting()(harness))
+    harness.append(vote(choice=Choice.ABSTAIN)(harness))
     [entry] = harness.chain.standing.open.values()
     assert entry.ballots == {swarm("beta"): Choice.ABSTAIN}
 
@@ -207,27 +202,13 @@ def test_a_ballot_counts_for_its_voter(harness: ReplicaHarness) -> None:
 # evidence
 
 
-def contradiction(name: str, term: int = 1) -> Make:
-    """Two PREPAREs of one queen for one slot."""
-
-    def make(harness: ReplicaHarness) -> bytes:
-        cores = [Core(harness.federation, 3, 0, 99, sha256(block)) for block in (b"one", b"other")]
-        return encode_tx(
-            QuarantineTx(
-                *(
-                    cose.seal(ContentType.PREPARE, cbor.encode_struct(core), queen(name, term), harness.federation)
-                    for core in cores
-                )
-            )
-        )
-
-    return make
+def evidence(name: str, term: int = 1) -> Make:
+    return lambda harness: contradiction(harness, name, term)
 
 
 def test_a_convicted_member_loses_its_weight_and_still_belongs(harness: ReplicaHarness) -> None:
-    harness.grow(harness.block(1, contradiction("beta")(harness)))
-    member = harness.chain.member(swarm("beta"))
-    assert member is not None
+    harness.append(contradiction(harness, "beta"))
+    member = harness.member("beta")
     assert (member.state, member.weight) == (MemberState.QUARANTINED, 0)
     assert harness.chain.validators().position(swarm("beta")) is None
 
@@ -240,8 +221,8 @@ def test_nobody_hides_behind_a_swarm_that_names_the_same_key(guest: str) -> None
     builder = governed_builder(["alpha", "beta", "gamma", "delta"], Params(admission="open"))
     harness = ReplicaHarness(builder=builder)
     accomplice = join_tx(None, builder.certificate(guest, queen_key=queen("beta").public), None)
-    harness.grow(harness.block(1, accomplice))
-    harness.grow(harness.block(1, contradiction("beta")(harness)))
+    harness.append(accomplice)
+    harness.append(contradiction(harness, "beta"))
     states = {member.name: member.state for member in harness.chain.members()}
     assert states["beta"] is states[guest] is MemberState.QUARANTINED
     assert states["alpha"] is states["gamma"] is MemberState.ACTIVE
@@ -250,25 +231,23 @@ def test_nobody_hides_behind_a_swarm_that_names_the_same_key(guest: str) -> None
 @pytest.mark.parametrize(
     ("make", "why"),
     [
-        pytest.param(contradiction("eve"), "not a current queen's", id="a stranger's key"),
-        pytest.param(contradiction("beta", 2), "not a current queen's", id="a key that never was"),
+        pytest.param(evidence("eve"), "not a current queen's", id="a stranger's key"),
+        pytest.param(evidence("beta", 2), "not a current queen's", id="a key that never was"),
         pytest.param(
-            ordered(contradiction("beta"), lambda c: c.builder.leave("beta")),
-            "not a current queen's",
-            id="one who left",
+            ordered(evidence("beta"), lambda c: c.builder.leave("beta")), "not a current queen's", id="one who left"
         ),
         pytest.param(
-            ordered(contradiction("beta"), lambda c: c.builder.bump("beta", 2)),
+            ordered(evidence("beta"), lambda c: c.builder.bump("beta", 2)),
             "not a current queen's",
             id="a key of before",
         ),
-        pytest.param(ordered(contradiction("beta"), contradiction("beta")), "in quarantine already", id="once more"),
+        pytest.param(ordered(evidence("beta"), evidence("beta")), "in quarantine already", id="once more"),
     ],
 )
 def test_evidence_that_comes_too_late_is_refused(harness: ReplicaHarness, make: Make, why: str) -> None:
     tx = make(harness)
     with pytest.raises(Stale, match=why):
-        check(harness, tx)
+        harness.check(tx)
 
 
 # handing over
@@ -324,7 +303,7 @@ def test_a_support_is_refused(builder: ChainBuilder, make: Callable[[ChainBuilde
 
 def test_the_queens_take_over_once(harness: ReplicaHarness) -> None:
     with pytest.raises(Stale, match="govern already"):
-        check(harness, encode_tx(GovernTx(())))
+        harness.check(encode_tx(GovernTx(())))
 
 
 @pytest.mark.parametrize(
@@ -343,7 +322,7 @@ def test_while_the_creator_governs_there_is_nothing_to_vote_on(
 
 
 def test_once_the_queens_govern_the_creator_may_leave_and_approves_nobody(harness: ReplicaHarness) -> None:
-    check(harness, harness.builder.leave("alpha"))
+    harness.check(harness.builder.leave("alpha"))
     vote_only = governed_builder(["alpha", "beta"], Params(admission="vote"))
     with pytest.raises(RemoteError, match="admits by vote"):
         vote_only.check(vote_only.approve("eve"))

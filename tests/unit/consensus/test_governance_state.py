@@ -117,11 +117,7 @@ def test_what_is_decided_is_open_no_more() -> None:
 
 def test_the_open_proposals_of_one_swarm_are_counted() -> None:
     standing = opened(3, "beta")(opened(2)(opened(1)(EMPTY)))
-    assert (standing.open_of(swarm("alpha")), standing.open_of(swarm("beta")), standing.open_of(swarm("eve"))) == (
-        2,
-        1,
-        0,
-    )
+    assert [standing.open_of(swarm(name)) for name in ("alpha", "beta", "eve")] == [2, 1, 0]
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from consensus.governance.proposals import Choice
 from consensus.membership import MemberState
 from tests.support.chain_builder import ChainBuilder, swarm
 from tests.support.replica_group import ballot_tx, governed_builder, proposal_tx
@@ -21,15 +20,6 @@ def builder() -> ChainBuilder:
     membership = state.membership.put(swarm("delta"), MemberState.SUSPENDED)
     builder.chain.state = type(state)(membership.weighed(), state.standing, state.epoch + 1)
     return builder
-
-
-def test_voters_ask_and_vote(builder: ChainBuilder) -> None:
-    tx, raw = proposal_tx(builder.federation, "beta", 1, builder.now_ms)
-    step = builder.chain.next_step(builder.now_ms)
-    step.transact(tx)
-    step.transact(ballot_tx(builder.federation, "gamma", 1, raw, Choice.REJECT))
-    (entry,) = step.standing.open.values()
-    assert dict(entry.ballots) == {swarm("gamma"): Choice.REJECT}
 
 
 def test_a_member_that_voted_in_another_epoch_is_late_and_commits_no_offence(builder: ChainBuilder) -> None:

@@ -78,7 +78,7 @@ def test_a_member_that_was_not_ready_and_past_its_end_still_gets_its_vote() -> N
 def test_a_renewal_takes_the_place_of_the_grace() -> None:
     harness = ReplicaHarness(builder=handed_over())
     renewed = harness.builder.certificate("beta", not_after_ms=HANDOVER_MS + YEAR_MS)
-    harness.grow(harness.block(1, encode_tx(RenewTx(renewed))))
+    harness.append(encode_tx(RenewTx(renewed)))
     with pytest.raises(Stale, match="not in force"):
         harness.chain.check_transaction(expire("beta", GRACE_ENDS_MS), GRACE_ENDS_MS)
     with pytest.raises(Stale, match="has not ended yet"):
@@ -113,7 +113,7 @@ def test_a_federation_that_is_born_governed_has_the_ends_that_its_certificates_s
         builder.check(builder.join("beta", not_after_ms=builder.now_ms))
     builder.chain.check_transaction(builder.join("beta", not_after_ms=soon), builder.now_ms)
     harness = ReplicaHarness(1, at=0, builder=builder)
-    harness.grow(harness.block(1, builder.join("beta", not_after_ms=soon + DAY_MS)))
+    harness.append(builder.join("beta", not_after_ms=soon + DAY_MS))
     assert harness.chain.member(swarm("beta")).not_after_ms == soon + DAY_MS  # type: ignore[union-attr]
 
 

@@ -43,12 +43,6 @@ def test_the_creator_certifies_the_handing_over_and_nothing_after_it(builder: Ch
         builder.chain.propose([builder.leave("gamma")], builder.now_ms, queen(CREATOR))
 
 
-def test_the_queens_certify_nothing_before_it(builder: ChainBuilder) -> None:
-    raw = builder.block(builder.leave("gamma"))
-    with pytest.raises(RemoteError, match="bad signature"):
-        builder.chain.append(raw, builder.proof(raw, queen("beta")))
-
-
 def test_any_two_of_three_queens_certify_after_it() -> None:
     harness = ReplicaHarness(3)
     block = harness.block()
@@ -96,9 +90,8 @@ def vote_on(harness: ReplicaHarness, action: str, **details: object) -> list[byt
     ],
 )
 def test_what_changes_the_membership_begins_an_epoch(
-    txs: Callable[[ReplicaHarness], list[bytes]], begins: bool
+    harness: ReplicaHarness, txs: Callable[[ReplicaHarness], list[bytes]], begins: bool
 ) -> None:
-    harness = ReplicaHarness()
     before = harness.chain.epoch
     block = harness.block(1, *txs(harness))
     harness.grow(block)
@@ -130,25 +123,24 @@ def test_proposals_are_tallied_by_height_and_within_a_block_by_id(apart: bool, t
     order = order[::-1] if turned else order
     txs = [opened[number][0] for number in order]
     for block in [[tx] for tx in txs] if apart else [txs]:
-        harness.grow(harness.block(1, *block))
+        harness.append(*block)
     ballots = [
         ballot_tx(harness.federation, name, number, opened[number][1], Choice.APPROVE)
         for number in (1, 0)
         for name in harness.order
     ]
-    harness.grow(harness.block(1, *ballots))
+    harness.append(*ballots)
     last = order[-1] if apart or not turned else order[0]
     assert harness.chain.standing.priorities == {("task", "t"): words[last]}
 
 
-def test_a_member_that_leaves_in_the_block_that_tallies_still_counts() -> None:
+def test_a_member_that_leaves_in_the_block_that_tallies_still_counts(harness: ReplicaHarness) -> None:
     """Voters and weights are those of the epoch that the block belongs to."""
-    harness = ReplicaHarness()
     tx, raw = proposal_tx(
         harness.federation, "alpha", 7, harness.wall_ms, "set_parameter", name="admission", value="vote"
     )
     ballots = [ballot_tx(harness.federation, name, 7, raw) for name in ("beta", "gamma", "delta")]
-    harness.grow(harness.block(1, tx, *ballots, harness.builder.leave("beta")))
+    harness.append(tx, *ballots, harness.builder.leave("beta"))
     [outcome] = harness.chain.standing.outcomes.values()
     assert (outcome.tally.approve, outcome.tally.total) == (3, 4)
     assert harness.chain.params.admission == "vote"

@@ -62,16 +62,13 @@ def called(view: int, **changes: object) -> Says:
 )
 def test_what_a_queen_said_is_known_binds_nobody_or_is_forgotten(says: Says, known: bool) -> None:
     harness = ReplicaHarness(at=1)
-    block = harness.block()
-    harness.hear(MessageType.PRE_PREPARE, harness.pre_prepare(block))
+    block = harness.offer()
     assert harness.voted(MessageType.PREPARE) == [harness.core(block).block_hash]
     assert harness.replica.remembers(says(harness, block)) is known
 
 
-def test_what_the_journal_holds_is_known_after_a_restart_and_forgotten_without_it() -> None:
-    harness = ReplicaHarness(at=1)
-    block = harness.block()
-    harness.hear(MessageType.PRE_PREPARE, harness.pre_prepare(block))
+def test_what_the_journal_holds_is_known_after_a_restart_and_forgotten_without_it(harness: ReplicaHarness) -> None:
+    block = harness.offer()
     said = voted(Phase.PREPARE)(harness, block)
     harness.restart()
     assert harness.replica.remembers(said)
@@ -80,14 +77,12 @@ def test_what_the_journal_holds_is_known_after_a_restart_and_forgotten_without_i
     assert not harness.replica.remembers(said)
 
 
-def test_what_another_key_said_is_not_hers_to_remember() -> None:
-    harness = ReplicaHarness()
+def test_what_another_key_said_is_not_hers_to_remember(harness: ReplicaHarness) -> None:
     core = harness.core(harness.block())
     assert harness.replica.remembers(envelope(harness, Phase.COMMIT, core, harness.others[0]))
 
 
-def test_what_is_forged_or_no_vote_is_refused() -> None:
-    harness = ReplicaHarness()
+def test_what_is_forged_or_no_vote_is_refused(harness: ReplicaHarness) -> None:
     core = harness.core(harness.block())
     with pytest.raises(BadSignature):
         harness.replica.remembers(envelope(harness, Phase.COMMIT, core, harness.me, signer=harness.others[0]))
@@ -96,8 +91,7 @@ def test_what_is_forged_or_no_vote_is_refused() -> None:
         harness.replica.remembers(beat)
 
 
-def test_a_validator_is_shown_its_votes_and_its_call_for_a_view_the_latest_first() -> None:
-    harness = ReplicaHarness(at=1)
+def test_a_validator_is_shown_its_votes_and_its_call_for_a_view_the_latest_first(harness: ReplicaHarness) -> None:
     voter = harness.others[1]
     block = harness.block()
     core = harness.core(block)
@@ -115,8 +109,7 @@ def test_a_validator_is_shown_its_votes_and_its_call_for_a_view_the_latest_first
     assert harness.replica.heard_of(swarm("nobody")) == []
 
 
-def test_only_the_last_votes_are_shown() -> None:
-    harness = ReplicaHarness(at=1)
+def test_only_the_last_votes_are_shown(harness: ReplicaHarness) -> None:
     voter = harness.others[0]
     heights = range(harness.height, harness.height + 8)
     for height in heights:
@@ -128,8 +121,7 @@ def test_only_the_last_votes_are_shown() -> None:
     assert places == [(height, view) for height in reversed(heights) for view in (2, 1, 0)][:MAX_HEARD]
 
 
-def test_what_is_decided_is_not_shown() -> None:
-    harness = ReplicaHarness(at=1)
+def test_what_is_decided_is_not_shown(harness: ReplicaHarness) -> None:
     voter = harness.others[0]
     block = harness.block()
     harness.hear(MessageType.PREPARE, harness.vote(Phase.PREPARE, harness.core(block), voter), voter)

@@ -8,10 +8,9 @@ import pytest
 
 from consensus import evidence
 from consensus.bft.messages import CONTENT, Phase, PrePrepare, ViewChange, Vote
-from tests.support.replica_group import Member, ReplicaGroup, ballot_tx, proposal_tx
+from tests.support.replica_group import Member, ReplicaGroup
 from wire import cbor, cose
 from wire.errors import ProtocolViolation
-from wire.ids import sha256
 from wire.types import MessageType
 
 EFFECTS = 12  # about as many as one replica has for a height
@@ -53,19 +52,6 @@ def guilty(one: bytes, two: bytes, federation: bytes) -> bool:
     return True
 
 
-def put(group: ReplicaGroup, number: int) -> None:
-    """Submit a proposal and all approving ballots to every running replica."""
-    tx, raw = proposal_tx(group.federation, group.names[number], number, group.wall_ms)
-    for name in group.names:
-        for each in (tx, *(ballot_tx(group.federation, voter, number, raw) for voter in group.names)):
-            group.submit(name, each)
-
-
-def decided(group: ReplicaGroup, number: int) -> bool:
-    id_ = sha256(b"proposal %d" % number)[:16]
-    return all(id_ in member.chain.standing.outcomes for member in group.members.values())
-
-
 @pytest.mark.parametrize("leads", [True, False])
 @pytest.mark.parametrize("effects", range(EFFECTS))
 def test_killed_after_any_effect_it_goes_on_where_it_was(effects: int, leads: bool) -> None:
@@ -74,9 +60,9 @@ def test_killed_after_any_effect_it_goes_on_where_it_was(effects: int, leads: bo
     leader = group.members[group.names[0]].replica.leader().swarm
     victim = next(name for name, member in group.members.items() if (member.swarm == leader) is leads)
     group.fuses[victim] = effects
-    put(group, 1)
+    group.put(1)
     group.run(0.3)
     group.restart(victim)
-    put(group, 2)
-    assert group.run_until(lambda: decided(group, 2), limit_s=60)
+    group.put(2)
+    assert group.run_until(lambda: group.decided(2), limit_s=60)
     assert witness.convicts() == []

@@ -103,13 +103,11 @@ def test_a_leader_proposes_one_block_a_view_and_height(leader: ReplicaHarness) -
     assert txs(leader) == [(leader.builder.leave("beta"),)]
 
 
-def test_a_leader_proposes_nothing_before_its_view_has_begun(leader: ReplicaHarness) -> None:
-    harness = ReplicaHarness(at=1)
+def test_a_leader_proposes_nothing_before_its_view_has_begun(harness: ReplicaHarness) -> None:
     harness.time_out()
     harness.submit(harness.builder.leave("beta"))
     assert harness.proposed() == []
-    for name in harness.others[:2]:
-        harness.call(1, name)
+    harness.call_with_two(1)
     assert txs(harness) == [(harness.proposal_tx(1000 + harness.height), harness.builder.leave("beta"))]
 
 
@@ -144,30 +142,24 @@ def test_too_many_transactions_are_too_many() -> None:
 # certificates
 
 
-def test_a_certificate_of_prepares_locks(leader: ReplicaHarness) -> None:
-    harness = ReplicaHarness(at=1)
-    block = harness.block()
-    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
+def test_a_certificate_of_prepares_locks(harness: ReplicaHarness) -> None:
+    block = harness.offer()
     harness.hear(CERTIFICATE, harness.news(Phase.PREPARE, harness.locked(block).certificate))
     assert harness.says(COMMIT)
 
 
-def test_a_certificate_without_its_block_locks_nothing(leader: ReplicaHarness) -> None:
-    harness = ReplicaHarness(at=1)
+def test_a_certificate_without_its_block_locks_nothing(harness: ReplicaHarness) -> None:
     assert harness.hear(CERTIFICATE, harness.news(Phase.PREPARE, harness.locked(harness.block()).certificate)) == []
 
 
-def test_a_certificate_of_commits_decides() -> None:
-    harness = ReplicaHarness(at=1)
-    block = harness.block()
-    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
+def test_a_certificate_of_commits_decides(harness: ReplicaHarness) -> None:
+    block = harness.offer()
     certificate = harness.certificate(Phase.COMMIT, harness.core(block, view=3))
     harness.hear(CERTIFICATE, harness.news(Phase.COMMIT, certificate))
     assert harness.of(Decided) == [Decided(block, certificate)]
 
 
-def test_a_replica_that_hands_on_a_decision_has_its_block() -> None:
-    harness = ReplicaHarness(at=1)
+def test_a_replica_that_hands_on_a_decision_has_its_block(harness: ReplicaHarness) -> None:
     certificate = harness.certificate(Phase.COMMIT, harness.core(harness.block()))
     harness.hear(CERTIFICATE, harness.news(Phase.COMMIT, certificate), harness.others[2])
     assert harness.of(Fetch) == [Fetch(swarm(harness.others[2]))]
@@ -220,8 +212,7 @@ def told(harness: ReplicaHarness, kind: MessageType) -> list[bytes | None]:
 
 def test_votes_of_many_go_to_the_leader_alone(crowd: Callable[[int], ReplicaHarness]) -> None:
     harness = crowd(1)
-    block = harness.block()
-    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
+    block = harness.offer()
     assert told(harness, PREPARE) == [swarm(harness.leader())]
     harness.hear(CERTIFICATE, harness.news(Phase.PREPARE, harness.locked(block).certificate))
     assert told(harness, COMMIT) == [swarm(harness.leader())]
@@ -290,11 +281,9 @@ def test_what_waits_is_handed_to_the_leader_the_oldest_first() -> None:
     assert leader.of(Submit) == []
 
 
-def test_a_leader_says_again_how_its_view_began() -> None:
-    harness = ReplicaHarness(at=1)
+def test_a_leader_says_again_how_its_view_began(harness: ReplicaHarness) -> None:
     harness.time_out()
-    for name in harness.others[:2]:
-        harness.call(1, name)
+    harness.call_with_two(1)
     body = harness.says(MessageType.NEW_VIEW)
     harness.tick(0.5)
     assert set(harness.says(MessageType.NEW_VIEW)) == set(body)

@@ -85,14 +85,12 @@ def test_a_call_for_a_later_view_does_not_begin_an_earlier_one(harness: ReplicaH
     ],
 )
 def test_a_leader_proposes_what_the_latest_lock_binds_it_to(
-    locks: list[tuple[int, int] | None], forced: int | None
+    harness: ReplicaHarness, locks: list[tuple[int, int] | None], forced: int | None
 ) -> None:
-    harness = ReplicaHarness(at=1)
     for view in (1, 2, 3, 4):
         harness.time_out()
         assert harness.replica.view == view
-        for name in harness.others[:2]:
-            harness.call(view, name)
+        harness.call_with_two(view)
     harness.time_out()
     for lock, name in zip(locks, harness.others, strict=False):
         harness.call(5, name, None if lock is None else harness.locked(harness.block(lock[0]), lock[1]))

@@ -79,8 +79,7 @@ def test_a_proposal_that_no_honest_leader_makes_is_blamed_on_its_sender(
 def test_a_new_blocks_time_is_near_ours(harness: ReplicaHarness, skew: int, accepted: bool) -> None:
     """The replica cannot tell whose clock is wrong, so it reports the skew and blames nobody."""
     harness.wall_ms += 60_000
-    block = harness.block(time_ms=harness.wall_ms + skew)
-    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
+    block = harness.offer(harness.block(time_ms=harness.wall_ms + skew))
     assert harness.voted(PREPARE) == ([sha256(block)] if accepted else [])
     assert [note.detail for note in harness.of(Note)] == ([] if accepted else [f"{skew} ms"])
     assert not harness.blamed
@@ -224,8 +223,7 @@ def test_prepares_without_their_block_wait_for_it(harness: ReplicaHarness) -> No
 
 
 def test_prepares_of_another_view_lock_nothing(harness: ReplicaHarness) -> None:
-    block = harness.block()
-    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
+    block = harness.offer()
     harness.votes(Phase.PREPARE, harness.core(block, view=1))
     assert not harness.voted(COMMIT)
 
@@ -242,8 +240,7 @@ def test_prepares_of_another_view_lock_nothing(harness: ReplicaHarness) -> None:
 def test_a_certificate_of_another_view_than_the_present_one_locks_nothing(
     harness: ReplicaHarness, story: Callable[[ReplicaHarness], object], view: int
 ) -> None:
-    block = harness.block()
-    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
+    block = harness.offer()
     story(harness)
     core = harness.core(block, view)
     harness.hear(CERTIFICATE, harness.news(Phase.PREPARE, harness.certificate(Phase.PREPARE, core)))
@@ -255,8 +252,7 @@ def test_a_certificate_of_another_view_than_the_present_one_locks_nothing(
 
 @pytest.mark.parametrize("view", [0, 1, 5])
 def test_a_quorum_of_commits_decides_whatever_the_view(harness: ReplicaHarness, view: int) -> None:
-    block = harness.block()
-    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
+    block = harness.offer()
     harness.votes(Phase.COMMIT, harness.core(block, view), harness.others[:2])
     assert not harness.of(Decided)
     harness.votes(Phase.COMMIT, harness.core(block, view), harness.others[2:])
@@ -266,15 +262,13 @@ def test_a_quorum_of_commits_decides_whatever_the_view(harness: ReplicaHarness, 
 
 @pytest.mark.parametrize("later", [-1, 1])
 def test_commits_of_another_epoch_decide_nothing(harness: ReplicaHarness, later: int) -> None:
-    block = harness.block()
-    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
+    block = harness.offer()
     harness.votes(Phase.COMMIT, harness.core(block, epoch=harness.chain.epoch + later))
     assert not harness.of(Decided)
 
 
 def test_commits_of_two_views_do_not_add_up(harness: ReplicaHarness) -> None:
-    block = harness.block()
-    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
+    block = harness.offer()
     for view, name in enumerate(harness.others):
         harness.votes(Phase.COMMIT, harness.core(block, view), [name])
     assert not harness.of(Decided)

@@ -26,8 +26,12 @@ def fill(pool: Pool, harness: ReplicaHarness, *txs: bytes, now: int = NOW) -> No
         pool.add(tx, now, harness.wall_ms)
 
 
-def test_first_come_first_ordered(harness: ReplicaHarness) -> None:
-    pool = pool_of(harness)
+@pytest.fixture
+def pool(harness: ReplicaHarness) -> Pool:
+    return pool_of(harness)
+
+
+def test_first_come_first_ordered(pool: Pool, harness: ReplicaHarness) -> None:
     assert pool.oldest() is None
     txs = [harness.proposal_tx(3), harness.builder.leave("beta"), harness.proposal_tx(1)]
     for at, tx in enumerate(txs):
@@ -60,8 +64,7 @@ def test_it_is_bounded_and_what_leaves_makes_room(harness: ReplicaHarness, bound
     assert pool.all() == [second, third]
 
 
-def test_what_can_be_in_no_block_is_refused_with_its_sentence(harness: ReplicaHarness) -> None:
-    pool = pool_of(harness)
+def test_what_can_be_in_no_block_is_refused_with_its_sentence(pool: Pool, harness: ReplicaHarness) -> None:
     tx, raw = proposal_tx(harness.federation, harness.order[0], 1, harness.wall_ms)
     ballot = ballot_tx(harness.federation, harness.order[1], 1, raw)
     for bad, kind in (
@@ -83,8 +86,7 @@ def test_what_can_be_in_no_block_is_refused_with_its_sentence(harness: ReplicaHa
 # ballots before their proposal
 
 
-def test_a_ballot_that_comes_first_waits_for_its_proposal(harness: ReplicaHarness) -> None:
-    pool = pool_of(harness)
+def test_a_ballot_that_comes_first_waits_for_its_proposal(pool: Pool, harness: ReplicaHarness) -> None:
     tx, *ballots = harness.ballots()
     other, *_ = harness.ballots(2)
     fill(pool, harness, *ballots, *ballots)
@@ -100,15 +102,14 @@ def test_a_ballot_that_comes_first_waits_until_its_proposal_is_on_the_chain(harn
     pool = pool_of(harness)
     tx, *ballots = harness.ballots()
     fill(pool, harness, *ballots)
-    harness.grow(harness.block(1, tx))
+    harness.append(tx)
     pool.renew(harness.wall_ms)
     assert pool.all() == ballots
 
 
-def test_a_ballot_on_what_is_decided_waits_for_nothing(harness: ReplicaHarness) -> None:
-    pool = pool_of(harness)
+def test_a_ballot_on_what_is_decided_waits_for_nothing(pool: Pool, harness: ReplicaHarness) -> None:
     tx, *ballots = harness.ballots()
-    harness.grow(harness.block(1, tx, *ballots[:3]))
+    harness.append(tx, *ballots[:3])
     pool.renew(harness.wall_ms)
     with pytest.raises(Stale):
         fill(pool, harness, ballots[3])
@@ -139,8 +140,7 @@ def test_what_is_not_here_leaves_no_room_behind(harness: ReplicaHarness) -> None
         fill(pool, harness, second)
 
 
-def test_a_second_ballot_of_one_voter_is_dropped_as_the_proposal_comes(harness: ReplicaHarness) -> None:
-    pool = pool_of(harness)
+def test_a_second_ballot_of_one_voter_is_dropped_as_the_proposal_comes(pool: Pool, harness: ReplicaHarness) -> None:
     tx, raw = proposal_tx(harness.federation, harness.order[0], 1, harness.wall_ms)
     yes, no = (
         ballot_tx(harness.federation, harness.order[1], 1, raw, choice) for choice in (Choice.APPROVE, Choice.REJECT)
@@ -164,21 +164,19 @@ def test_the_oldest_ballot_without_proposal_goes_where_there_are_too_many(harnes
 # after a block
 
 
-def test_after_a_block_what_it_ordered_or_overtook_is_gone(harness: ReplicaHarness) -> None:
-    pool = pool_of(harness)
+def test_after_a_block_what_it_ordered_or_overtook_is_gone(pool: Pool, harness: ReplicaHarness) -> None:
     tx, *ballots = harness.ballots()
     leave, bump = harness.builder.leave("beta"), harness.builder.bump("beta", 2)
     fill(pool, harness, tx, *ballots, leave)
-    harness.grow(harness.block(1, tx, *ballots[:3]))
+    harness.append(tx, *ballots[:3])
     pool.renew(harness.wall_ms)
     assert pool.all() == [leave], "the fourth ballot came too late"
-    harness.grow(harness.block(1, bump))
+    harness.append(bump)
     pool.renew(harness.wall_ms)
     assert pool.all() == []
 
 
-def test_what_changes_too_many_voters_at_once_waits_for_the_next_block(harness: ReplicaHarness) -> None:
-    pool = pool_of(harness)
+def test_what_changes_too_many_voters_at_once_waits_for_the_next_block(pool: Pool, harness: ReplicaHarness) -> None:
     leaves = [harness.builder.leave(name) for name in harness.order[1:3]]
     fill(pool, harness, *leaves)
     assert pool.all() == leaves
@@ -192,8 +190,7 @@ def test_what_changes_too_many_voters_at_once_waits_for_the_next_block(harness: 
     assert harness.chain.member(swarm(harness.order[1])) is None
 
 
-def test_a_clock_that_was_ahead_leaves_no_deadline_behind(harness: ReplicaHarness) -> None:
-    pool = pool_of(harness)
+def test_a_clock_that_was_ahead_leaves_no_deadline_behind(pool: Pool, harness: ReplicaHarness) -> None:
     pool.add(harness.builder.leave("beta"), 0, harness.wall_ms + 3_600_000)
     tx = harness.proposal_tx(1)
     pool.add(tx, 0, harness.wall_ms)

@@ -12,7 +12,6 @@ from consensus.quorum import (
     QuorumRule,
     QuorumSetting,
     clamped,
-    reaches_majority,
     reaches_quorum,
     reaches_weak_quorum,
 )
@@ -26,16 +25,6 @@ def weighings(members: int, largest: int = 3) -> Iterator[tuple[int, ...]]:
 def coalitions(weights: tuple[int, ...]) -> list[int]:
     """The weight of every coalition, by its bitmap."""
     return [sum(w for at, w in enumerate(weights) if who >> at & 1) for who in range(1 << len(weights))]
-
-
-@pytest.mark.parametrize("members", range(1, 8))
-def test_two_quorums_share_a_third_and_two_majorities_a_member(members: int) -> None:
-    for weights in weighings(members):
-        total, weight_of = sum(weights), coalitions(weights)
-        quorums = [who for who, weight in enumerate(weight_of) if reaches_quorum(weight, total)]
-        majorities = [who for who, weight in enumerate(weight_of) if reaches_majority(weight, total)]
-        assert all(3 * weight_of[one & other] > total for one in quorums for other in quorums), weights
-        assert all(one & other for one in majorities for other in majorities), weights
 
 
 @pytest.mark.parametrize("members", range(1, 8))

@@ -23,14 +23,12 @@ def harness(monkeypatch: pytest.MonkeyPatch) -> ReplicaHarness:
     monkeypatch.setattr(state, "MAX_OUTCOMES", 2)
     harness = ReplicaHarness(at=1)
     for number in (1, 2, 3):
-        harness.grow(harness.block(1, *harness.ballots(number)))
+        harness.append(*harness.ballots(number))
     return harness
 
 
 def proposed(harness: ReplicaHarness, number: int) -> bytes:
-    block = harness.block(1, *harness.ballots(number))
-    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
-    return block
+    return harness.offer(harness.block(1, *harness.ballots(number)))
 
 
 def test_no_queen_votes_on_a_block_that_has_it_decided_again(harness: ReplicaHarness) -> None:
@@ -57,7 +55,7 @@ def test_nobody_waits_for_it(harness: ReplicaHarness) -> None:
 
 def test_a_copy_knows_what_was_forgotten_and_forgets_no_more_for_the_first(harness: ReplicaHarness) -> None:
     twin = harness.chain.copy()
-    harness.grow(harness.block(1, *harness.ballots(4)))
+    harness.append(*harness.ballots(4))
     assert (len(twin.replays), len(harness.chain.replays)) == (1, 2)
     twin.adopt(harness.chain)
     assert len(twin.replays) == 2
@@ -66,7 +64,7 @@ def test_a_copy_knows_what_was_forgotten_and_forgets_no_more_for_the_first(harne
 def test_what_is_kept_is_bounded_by_deadlines_and_by_number(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replays, "MOST", 2000)
     harness = ReplicaHarness()
-    harness.grow(harness.block(1, *harness.ballots(1)))
+    harness.append(*harness.ballots(1))
     before = harness.chain.standing
     [outcome] = before.outcomes.values()
     after = replace(before, outcomes={}, forgotten=before.history)

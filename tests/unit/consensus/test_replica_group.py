@@ -6,37 +6,16 @@ import pytest
 
 from consensus import evidence
 from consensus.bft.effects import NoteKind
-from consensus.bft.messages import PrePrepare, Vote, open_core
-from consensus.governance.proposals import Choice
+from consensus.bft.messages import Vote, open_core
 from consensus.governance.tally import Status
 from tests.support.chain_builder import queen, swarm
 from tests.support.replica_group import Member, ReplicaGroup, ballot_tx, proposal_tx
 from wire import cbor, keys
-from wire.errors import Overloaded, RemoteError
 from wire.ids import sha256
 from wire.rng import Rng
 from wire.types import MessageType
 
-VOTES = (MessageType.PRE_PREPARE, MessageType.PREPARE, MessageType.COMMIT)
 STORIES = 12
-
-
-def put(group: ReplicaGroup, number: int, choice: Choice = Choice.APPROVE) -> None:
-    """The first queen proposes and all vote. Every replica gets every transaction."""
-    tx, raw = proposal_tx(group.federation, group.names[0], number, group.wall_ms)
-    ballots = [ballot_tx(group.federation, name, number, raw, choice) for name in group.names]
-    for name in group.names:
-        for one in (tx, *ballots):
-            try:
-                group.submit(name, one)
-            except (RemoteError, Overloaded):
-                continue  # that replica has already decided it
-
-
-def decided(group: ReplicaGroup, number: int) -> bool:
-    """Return True if every running replica has decided proposal `number`."""
-    id_ = sha256(b"proposal %d" % number)[:16]
-    return all(id_ in member.chain.standing.outcomes for member in group.members.values() if member.up)
 
 
 def leader_of(group: ReplicaGroup) -> str:
@@ -53,8 +32,8 @@ def agree(group: ReplicaGroup) -> bool:
 @pytest.mark.parametrize("size", [1, 2, 3, 4, 7, 10, 20])
 def test_all_decide_in_view_zero(size: int) -> None:
     group = ReplicaGroup(size)
-    put(group, 1)
-    assert group.run_until(lambda: decided(group, 1), limit_s=5)
+    group.put(1)
+    assert group.run_until(lambda: group.decided(1), limit_s=5)
     assert {m.replica.view for m in group.members.values()} == {0}
     assert all(not member.blames for member in group.members.values())
 
@@ -62,8 +41,8 @@ def test_all_decide_in_view_zero(size: int) -> None:
 def test_votes_of_many_go_through_the_leader() -> None:
     few, many = ReplicaGroup(6), ReplicaGroup(7)
     for group in (few, many):
-        put(group, 1)
-        group.run_until(lambda group=group: decided(group, 1), limit_s=5)
+        group.put(1)
+        group.run_until(lambda group=group: group.decided(1), limit_s=5)
     assert few.sent > 2 * 5 * 5
     assert many.sent < 8 * 7
 
@@ -73,8 +52,8 @@ def test_a_quorum_decides_without_its_leaders(size: int, down: int) -> None:
     group = ReplicaGroup(size)
     for _ in range(down):
         group.crash(leader_of(group))
-    put(group, 1)
-    assert group.run_until(lambda: decided(group, 1), limit_s=60)
+    group.put(1)
+    assert group.run_until(lambda: group.decided(1), limit_s=60)
     assert agree(group)
 
 
@@ -84,7 +63,7 @@ def test_less_than_a_quorum_decides_nothing(size: int, down: int) -> None:
     height = group.builder.chain.height
     for name in group.names[:down]:
         group.crash(name)
-    put(group, 1)
+    group.put(1)
     group.run(120)
     assert group.heights() == {height}
 
@@ -102,7 +81,7 @@ def test_what_may_be_decided_is_proposed_again() -> None:
         return body if open_core(cbor.decode_as(body, Vote).core, group.federation).view else None
 
     group.filter = only_to_one
-    put(group, 1)
+    group.put(1)
     height = group.builder.chain.height + 1
     assert group.run_until(lambda: group.members[knowing].chain.height == height, limit_s=5)
     group.partition([knowing], [name for name in group.names if name != knowing])
@@ -129,33 +108,6 @@ def test_a_twin_that_proposes_two_blocks_is_convicted_by_evidence() -> None:
     assert evidence.convicted(proof.first, proof.second, group.federation, keys.verify) == queen(lead).public
 
 
-def test_a_crashed_replica_says_the_same_again() -> None:
-    """The replica is killed after each message and restarts from its journal. It never signs two blocks for
-    one slot.
-    """
-    group = ReplicaGroup(4)
-    signed: dict[tuple[str, MessageType, int, int, int], bytes] = {}
-
-    def once(source: Member, target: Member, kind: MessageType, body: bytes) -> bytes:
-        if kind in VOTES:
-            message = cbor.decode_as(body, PrePrepare if kind is MessageType.PRE_PREPARE else Vote)
-            core = open_core(message.core, group.federation)
-            slot = (source.name, kind, core.epoch, core.view, core.height)
-            assert signed.setdefault(slot, core.block_hash) == core.block_hash, slot
-        return body
-
-    group.filter = once
-    for number in range(1, 9):
-        put(group, number)
-        group.run(0.004 * number)
-        victim = group.names[number % 4]
-        group.crash(victim)
-        group.restart(victim)
-    assert group.run_until(lambda: decided(group, 8), limit_s=60)
-    assert agree(group)
-    assert len(signed) > 4 * 3 * 4
-
-
 @pytest.mark.untraced
 @pytest.mark.parametrize("seed", range(STORIES))
 def test_a_story_of_loss_crashes_cuts_and_twins(seed: int) -> None:
@@ -166,7 +118,7 @@ def test_a_story_of_loss_crashes_cuts_and_twins(seed: int) -> None:
     if doubled:
         group.twin(doubled)
     for number in range(1, 16):
-        put(group, number)
+        group.put(number)
         happens(group, rng)
         group.run(rng.random() * 2)
         assert agree(group)
@@ -174,7 +126,7 @@ def test_a_story_of_loss_crashes_cuts_and_twins(seed: int) -> None:
     for name in [name for name, member in group.members.items() if not member.up]:
         group.restart(name)
     group.heal()
-    put(group, 99)
+    group.put(99)
     honest = [member for name, member in group.members.items() if doubled is None or not name.startswith(doubled)]
     id_ = sha256(b"proposal 99")[:16]
     assert group.run_until(lambda: all(id_ in member.chain.standing.outcomes for member in honest), limit_s=200)
@@ -207,15 +159,15 @@ def test_a_replica_that_abstains_signs_nothing_and_begins_once_it_may() -> None:
     lead, height = leader_of(group), group.builder.chain.height
     replica = group.members[lead].replica
     replica.abstain(True)
-    put(group, 1)
+    group.put(1)
     others = [member for name, member in group.members.items() if name != lead]
     assert group.run_until(lambda: all(member.chain.height > height for member in others), limit_s=60)
     assert group.members[lead].journal == []
     assert not replica.voting
     replica.abstain(False)
     group.crash(others[0].name)
-    put(group, 2)
-    assert group.run_until(lambda: decided(group, 2), limit_s=60)
+    group.put(2)
+    assert group.run_until(lambda: group.decided(2), limit_s=60)
     assert group.members[lead].journal != []
     assert agree(group)
 
@@ -227,13 +179,13 @@ def test_a_replica_that_is_alone_does_not_run_ahead_of_the_views_of_the_others()
     group = ReplicaGroup(4)
     alone, gone = [name for name in group.names if name != leader_of(group)][:2]
     group.partition([alone], [name for name in group.names if name != alone])
-    put(group, 1)
+    group.put(1)
     group.run(120)
     assert group.members[alone].replica.view == 1
     group.crash(gone)
     group.heal()
-    put(group, 2)
-    assert group.run_until(lambda: decided(group, 2), limit_s=10)
+    group.put(2)
+    assert group.run_until(lambda: group.decided(2), limit_s=10)
 
 
 def test_a_leader_gets_its_whole_time_once_a_quorum_has_come_to_its_view() -> None:
@@ -242,10 +194,10 @@ def test_a_leader_gets_its_whole_time_once_a_quorum_has_come_to_its_view() -> No
     group.crash(lead)
     late = next(name for name in group.names if name != lead)
     group.partition([late], [name for name in group.names if name != late])
-    put(group, 1)
+    group.put(1)
     group.run(20)
     group.heal()
-    assert group.run_until(lambda: decided(group, 1), limit_s=10)
+    assert group.run_until(lambda: group.decided(1), limit_s=10)
     assert {m.replica.view for m in group.members.values() if m.up} <= {1, 2}
 
 
@@ -254,10 +206,8 @@ def test_what_was_told_to_one_alone_is_ordered_and_nobody_leaves_the_view(size: 
     """A replica forwards a transaction that only it received. Otherwise a sender could make it leave the view."""
     group = ReplicaGroup(size)
     one = next(name for name in group.names if name != leader_of(group))
-    tx, raw = proposal_tx(group.federation, group.names[0], 1, group.wall_ms)
-    for told in (tx, *(ballot_tx(group.federation, name, 1, raw) for name in group.names)):
-        group.submit(one, told)
-    assert group.run_until(lambda: decided(group, 1), limit_s=1)
+    group.put(1, at=[one])
+    assert group.run_until(lambda: group.decided(1), limit_s=1)
     group.run(10)
     assert {(m.replica.view, m.replica.entered) for m in group.members.values()} == {(0, True)}
 

@@ -28,8 +28,7 @@ def decide(harness: ReplicaHarness, block: bytes) -> None:
 # heights
 
 
-def test_one_height_follows_the_other() -> None:
-    harness = ReplicaHarness(at=1)
+def test_one_height_follows_the_other(harness: ReplicaHarness) -> None:
     for number in (1, 2, 3):
         block = harness.block(number)
         decide(harness, block)
@@ -38,16 +37,14 @@ def test_one_height_follows_the_other() -> None:
         assert harness.replica.view == 0
 
 
-def test_what_a_block_brings_waits_no_longer() -> None:
-    harness = ReplicaHarness(at=1)
+def test_what_a_block_brings_waits_no_longer(harness: ReplicaHarness) -> None:
     harness.submit(harness.proposal_tx(1))
     harness.submit(harness.proposal_tx(2))
     harness.grow(harness.block(1))
     assert (harness.replica.pending, harness.replica.waits_for(harness.proposal_tx(2), harness.wall_ms)) == (1, True)
 
 
-def test_a_block_gives_the_next_one_its_whole_time() -> None:
-    harness = ReplicaHarness(at=1)
+def test_a_block_gives_the_next_one_its_whole_time(harness: ReplicaHarness) -> None:
     harness.submit(harness.proposal_tx(2))
     harness.tick(0.9)
     harness.grow(harness.block(1))
@@ -57,9 +54,8 @@ def test_a_block_gives_the_next_one_its_whole_time() -> None:
     assert harness.replica.view == 1
 
 
-def test_a_view_is_not_left_with_the_lock_of_a_height_that_is_decided() -> None:
+def test_a_view_is_not_left_with_the_lock_of_a_height_that_is_decided(harness: ReplicaHarness) -> None:
     """The chain grew without the replica's knowledge. Others would refuse a VIEW_CHANGE with that old lock."""
-    harness = ReplicaHarness(at=1)
     harness.submit(harness.proposal_tx(2))
     block = harness.block(1)
     core = harness.core(block)
@@ -70,8 +66,7 @@ def test_a_view_is_not_left_with_the_lock_of_a_height_that_is_decided() -> None:
     assert harness.says(MessageType.VIEW_CHANGE) == []
 
 
-def test_when_all_is_decided_nothing_is_due() -> None:
-    harness = ReplicaHarness(at=1)
+def test_when_all_is_decided_nothing_is_due(harness: ReplicaHarness) -> None:
     harness.submit(harness.ballots()[0])
     assert harness.replica.next_deadline(harness.now, harness.wall_ms) is not None
     decide(harness, harness.block(1, *harness.ballots()))
@@ -81,15 +76,13 @@ def test_when_all_is_decided_nothing_is_due() -> None:
 
 def test_a_replica_that_joined_a_change_of_view_goes_on_though_it_has_nothing_to_decide() -> None:
     harness = ReplicaHarness(at=1)
-    for name in harness.others[:2]:
-        harness.call(2, name)
+    harness.call_with_two(2)
     assert (harness.replica.view, harness.replica.pending) == (2, 0)
     harness.tick(60)
     assert harness.replica.view == 3
 
 
-def test_votes_on_a_decided_height_are_kept_no_longer() -> None:
-    harness = ReplicaHarness(at=1)
+def test_votes_on_a_decided_height_are_kept_no_longer(harness: ReplicaHarness) -> None:
     height = harness.height
     decide(harness, harness.block(1))
     votes = harness.replica._state.votes
@@ -128,18 +121,15 @@ def test_a_replica_that_leads_by_rotation_says_again_how_another_began_the_view(
 # restarts and outsiders
 
 
-def test_after_a_restart_its_own_votes_count_again() -> None:
-    harness = ReplicaHarness(at=1)
-    block = harness.block()
-    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
+def test_after_a_restart_its_own_votes_count_again(harness: ReplicaHarness) -> None:
+    block = harness.offer()
     harness.votes(Phase.PREPARE, harness.core(block), harness.others[:2])
     harness.restart()
     harness.votes(Phase.COMMIT, harness.core(block), harness.others[:2])
     assert [decided.block for decided in harness.of(Decided)] == [block]
 
 
-def test_after_a_restart_its_block_is_the_one_of_its_view() -> None:
-    harness = ReplicaHarness(at=1)
+def test_after_a_restart_its_block_is_the_one_of_its_view(harness: ReplicaHarness) -> None:
     block = harness.block()
     body = harness.pre_prepare(block)
     harness.hear(PRE_PREPARE, body)
@@ -163,9 +153,8 @@ def test_a_leader_that_was_killed_as_it_proposed_proposes_the_same_again() -> No
     assert harness.voted(PREPARE) == [sha256(block)]
 
 
-def test_a_replica_that_has_no_vote_is_silent_and_blames_nobody() -> None:
+def test_a_replica_that_has_no_vote_is_silent_and_blames_nobody(harness: ReplicaHarness) -> None:
     """A learner follows the chain, but neither reads nor sends consensus messages."""
-    harness = ReplicaHarness(at=1)
     outsider = ReplicaHarness(at=1)
     outsider.me = "eve"
     outsider.restart()
@@ -177,10 +166,9 @@ def test_a_replica_that_has_no_vote_is_silent_and_blames_nobody() -> None:
     assert outsider.replica.next_deadline(outsider.now, outsider.wall_ms) is None, "though a proposal is open"
 
 
-def test_another_epoch_begins_with_view_0_and_other_voters() -> None:
-    harness = ReplicaHarness(at=1)
+def test_another_epoch_begins_with_view_0_and_other_voters(harness: ReplicaHarness) -> None:
     harness.begin(3)
-    harness.grow(harness.block(1, harness.builder.leave(harness.others[2])))
+    harness.append(harness.builder.leave(harness.others[2]))
     assert (harness.replica.view, harness.replica.entered, len(harness.replica.validators)) == (0, True, 3)
     assert harness.replica.records() == []
     late = harness.hear(
@@ -189,22 +177,12 @@ def test_another_epoch_begins_with_view_0_and_other_voters() -> None:
     assert [type(effect) for effect in late] == [Serve]
 
 
-def test_a_replica_that_was_given_another_key_says_nothing_with_the_old_one() -> None:
-    harness = ReplicaHarness(at=0)
-    harness.submit(harness.proposal_tx(1))
-    said = harness.grow(harness.block(1, harness.builder.bump(harness.me, 2)))
-    assert not harness.replica.voting
-    assert [effect for effect in (*said, *harness.tick(60)) if isinstance(effect, Say)] == []
-
-
-def test_a_replica_that_leaves_is_voting_no_more() -> None:
-    harness = ReplicaHarness(at=1)
-    harness.grow(harness.block(1, harness.builder.leave(harness.me)))
+def test_a_replica_that_leaves_is_voting_no_more(harness: ReplicaHarness) -> None:
+    harness.append(harness.builder.leave(harness.me))
     assert not harness.replica.voting
 
 
-def test_the_leaders_of_views_to_come_are_known() -> None:
-    harness = ReplicaHarness(at=1)
+def test_the_leaders_of_views_to_come_are_known(harness: ReplicaHarness) -> None:
     assert [harness.replica.leader(ahead).swarm for ahead in range(5)] == [
         swarm(harness.order[place]) for place in (0, 1, 2, 3, 0)
     ]
@@ -213,7 +191,7 @@ def test_the_leaders_of_views_to_come_are_known() -> None:
 def test_calls_of_an_epoch_before_count_no_more() -> None:
     harness = ReplicaHarness(7)
     harness.call(3, harness.others[0])
-    harness.grow(harness.block(1, harness.builder.leave(harness.others[5])))
+    harness.append(harness.builder.leave(harness.others[5]))
     harness.call(3, harness.others[1])
     assert harness.replica.view == 0
     harness.call(3, harness.others[0])

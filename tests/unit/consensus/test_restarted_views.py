@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.replica_group import Member, ReplicaGroup, ballot_tx, proposal_tx
+from tests.support.replica_group import Member, ReplicaGroup
 from wire.types import MessageType
 
 VOTES = (MessageType.PREPARE, MessageType.COMMIT)
@@ -23,18 +23,10 @@ class SecondView:
         self.honest = [name for name in group.names if name != self.silent]
         self.late = next(name for name in self.honest if name != self.first)
         group.filter = self._lost
-        self.put(1, [name for name in self.honest if name != self.late])
+        group.put(1, voters=self.honest, at=[name for name in self.honest if name != self.late])
         assert group.run_until(self._voted, limit_s=30)
         group.filter = lambda source, target, kind, body: None if source.name == self.silent else body
         group.crash(self.silent)
-
-    def put(self, number: int, at: list[str]) -> None:
-        """Submit a proposal and the approvals of all running queens to some of them."""
-        tx, raw = proposal_tx(self.group.federation, self.honest[0], number, self.group.wall_ms)
-        ballots = [ballot_tx(self.group.federation, voter, number, raw) for voter in self.honest]
-        for name in at:
-            for each in (tx, *ballots):
-                self.group.submit(name, each)
 
     def _lost(self, source: Member, target: Member, kind: MessageType, body: bytes) -> bytes | None:
         """Drop messages so that the first proposal fails, `late` gets no VIEW_CHANGE, and view 1 decides nothing."""
@@ -57,7 +49,7 @@ def test_they_decide_again_whoever_of_them_restarts(restarted: tuple[int, ...]) 
     for name in names:
         group.restart(name)
     height = max(group.members[name].chain.height for name in scene.honest)
-    scene.put(2, scene.honest)
+    group.put(2, voters=scene.honest, at=scene.honest)
     assert group.run_until(
         lambda: min(group.members[name].chain.height for name in scene.honest) > height, limit_s=15
     )

@@ -71,9 +71,8 @@ def test_a_beginning_with_more_changes_than_voters_is_refused_unread() -> None:
     assert "more changes than there are voters" in harness.blamed
 
 
-def test_a_change_of_view_said_again_is_not_answered_again() -> None:
+def test_a_change_of_view_said_again_is_not_answered_again(harness: ReplicaHarness) -> None:
     """Repeated VIEW_CHANGEs are answered once a second, because the NEW_VIEW may hold a block of one MiB."""
-    harness = ReplicaHarness()
     for name in harness.others:
         harness.call(1, name)
     assert harness.replica.entered

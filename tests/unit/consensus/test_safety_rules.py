@@ -81,6 +81,11 @@ EACH = [
 ]
 
 
+@pytest.fixture
+def conscience() -> SafetyRules:
+    return rules()
+
+
 @pytest.mark.parametrize(("phase", "kind"), [(p, MessageType[p.name]) for p in Phase])
 def test_a_vote_is_signed_as_its_phase_by_this_queen(phase: Phase, kind: MessageType) -> None:
     signed = vote(phase)(rules())
@@ -120,8 +125,7 @@ def test_a_new_view_names_the_changes_that_it_rests_on() -> None:
 
 
 @pytest.mark.parametrize("ask", EACH)
-def test_asked_again_it_says_the_same_with_nothing_to_record(ask: Ask) -> None:
-    conscience = rules()
+def test_asked_again_it_says_the_same_with_nothing_to_record(conscience: SafetyRules, ask: Ask) -> None:
     first = ask(conscience)
     assert first.record in conscience.records()
     again = ask(conscience)
@@ -129,8 +133,7 @@ def test_asked_again_it_says_the_same_with_nothing_to_record(ask: Ask) -> None:
     assert conscience.records() == [first.record]
 
 
-def test_a_repeated_request_with_other_contents_gets_the_first_statement() -> None:
-    conscience = rules()
+def test_a_repeated_request_with_other_contents_gets_the_first_statement(conscience: SafetyRules) -> None:
     first = begin(VIEW)(conscience)
     assert begin(VIEW, (b"other changes",))(conscience).body == first.body
     first = change(VIEW + 1)(conscience)
@@ -163,8 +166,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("story", "ask"), REFUSED)
-def test_what_it_never_signs(story: list[Callable[[SafetyRules], object]], ask: Ask) -> None:
-    conscience = rules()
+def test_what_it_never_signs(conscience: SafetyRules, story: list[Callable[[SafetyRules], object]], ask: Ask) -> None:
     for happens in story:
         happens(conscience)
     before = (conscience.records(), conscience.view, conscience.lock, conscience.epoch)
@@ -185,9 +187,8 @@ def test_what_it_never_signs(story: list[Callable[[SafetyRules], object]], ask: 
     ],
 )
 def test_each_slot_has_its_own_vote(
-    first: Phase, second: Phase, block: bytes, view: int, height: int, epoch: int
+    conscience: SafetyRules, first: Phase, second: Phase, block: bytes, view: int, height: int, epoch: int
 ) -> None:
-    conscience = rules()
     vote(first)(conscience)
     conscience.begin_epoch(epoch)
     assert vote(second, block, view, height, epoch)(conscience).record is not None
@@ -215,8 +216,7 @@ def locked_change(conscience: SafetyRules, view: int) -> tuple[int, bytes, bytes
     return header.prepared_view, header.prepared_hash, message.certificate, message.block
 
 
-def test_a_commit_locks_and_every_later_change_of_view_shows_it() -> None:
-    conscience = rules()
+def test_a_commit_locks_and_every_later_change_of_view_shows_it(conscience: SafetyRules) -> None:
     vote(Phase.PREPARE)(conscience)
     assert conscience.lock is None
     vote(Phase.COMMIT)(conscience)
@@ -225,34 +225,30 @@ def test_a_commit_locks_and_every_later_change_of_view_shows_it() -> None:
         assert locked_change(conscience, view) == (VIEW, block_hash(ONE), b"quorum in 2", ONE)
 
 
-def test_the_lock_of_a_later_view_replaces_it() -> None:
-    conscience = rules()
+def test_the_lock_of_a_later_view_replaces_it(conscience: SafetyRules) -> None:
     vote(Phase.COMMIT)(conscience)
     vote(Phase.COMMIT, OTHER, VIEW + 2)(conscience)
     assert locked_change(conscience, VIEW + 3) == (VIEW + 2, block_hash(OTHER), b"quorum in 4", OTHER)
 
 
-def test_repeating_an_earlier_commit_does_not_weaken_the_lock() -> None:
-    conscience = rules()
+def test_repeating_an_earlier_commit_does_not_weaken_the_lock(conscience: SafetyRules) -> None:
     vote(Phase.COMMIT)(conscience)
     vote(Phase.COMMIT, view=VIEW + 1)(conscience)
     assert vote(Phase.COMMIT)(conscience).record is None
     assert locked_change(conscience, VIEW + 2)[:3] == (VIEW + 1, block_hash(ONE), b"quorum in 3")
 
 
-def test_a_decision_releases_the_lock() -> None:
-    conscience = rules()
+def test_a_decision_releases_the_lock(conscience: SafetyRules) -> None:
     vote(Phase.COMMIT)(conscience)
     conscience.decided(HEIGHT)
     assert conscience.lock is None
     assert locked_change(conscience, VIEW + 1) == (-1, ZERO_DIGEST, None, None)
 
 
-def test_a_lock_binds_nobody_to_prepare_it_again() -> None:
+def test_a_lock_binds_nobody_to_prepare_it_again(conscience: SafetyRules) -> None:
     """A locked replica may prepare another block in a later view. If a quorum of VIEW_CHANGEs shows no lock, no
     replica can have decided the locked block.
     """
-    conscience = rules()
     vote(Phase.COMMIT)(conscience)
     change(VIEW + 1)(conscience)
     assert vote(Phase.PREPARE, OTHER, VIEW + 1)(conscience).record is not None
@@ -260,8 +256,7 @@ def test_a_lock_binds_nobody_to_prepare_it_again() -> None:
     assert conscience.lock.digest == block_hash(ONE)
 
 
-def test_an_epoch_begins_with_nothing_signed_and_none_returns() -> None:
-    conscience = rules()
+def test_an_epoch_begins_with_nothing_signed_and_none_returns(conscience: SafetyRules) -> None:
     for ask in (vote(Phase.COMMIT), change(VIEW + 1), begin(VIEW + 1)):
         ask(conscience)
     conscience.begin_epoch(EPOCH)
@@ -275,8 +270,7 @@ def test_an_epoch_begins_with_nothing_signed_and_none_returns() -> None:
         assert ask(conscience).record is not None
 
 
-def test_what_still_matters_is_said_again_in_the_order_of_a_view() -> None:
-    conscience = rules()
+def test_what_still_matters_is_said_again_in_the_order_of_a_view(conscience: SafetyRules) -> None:
     vote(Phase.COMMIT, view=VIEW)(conscience)
     change(VIEW + 1)(conscience)
     begin(VIEW + 1)(conscience)
@@ -289,8 +283,7 @@ def test_what_still_matters_is_said_again_in_the_order_of_a_view() -> None:
     assert conscience.said(HEIGHT) == []
 
 
-def test_what_is_decided_leaves_the_journal_and_what_is_not_stays() -> None:
-    conscience = rules()
+def test_what_is_decided_leaves_the_journal_and_what_is_not_stays(conscience: SafetyRules) -> None:
     change(VIEW + 1)(conscience)
     change(VIEW + 2)(conscience)
     begin(VIEW + 2)(conscience)

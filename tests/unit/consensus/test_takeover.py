@@ -37,7 +37,7 @@ def test_three_of_four_root_keys_take_the_creators_place(builder: ChainBuilder) 
     assert states(builder.chain) == {CREATOR: MemberState.LEARNER, **dict.fromkeys(OTHERS, MemberState.ACTIVE)}
     harness = ReplicaHarness(builder=builder)
     assert set(harness.order) == set(OTHERS)
-    harness.grow(harness.block(1, harness.builder.promote(CREATOR)))
+    harness.append(harness.builder.promote(CREATOR))
     assert states(harness.chain)[CREATOR] is MemberState.ACTIVE, "it comes back by proof of life, as others do"
 
 
@@ -76,7 +76,7 @@ def test_more_than_two_thirds_of_the_members_sign_at_any_size(members: int, need
     names = [CREATOR, *(f"m{number}" for number in range(members - 1))]
     for name in names[1:]:
         builder.order(builder.approve(name))
-    block = supported_by_creator(builder)
+    block = supported(builder, CREATOR)
     signing = names[::-1]  # the creator last
     enough = unweighed(builder, block, signatures(builder, block, signing[:needed]))
     if needed > 1:
@@ -90,11 +90,6 @@ def test_two_takeovers_share_more_than_a_third_of_the_members() -> None:
     for members in range(1, 1025):
         needed = QuorumRule(QuorumSetting.BYZANTINE, members).needed(members)
         assert 3 * (2 * needed - members) > members
-
-
-def supported_by_creator(builder: ChainBuilder) -> bytes:
-    """Return a takeover block that only the creator supports. A takeover needs no particular queen's support."""
-    return draft_takeover(builder.chain, supports(builder, CREATOR))
 
 
 def test_a_weight_is_no_voice() -> None:
@@ -171,7 +166,7 @@ def test_a_lagging_node_syncs_past_a_takeover() -> None:
     harness = ReplicaHarness(builder=builder)
     harness.chain.checkpoints.spacing = SPACING
     for number in range(3 * SPACING):
-        harness.grow(harness.block(1, *harness.ballots(number)))
+        harness.append(*harness.ballots(number))
     for newcomer in (laggard, Chain(builder.chain.genesis)):
         course = harness.chain.course(newcomer.height, None, 1 << 30)
         assert course

@@ -43,15 +43,11 @@ def test_a_ticket_goes_round_trip() -> None:
     assert TICKET.expires_ms == CREATED_MS + DAY_MS
 
 
-def test_a_ticket_may_be_wrapped_by_a_mail_program() -> None:
-    wrapped = "\n  ".join(TICKET.text[at : at + 40] for at in range(0, len(TICKET.text), 40))
-    assert same(parse_ticket(f" {wrapped}\n"), TICKET)
-
-
 @pytest.mark.parametrize(
     "dress",
     [
         pytest.param(lambda lines: "\n".join(f"> {line}" for line in lines), id="quoted in an answer"),
+        pytest.param(lambda lines: " " + "\n  ".join(lines) + "\n", id="wrapped and indented"),
         pytest.param(lambda lines: "\u200b".join(lines), id="zero-width spaces"),
         pytest.param(lambda lines: "\ufeff" + "\u00ad".join(lines) + "\u2060", id="a mark in front, soft hyphens"),
         pytest.param(lambda lines: "=\r\n".join(lines), id="quoted-printable"),

@@ -25,7 +25,6 @@ from consensus.membership import MemberState
 from consensus.tickets import seal_join
 from consensus.transactions import PROMOTE_HEIGHTS
 from tests.support.chain_builder import CREATED_MS, DAY_MS, ChainBuilder, certificate, peer, queen, root, swarm
-from tests.support.replica_group import governed_builder
 from wire import cbor, cose
 from wire.errors import DecodeError, RemoteError, Stale
 from wire.ids import sha256
@@ -216,15 +215,6 @@ LEAVES = [
     ),
     pytest.param(lambda r: leave_statement(r, sha256(b"x")), "of another federation", id="another federation's"),
 ]
-
-
-def test_the_last_one_with_a_vote_stays() -> None:
-    builder = governed_builder(["alpha"])
-    builder.order(builder.join("beta"))
-    with pytest.raises(RemoteError, match="no voter would be left"):
-        builder.check(builder.leave("alpha"))
-    builder.order(builder.promote("beta"))
-    builder.check(builder.leave("alpha"))
 
 
 @pytest.mark.parametrize(("make", "why"), [*JOINS, *PROMOTIONS, *BUMPS, *LEAVES])

@@ -43,8 +43,7 @@ def test_a_view_is_not_left_while_there_is_nothing_to_decide(harness: ReplicaHar
 
 
 def test_a_replica_that_leaves_a_view_says_what_it_is_locked_on(harness: ReplicaHarness) -> None:
-    block = harness.block()
-    harness.hear(PRE_PREPARE, harness.pre_prepare(block))
+    block = harness.offer()
     harness.votes(Phase.PREPARE, harness.core(block))
     harness.tick(0.9)
     harness.tick(0.2)
@@ -127,8 +126,7 @@ def test_a_call_is_repeated_to_the_next_leader_and_more_and_more_rarely_to_all()
 def test_nobody_calls_for_a_view_that_has_begun(harness: ReplicaHarness) -> None:
     """A replica stops repeating its VIEW_CHANGE once the view starts, since each repeat costs a NEW_VIEW."""
     harness.time_out()
-    for name in harness.others[:2]:
-        harness.call(1, name)
+    harness.call_with_two(1)
     [beginning] = harness.says(MessageType.NEW_VIEW)
     harness.tick(0.5)
     assert (harness.says(VIEW_CHANGE), harness.says(MessageType.NEW_VIEW)) == ([], [beginning])
