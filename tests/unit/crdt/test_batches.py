@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from crdt import batch as batches
 from crdt import fork
 from crdt.batch import MAX_OPS, MAX_OPS_BYTES, Header
 from crdt.ops import Author, encode_op
-from tests.support.replicas import LogWriter, put
-from tests.support.sync_pair import FEDERATION, Ring
+from tests.support.offences import charged
+from tests.support.replicas import LogWriter, parted, put
+from tests.support.sync_pair import FEDERATION
 from wire import cbor, cose, keys
 from wire.errors import BadSignature, DecodeError, Offence, ProtocolViolation, RemoteError
 from wire.ids import SwarmId, sha256
@@ -36,10 +38,7 @@ def sealed(payload: bytes, content_type: str = ContentType.BATCH) -> bytes:
 
 def holding(ops: bytes) -> bytes:
     """Return a signed batch with these encoded ops, which may be invalid."""
-    fields = cbor.decode(cbor.encode_struct(HEADER))
-    assert isinstance(fields, list)
-    fields[6] = sha256(ops)
-    return cbor.encode([sealed(cbor.encode(fields)), ops])
+    return cbor.encode([sealed(cbor.encode_struct(replace(HEADER, ops_hash=sha256(ops)))), ops])
 
 
 def heading(place: int, value: object) -> bytes:
@@ -90,9 +89,8 @@ def test_a_head_remembers_what_proves_it() -> None:
     ],
 )
 def test_a_batch_is_refused(raw: bytes, kind: type[RemoteError], offence: Offence) -> None:
-    with pytest.raises(kind) as caught:
+    with charged(offence, kind):
         batches.parse(raw)
-    assert caught.value.offence is offence
 
 
 def test_as_many_ops_as_fit_are_read() -> None:
@@ -127,53 +125,23 @@ def test_a_number_of_63_bits_is_read(place: int) -> None:
     ],
 )
 def test_a_header_is_refused(envelope: bytes, offence: Offence) -> None:
-    with pytest.raises(DecodeError) as caught:
+    with charged(offence, DecodeError):
         batches.parse_header(envelope)
-    assert caught.value.offence is offence
 
 
-@pytest.mark.parametrize(
-    ("header", "signer", "federation", "expected", "offence"),
-    [
-        pytest.param(HEADER, KEY, FEDERATION, KEY, None, id="as it should be"),
-        pytest.param(HEADER, KEY, b"g" * 32, KEY, Offence.FEDERATION, id="of another federation"),
-        pytest.param(HEADER, SigningKey(b"m" * 32), FEDERATION, KEY, Offence.SIGNATURE, id="by another key"),
-    ],
-)
-def test_the_signer_of_a_batch_is_checked(
-    header: Header, signer: SigningKey, federation: bytes, expected: SigningKey, offence: Offence | None
-) -> None:
-    signed = batches.parse(batches.build(header, OPS, signer)).signed
-    if offence is None:
-        batches.verify_header(signed, federation, expected.public, keys.verify)
-        return
-    with pytest.raises(BadSignature) as caught:
-        batches.verify_header(signed, federation, expected.public, keys.verify)
-    assert caught.value.offence is offence
-
-
-def test_one_flipped_bit_of_the_signature_is_noticed() -> None:
-    envelope = bytearray(sealed(cbor.encode_struct(HEADER)))
-    envelope[-1] ^= 1
-    with pytest.raises(BadSignature):
-        batches.verify_header(batches.parse_header(bytes(envelope)), FEDERATION, KEY.public, keys.verify)
+def test_the_signer_and_the_federation_of_a_batch_are_checked() -> None:
+    signed = batches.parse(batches.build(HEADER, OPS, KEY)).signed
+    batches.verify_header(signed, FEDERATION, KEY.public, keys.verify)
+    with charged(Offence.FEDERATION, BadSignature):
+        batches.verify_header(signed, b"g" * 32, KEY.public, keys.verify)
+    with charged(Offence.SIGNATURE, BadSignature):
+        batches.verify_header(signed, FEDERATION, SigningKey(b"m" * 32).public, keys.verify)
 
 
 # fork proofs
 
 
-def two_tongues() -> tuple[LogWriter, LogWriter]:
-    """Two writers of one author that share one batch, and conflict on the next two."""
-    one = LogWriter(Ring())
-    one.write(put("common"))
-    other = one.twin()
-    for number in range(2):
-        one.write(put(f"one {number}"))
-        other.write(put(f"other {number}"))
-    return one, other
-
-
-ONE, OTHER = two_tongues()
+ONE, OTHER = parted(1, 2, 2)  # they share one batch, and conflict on the next two
 
 
 def test_a_fork_has_one_proof() -> None:

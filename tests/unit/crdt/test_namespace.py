@@ -75,6 +75,7 @@ def test_a_register_shows(terms: list[Term], value: bytes | None) -> None:
         pytest.param(
             [[add("k", b"a"), add("k", b"a")], [remove("k", b"a")]], [], id="removed after being added twice"
         ),
+        pytest.param([[add("k", b"b"), add("k", b"a")], [remove("k", b"a")]], [b"b"], id="one of two removed later"),
         pytest.param([[add("k", b"a")], [remove("k", b"a"), add("k", b"a")]], [b"a"], id="added again"),
         pytest.param([[add("k", b"a")], [remove("k", b"a")], []], [], id="removed a term ago"),
         pytest.param([[add("k", b"a")], [remove("k", b"a")], [add("k", b"a")]], [b"a"], id="added after a tombstone"),
@@ -125,15 +126,8 @@ def test_what_stands_before_a_fork_stays_readable_and_is_marked() -> None:
     ],
 )
 def test_items_by_prefix(prefix: str, keys: list[str]) -> None:
-    writer = written(
-        [
-            put("a/1"),
-            put("a/2"),
-            put("a/3"),
-            Op(collection="other", key="a/4", kind=OpKind.PUT, value=b"v", observed=()),
-        ],
-        [put("b"), delete("a/3"), add("a", b"e")],
-    )
+    elsewhere = Op(collection="other", key="a/4", kind=OpKind.PUT, value=b"v", observed=())
+    writer = written([put("a/1"), put("a/2"), put("a/3"), elsewhere], [put("b"), delete("a/3"), add("a", b"e")])
     assert sorted(key for key, _ in writer.replica.items(writer.author.swarm, REGISTERS, prefix)) == keys
 
 
@@ -209,11 +203,6 @@ def test_a_removed_element_does_not_return_when_the_removed_log_is_cut() -> None
     newer.write(remove("k", b"a"))
     newer.replica.receive_fork(fork.build(older.envelope(3), twin.envelope(3)))
     assert newer.replica.elements(older.author.swarm, SETS, "k") == []
-
-
-def test_a_removal_of_one_element_does_not_cover_another() -> None:
-    writer = written([add("k", b"b"), add("k", b"a")], [remove("k", b"a")])
-    assert writer.replica.elements(writer.author.swarm, SETS, "k") == [b"b"]
 
 
 def test_a_removal_does_not_cover_a_term_that_it_has_not_seen() -> None:

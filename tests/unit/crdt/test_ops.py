@@ -25,6 +25,7 @@ from crdt.ops import (
     key_path,
     path_of,
 )
+from tests.support.offences import charged
 from tests.support.replicas import add, delete, put, remove
 from wire.errors import DecodeError, Offence, ProposalTooLarge
 
@@ -132,9 +133,8 @@ def spell(*fields: object) -> bytes:
     ],
 )
 def test_an_op_is_refused(raw: bytes, offence: Offence) -> None:
-    with pytest.raises(DecodeError) as caught:
+    with charged(offence, DecodeError):
         decode_op(raw)
-    assert caught.value.offence is offence
 
 
 PLACES: dict[str, Op] = {

@@ -9,6 +9,7 @@ import pytest
 from crdt import batch as batches
 from crdt.ops import key_path
 from crdt.owner_log import Flag, Limits, OwnerLog
+from tests.support.offences import charged
 from tests.support.replicas import LogWriter, add, delete, picture, put, remove, writer_of
 from tests.support.sync_pair import Ring
 from wire.errors import Offence, RemoteError
@@ -56,9 +57,8 @@ def test_a_batch_is_refused_and_nothing_changes(forge: Callable[[LogWriter], byt
     writer = writer_of(3)
     log = replayed(writer, CAPPED)
     before = picture(log)
-    with pytest.raises(RemoteError) as caught:
+    with charged(offence, RemoteError):
         log.apply(batches.parse(forge(writer)))
-    assert caught.value.offence is offence
     assert picture(log) == before
 
 

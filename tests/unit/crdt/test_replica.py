@@ -10,6 +10,7 @@ from crdt.batch import MAX_OPS, MAX_OPS_BYTES, encode_ops
 from crdt.ops import Op, encode_op
 from crdt.owner_log import Flag, Limits
 from crdt.replica import Receipt, ReceiptStatus, Replica
+from tests.support.offences import charged
 from tests.support.replicas import (
     NOW_MS,
     REGISTERS,
@@ -98,9 +99,8 @@ def test_a_forged_batch_is_refused_and_nothing_changes(
     writer = writer_of(1)
     replica = receiver(writer, held, Limits(bytes_per_owner=900))
     before = whole_picture(replica)
-    with pytest.raises(RemoteError) as caught:
+    with charged(offence, RemoteError):
         replica.receive(forge(writer))
-    assert caught.value.offence is offence
     assert whole_picture(replica) == before
 
 
@@ -122,9 +122,8 @@ def test_authors_are_counted() -> None:
         lambda: replica.receive_fork(fork_proof(other, twin, 1)),
     ):
         before = whole_picture(replica)
-        with pytest.raises(ProtocolViolation) as caught:
+        with charged(Offence.QUOTA, ProtocolViolation):
             refused()
-        assert caught.value.offence is Offence.QUOTA
         assert whole_picture(replica) == before
     assert replica.receive(one.write(put("k"))).status is ReceiptStatus.APPLIED
 
@@ -215,6 +214,7 @@ def test_the_root_is_the_hash_of_the_rows() -> None:
     rows = replica.rows()
     assert rows == sorted(rows)
     assert [row.author for row in rows] == sorted([alpha.author, beta.author])
+    assert [replica.row(row.author) for row in rows] == rows
     assert replica.root() == sha256(
         b"zenmesh/federation\0",
         *[
@@ -261,27 +261,15 @@ def test_what_changed_is_noted_until_it_is_saved() -> None:
     assert not replica.dirty
 
 
-@pytest.mark.parametrize(
-    ("envelope", "known", "refused"),
-    [
-        pytest.param(lambda s: s.envelope(1), True, None, id="authentic"),
-        pytest.param(
-            lambda s: LogWriter(Ring(), "stranger").twin().forge([put("x")]), None, RemoteError, id="no header"
-        ),
-        pytest.param(lambda s: STRANGER.envelope(1), False, None, id="of an unknown author"),
-        pytest.param(lambda s: s.envelope(1)[:-1] + b"\0", None, BadSignature, id="forged"),
-    ],
-)
-def test_verifying_a_head(
-    envelope: Callable[[LogWriter], bytes], known: bool | None, refused: type[RemoteError] | None
-) -> None:
+def test_only_an_authentic_head_of_a_known_author_is_verified() -> None:
     writer = writer_of(1)
     replica = Replica(FEDERATION, writer.ring)
-    if refused is not None:
-        with pytest.raises(refused):
-            replica.verify_head(envelope(writer))
-    else:
-        assert (replica.verify_head(envelope(writer)) is not None) is known
+    assert replica.verify_head(writer.envelope(1)) is not None
+    assert replica.verify_head(STRANGER.envelope(1)) is None
+    with pytest.raises(RemoteError):
+        replica.verify_head(writer.batches[0])  # a whole batch, not its header
+    with pytest.raises(BadSignature):
+        replica.verify_head(writer.envelope(1)[:-1] + b"\0")
 
 
 STRANGER = LogWriter(Ring(), "stranger")

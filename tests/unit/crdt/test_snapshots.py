@@ -11,6 +11,7 @@ from crdt import fork
 from crdt.owner_log import Flag, Limits
 from crdt.replica import ReceiptStatus, Replica
 from crdt.snapshot import encode_snapshot, load_snapshot
+from tests.support.offences import charged
 from tests.support.replicas import LogWriter, add, close_term, delete, deliver, put, receiver, remove, whole_picture
 from tests.support.sync_pair import FEDERATION, Ring
 from wire import cbor
@@ -208,9 +209,8 @@ def test_a_snapshot_is_refused_and_nothing_changes(
     replica = receiver(WRITER, held)
     before = whole_picture(replica)
     blob = changed(encode_snapshot(WRITER.replica, WRITER.author), **fields)
-    with pytest.raises(kind) as caught:
+    with charged(offence, kind):
         load_snapshot(replica, blob)
-    assert caught.value.offence is offence
     assert whole_picture(replica) == before
 
 
@@ -237,9 +237,8 @@ def test_a_proof_about_an_author_that_the_chain_does_not_name_is_refused() -> No
 )
 def test_a_snapshot_over_a_quota_is_refused(limits: Limits, kind: type[RemoteError]) -> None:
     replica = receiver(WRITER, 0, limits)
-    with pytest.raises(kind) as caught:
+    with charged(Offence.QUOTA, kind):
         load_snapshot(replica, encode_snapshot(WRITER.replica, WRITER.author))
-    assert caught.value.offence is Offence.QUOTA
     assert replica.logs == {}
 
 

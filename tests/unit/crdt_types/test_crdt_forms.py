@@ -17,6 +17,7 @@ from crdt.types.ormap import ORMap
 from crdt.types.orset import ORSet
 from crdt.types.registers import LWWRegister, MVRegister
 from crdt.types.version_vector import VersionVector
+from tests.support.offences import charged
 from wire import cbor
 from wire.errors import DecodeError, Offence, ProposalTooLarge, UsageError
 
@@ -102,9 +103,8 @@ def test_a_value_over_its_limit_is_neither_sent_nor_read() -> None:
         full = full.join(MVRegister().write(Actor(bytes([1 + number])), bytes(MAX_VALUE)))
     with pytest.raises(ProposalTooLarge, match=str(MAX_STATE)):
         full.encode()
-    with pytest.raises(DecodeError) as caught:
+    with charged(Offence.OVERSIZE, DecodeError):
         MVRegister.decode(bytes(MAX_STATE + 1))
-    assert caught.value.offence is Offence.OVERSIZE
 
 
 WRITERS: list[Any] = [

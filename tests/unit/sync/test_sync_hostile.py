@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Any
+
 import pytest
+from msgspec.structs import replace
 
 from crdt.owner_log import Limits
 from crdt.sync.messages import (
@@ -17,7 +21,6 @@ from crdt.sync.messages import (
     Hello,
     Snapshot,
     Tree,
-    TreeNode,
     TreeRequest,
     VectorRow,
     Want,
@@ -27,6 +30,7 @@ from crdt.sync.messages import (
 from crdt.sync.server import MAX_REQUESTS
 from crdt.sync.session import MAX_RESTARTS, SyncSession
 from crdt.sync.staging import MAX_STAGED
+from tests.support.offences import charged
 from tests.support.sync_pair import Pair, equal, fill
 from wire import cbor
 from wire.errors import BadSignature, DecodeError, Offence, ProtocolViolation, RemoteError
@@ -58,6 +62,11 @@ def give(session: SyncSession, message: object) -> None:
 ALPHA = {"swarm": b"s" * 16, "term": 1}
 
 
+@pytest.fixture
+def session() -> SyncSession:
+    return opened(Pair())
+
+
 @pytest.mark.parametrize(
     "message",
     [
@@ -82,14 +91,15 @@ def test_an_answer_to_an_earlier_session_is_no_offence() -> None:
     assert session.failure is None
 
 
-def test_a_header_of_a_log_that_is_not_held_is_refused() -> None:
+@pytest.mark.parametrize("seq", [1, 9], ids=["of a log that is not held", "of another batch"])
+def test_a_header_is_refused(seq: int) -> None:
     pair = Pair()
     fill(pair, pair.left, "alpha", 1)
     author = pair.ring.author("alpha")
     head = pair.left.head(author)
     assert head is not None
     with pytest.raises(ProtocolViolation):
-        give(opened(pair), HeaderReply(swarm=author.swarm, term=1, seq=1, head=head.envelope, answered=1))
+        give(opened(pair), HeaderReply(swarm=author.swarm, term=1, seq=seq, head=head.envelope, answered=1))
 
 
 def test_a_head_of_a_log_that_was_not_asked_for_is_refused() -> None:
@@ -99,17 +109,6 @@ def test_a_head_of_a_log_that_was_not_asked_for_is_refused() -> None:
     assert head is not None
     with pytest.raises(ProtocolViolation):
         give(opened(pair), Snapshot(head=head.envelope, entries=1, streamed=True))
-
-
-def test_the_header_of_another_batch_is_refused() -> None:
-    pair = Pair()
-    fill(pair, pair.left, "alpha", 1)
-    author = pair.ring.author("alpha")
-    head = pair.left.head(author)
-    assert head is not None
-    reply = HeaderReply(swarm=author.swarm, term=1, seq=9, head=head.envelope, answered=1)
-    with pytest.raises(ProtocolViolation):
-        give(opened(pair), reply)
 
 
 def test_good_batches_before_a_bad_one_are_kept_and_the_lie_is_told() -> None:
@@ -122,44 +121,37 @@ def test_good_batches_before_a_bad_one_are_kept_and_the_lie_is_told() -> None:
     assert isinstance(session.failure, DecodeError)
 
 
-def test_data_beyond_the_credit_is_a_flood() -> None:
-    session = opened(Pair())
+def test_data_beyond_the_credit_is_a_flood(session: SyncSession) -> None:
     for _ in range(CREDIT):
         give(session, Batches(batches=(), answered=0))
-    with pytest.raises(ProtocolViolation) as caught:
+    with charged(Offence.FLOOD, ProtocolViolation):
         give(session, Batches(batches=(), answered=0))
-    assert caught.value.offence is Offence.FLOOD
 
 
-def test_credit_is_given_again_for_what_was_digested() -> None:
-    session = opened(Pair())
+def test_credit_is_given_again_for_what_was_digested(session: SyncSession) -> None:
     for _ in range(3 * CREDIT):
         give(session, Batches(batches=(), answered=0))
         while session.generate_message() is not None:
             pass
 
 
-def test_too_many_wants_are_a_flood() -> None:
-    session = opened(Pair())
+def test_too_many_wants_are_a_flood(session: SyncSession) -> None:
     want = Want(swarm=b"s" * 16, term=1, seq=0, hash=ZERO_DIGEST, anew=False, stream=True, after=b"")
     many = Wants(wants=(want,) * MAX_ROWS)
     give(session, many)
     give(session, many)
-    with pytest.raises(ProtocolViolation) as caught:
+    with charged(Offence.FLOOD, ProtocolViolation):
         give(session, many)
-    assert caught.value.offence is Offence.FLOOD
 
 
-def test_too_many_requests_are_a_flood() -> None:
-    session = opened(Pair())
+def test_too_many_requests_are_a_flood(session: SyncSession) -> None:
     for seq in range(MAX_REQUESTS):
         give(session, HeaderRequest(**ALPHA, seq=seq))
     with pytest.raises(ProtocolViolation):
         give(session, HeaderRequest(**ALPHA, seq=1))
 
 
-def test_a_session_is_not_started_over_for_ever() -> None:
-    session = opened(Pair())
+def test_a_session_is_not_started_over_for_ever(session: SyncSession) -> None:
     hello = {"answers": 0, "epoch": 0, "height": 0, "root": ZERO_DIGEST, "rows": ()}
     for nonce in range(100, 100 + MAX_RESTARTS):
         give(session, Hello(nonce=nonce, **hello))
@@ -192,8 +184,7 @@ def test_stale_messages_are_ignored() -> None:
     assert not session.finished
 
 
-def test_a_tree_request_about_an_unknown_log_is_refused() -> None:
-    session = opened(Pair())
+def test_a_tree_request_about_an_unknown_log_is_refused(session: SyncSession) -> None:
     give(session, TreeRequest(**ALPHA, seq=1, prefixes=(b"",), paths=()))
     with pytest.raises(ProtocolViolation):
         session.generate_message()
@@ -209,14 +200,16 @@ def test_an_impossible_prefix_is_refused() -> None:
         session.generate_message()
 
 
-def lying(pair: Pair, code: MessageType, change: object) -> None:
-    """Sync, and pass each message of type `code` from the left replica through `change`."""
+def lying(pair: Pair, kind: type[Tree | Entries], change: Callable[[Any], dict[str, Any]]) -> None:
+    """Sync. In each message of this kind from the left replica, `change` overrides some fields."""
+    code = MessageType.SYNC_TREE if kind is Tree else MessageType.SYNC_ENTRIES
 
     def tamper(side: int, message: bytes) -> bytes:
-        kind, payload = unpack_message(message)
-        if side == 0 and kind == code:
-            return pack(change(cbor.decode(payload)))  # type: ignore[operator]
-        return message
+        found, payload = unpack_message(message)
+        if side != 0 or found != code:
+            return message
+        true = cbor.decode_as(payload, kind)
+        return pack(replace(true, **change(true)))
 
     pair.sync(tamper=tamper)
 
@@ -230,58 +223,25 @@ def laggard() -> Pair:
     return pair
 
 
-def nodes(raw: list[object]) -> tuple[TreeNode, ...]:
-    return tuple(
-        TreeNode(prefix=prefix, children=tuple(children), entries=tuple((path, digest) for path, digest in entries))
-        for prefix, children, entries in raw  # type: ignore[misc]
-    )
+def with_children(tree: Tree, count: int) -> dict[str, Any]:
+    return {"nodes": tuple(replace(node, children=(b"x" * 32,) * count, entries=()) for node in tree.nodes)}
 
 
 @pytest.mark.parametrize(
-    ("code", "change"),
+    ("kind", "change"),
     [
-        pytest.param(
-            MessageType.SYNC_TREE,
-            lambda m: Tree(swarm=m[0], term=m[1], seq=m[2], nodes=()),
-            id="no nodes",
-        ),
-        pytest.param(
-            MessageType.SYNC_TREE,
-            lambda m: Tree(
-                swarm=m[0],
-                term=m[1],
-                seq=m[2],
-                nodes=tuple(TreeNode(prefix=n.prefix, children=(b"x" * 32,) * 16, entries=()) for n in nodes(m[3])),
-            ),
-            id="other children",
-        ),
-        pytest.param(
-            MessageType.SYNC_TREE,
-            lambda m: Tree(
-                swarm=m[0],
-                term=m[1],
-                seq=m[2],
-                nodes=tuple(TreeNode(prefix=n.prefix, children=(b"x" * 32,), entries=()) for n in nodes(m[3])),
-            ),
-            id="an impossible number of children",
-        ),
-        pytest.param(
-            MessageType.SYNC_ENTRIES,
-            lambda m: Entries(swarm=m[0], term=m[1], seq=m[2], last=True, entries=()),
-            id="withheld entries",
-        ),
-        pytest.param(
-            MessageType.SYNC_ENTRIES,
-            lambda m: Entries(swarm=m[0], term=m[1], seq=m[2], last=True, entries=(*m[4], m[4][0])),
-            id="an entry twice",
-        ),
+        pytest.param(Tree, lambda m: {"nodes": ()}, id="no nodes"),
+        pytest.param(Tree, lambda m: with_children(m, 16), id="other children"),
+        pytest.param(Tree, lambda m: with_children(m, 1), id="an impossible number of children"),
+        pytest.param(Entries, lambda m: {"last": True, "entries": ()}, id="withheld entries"),
+        pytest.param(Entries, lambda m: {"last": True, "entries": (*m.entries, m.entries[0])}, id="an entry twice"),
     ],
 )
-def test_a_lying_repair_is_caught(code: MessageType, change: object) -> None:
+def test_a_lying_repair_is_caught(kind: type[Tree | Entries], change: Callable[[Any], dict[str, Any]]) -> None:
     pair = laggard()
     before = pair.right.root()
     with pytest.raises(RemoteError):
-        lying(pair, code, change)
+        lying(pair, kind, change)
     assert pair.right.root() == before
 
 
@@ -289,11 +249,7 @@ def test_a_streamed_state_that_leads_elsewhere_is_refused() -> None:
     pair = Pair(left=NO_BATCHES)
     fill(pair, pair.left, "alpha", 2)
     with pytest.raises(BadSignature):
-        lying(
-            pair,
-            MessageType.SYNC_ENTRIES,
-            lambda m: Entries(swarm=m[0], term=m[1], seq=m[2], last=True, entries=tuple(m[4][1:])),
-        )
+        lying(pair, Entries, lambda m: {"entries": m.entries[1:]})
     assert not pair.right.logs
 
 
@@ -301,19 +257,14 @@ def test_streamed_entries_must_ascend() -> None:
     pair = Pair(left=NO_BATCHES)
     fill(pair, pair.left, "alpha", 2)
     with pytest.raises(ProtocolViolation):
-        lying(
-            pair,
-            MessageType.SYNC_ENTRIES,
-            lambda m: Entries(swarm=m[0], term=m[1], seq=m[2], last=True, entries=tuple(reversed(m[4]))),
-        )
+        lying(pair, Entries, lambda m: {"entries": m.entries[::-1]})
 
 
 def test_a_streamed_state_over_quota_is_refused() -> None:
     pair = Pair(left=NO_BATCHES, right=Limits(entries_per_owner=10))
     fill(pair, pair.left, "alpha", 2)
-    with pytest.raises(ProtocolViolation) as caught:
+    with charged(Offence.QUOTA, ProtocolViolation):
         pair.sync()
-    assert caught.value.offence is Offence.QUOTA
 
 
 def test_a_tree_over_quota_is_refused() -> None:
@@ -322,9 +273,8 @@ def test_a_tree_over_quota_is_refused() -> None:
     pair.sync()
     pair.write(pair.left, "alpha", {f"new{n}": b"x" for n in range(200)})
     pair.right.limits = Limits(entries_per_owner=20)
-    with pytest.raises(ProtocolViolation) as caught:
+    with charged(Offence.QUOTA, ProtocolViolation):
         pair.sync()
-    assert caught.value.offence is Offence.QUOTA
 
 
 def test_only_so_many_logs_are_staged() -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from crdt.owner_log import Limits
 from crdt.sync.messages import Hello
-from crdt.sync.session import BatchAccepted
+from crdt.sync.session import BatchAccepted, SyncSession
 from crdt.sync.shares import Shares
 from tests.support.sync_pair import Pair, equal, fill
 from wire import cbor
@@ -14,6 +14,23 @@ from wire.frame import unpack_message
 from wire.types import MessageType
 
 NO_BATCHES = Limits(retained_bytes=0)
+
+
+def opened_by_the_left(pair: Pair) -> tuple[SyncSession, SyncSession]:
+    """Return both sessions, after the right one has received the left one's HELLO."""
+    left, right = pair.sessions()
+    opening = left.generate_message()
+    assert opening is not None
+    right.receive_message(*unpack_message(opening))
+    return left, right
+
+
+def synced(batches: int) -> Pair:
+    """Return a pair in which both hold the same log of wide batches. The left one can serve only its state."""
+    pair = Pair(left=NO_BATCHES)
+    fill(pair, pair.left, "alpha", batches, width=20)
+    pair.sync()
+    return pair
 
 
 def test_two_empty_replicas_say_hello_and_bye() -> None:
@@ -24,23 +41,14 @@ def test_two_empty_replicas_say_hello_and_bye() -> None:
     assert set(report.codes) == {MessageType.SYNC_HELLO, MessageType.SYNC_BYE}
 
 
-def test_a_session_that_streamed_a_state_comes_to_its_end() -> None:
+def test_without_batches_a_session_streams_the_state_and_ends() -> None:
     pair = Pair(left=NO_BATCHES)
     fill(pair, pair.left, "alpha", 3)
     sessions = pair.sessions()
     report = pair.sync(sessions=sessions)
     assert MessageType.SYNC_ENTRIES in report.codes
+    assert (report.kinds(1), equal(pair)) == (["SnapshotInstalled"], True)
     assert all(session.finished for session in sessions)
-
-
-def test_an_answer_to_a_hello_is_not_answered() -> None:
-    pair = Pair()
-    left, right = pair.sessions()
-    opening = left.generate_message()
-    assert opening is not None
-    right.receive_message(*unpack_message(opening))
-    report = pair.sync(sessions=(left, right))
-    assert report.codes.count(MessageType.SYNC_HELLO) == 1
 
 
 def test_an_answer_leaves_out_what_the_asker_said_itself() -> None:
@@ -48,10 +56,7 @@ def test_an_answer_leaves_out_what_the_asker_said_itself() -> None:
     fill(pair, pair.left, "alpha", 1)
     pair.sync()
     fill(pair, pair.right, "beta", 1)
-    left, right = pair.sessions()
-    opening = left.generate_message()
-    assert opening is not None
-    right.receive_message(*unpack_message(opening))
+    _, right = opened_by_the_left(pair)
     answer = right.generate_message()
     assert answer is not None
     said = cbor.decode_as(unpack_message(answer)[1], Hello)
@@ -80,22 +85,11 @@ def test_a_laggard_gets_only_what_it_lacks() -> None:
 def test_one_side_may_open_and_the_other_only_answer() -> None:
     pair = Pair()
     fill(pair, pair.left, "alpha", 1)
-    left, right = pair.sessions()
-    opening = left.generate_message()
-    assert opening is not None
-    right.receive_message(*unpack_message(opening))
-    pair.sync(sessions=(left, right))
+    left, right = opened_by_the_left(pair)
+    assert pair.sync(sessions=(left, right)).codes.count(MessageType.SYNC_HELLO) == 1, "an answer is not answered"
     assert equal(pair)
     assert left.finished
     assert right.finished
-
-
-def test_without_batches_a_new_replica_gets_the_state() -> None:
-    pair = Pair(left=NO_BATCHES)
-    fill(pair, pair.left, "alpha", 5)
-    report = pair.sync()
-    assert report.kinds(1) == ["SnapshotInstalled"]
-    assert equal(pair)
 
 
 def test_a_large_state_comes_in_pieces_and_progress_shows_it() -> None:
@@ -135,9 +129,7 @@ def test_a_few_differences_in_a_large_state_cost_little() -> None:
 
 
 def test_repair_drops_what_was_deleted_and_adds_what_is_new() -> None:
-    pair = Pair(left=NO_BATCHES)
-    fill(pair, pair.left, "alpha", 10, width=20)
-    pair.sync()
+    pair = synced(10)
     pair.write(pair.left, "alpha", {f"k{number}-0": None for number in range(10)})
     pair.write(pair.left, "alpha", {f"new-{number}": b"n" for number in range(30)})
     assert pair.sync().kinds(1) == ["SnapshotInstalled"]
@@ -145,9 +137,7 @@ def test_repair_drops_what_was_deleted_and_adds_what_is_new() -> None:
 
 
 def test_repair_of_a_state_that_was_emptied() -> None:
-    pair = Pair(left=NO_BATCHES)
-    fill(pair, pair.left, "alpha", 3, width=20)
-    pair.sync()
+    pair = synced(3)
     for number in range(3):
         pair.write(pair.left, "alpha", {f"k{number}-{column}": None for column in range(20)})
     pair.sync()
@@ -156,9 +146,7 @@ def test_repair_of_a_state_that_was_emptied() -> None:
 
 
 def test_only_the_head_moved() -> None:
-    pair = Pair(left=NO_BATCHES)
-    fill(pair, pair.left, "alpha", 3, width=20)
-    pair.sync()
+    pair = synced(3)
     pair.write(pair.left, "alpha", {"fleeting": b"1"})
     pair.write(pair.left, "alpha", {"fleeting": None})
     pair.sync()
@@ -166,9 +154,7 @@ def test_only_the_head_moved() -> None:
 
 
 def test_a_log_that_grows_while_it_is_compared_is_followed() -> None:
-    pair = Pair(left=NO_BATCHES)
-    fill(pair, pair.left, "alpha", 50, width=20)
-    pair.sync()
+    pair = synced(50)
     pair.write(pair.left, "alpha", {"k1-1": b"changed"})
     left = [3]
 
@@ -183,9 +169,7 @@ def test_a_log_that_grows_while_it_is_compared_is_followed() -> None:
 
 
 def test_a_log_that_never_stands_still_is_left_to_the_next_session() -> None:
-    pair = Pair(left=NO_BATCHES)
-    fill(pair, pair.left, "alpha", 50, width=20)
-    pair.sync()
+    pair = synced(50)
     pair.write(pair.left, "alpha", {"k1-1": b"changed"})
     sessions = pair.sessions()
     pair.sync(sessions=sessions, between=lambda: pair.write(pair.left, "alpha", {"k2-2": b"again"}))
@@ -215,8 +199,6 @@ def test_what_was_staged_of_an_older_state_is_repaired() -> None:
     fill(pair, pair.left, "alpha", 100, width=10, size=2000)
     author = pair.ring.author("alpha")
     pair.sync(stop=lambda: pair.staging[1].last_path(author) is not None)
-    staged = sorted(pair.left.logs[author].entries)[0]
-    assert staged
     for number in range(100):
         pair.write(pair.left, "alpha", {f"k{number}-0": b"changed"})
     report = pair.sync()
@@ -227,12 +209,11 @@ def test_what_was_staged_of_an_older_state_is_repaired() -> None:
 def test_a_log_of_an_unknown_author_is_not_wanted() -> None:
     pair = Pair()
     fill(pair, pair.left, "alpha", 1)
-    known = pair.ring.keys.pop(pair.ring.author("alpha"))
+    del pair.ring.keys[pair.ring.author("alpha")]
     sessions = pair.sessions()
     report = pair.sync(sessions=sessions)
     assert report.events == ([], [])
     assert all(session.finished for session in sessions)
-    pair.ring.keys[pair.ring.author("alpha")] = known
 
 
 def test_batches_that_came_another_way_meanwhile_are_no_news() -> None:

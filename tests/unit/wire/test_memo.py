@@ -26,12 +26,8 @@ class _Reader:
 def test_small_bytes_are_read_once_for_the_same_arguments() -> None:
     reader = _Reader()
     read = read_once(reader)
-    assert [read(b"a", "1"), read(bytes(bytearray(b"a")), "1"), read(b"a", "2"), read(b"b", "1")] == [
-        "a1",
-        "a1",
-        "a2",
-        "b1",
-    ]
+    results = [read(b"a", "1"), read(bytes(bytearray(b"a")), "1"), read(b"a", "2"), read(b"b", "1")]
+    assert results == ["a1", "a1", "a2", "b1"]
     assert reader.reads == 3
 
 

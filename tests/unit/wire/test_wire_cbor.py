@@ -9,6 +9,7 @@ import cbor2
 import pytest
 from msgspec import Meta, Struct
 
+from tests.support.offences import charged
 from wire import cbor
 from wire.errors import DecodeError, Offence
 
@@ -153,9 +154,8 @@ REFUSED = {
 
 @pytest.mark.parametrize("spelling", REFUSED.values(), ids=REFUSED)
 def test_bytes_are_refused(spelling: str) -> None:
-    with pytest.raises(DecodeError) as caught:
+    with charged(Offence.DECODE, DecodeError):
         cbor.decode(bytes.fromhex(spelling))
-    assert caught.value.offence is Offence.DECODE
 
 
 def cause_of_refusal(raw: bytes) -> BaseException:
@@ -199,23 +199,20 @@ def test_what_is_nested_this_deep_passes(depth: int) -> None:
     ],
 )
 def test_what_is_nested_deeper_is_refused(raw: bytes) -> None:
-    with pytest.raises(DecodeError) as caught:
+    with charged(Offence.DECODE, DecodeError):
         cbor.decode(raw)
-    assert caught.value.offence is Offence.DECODE
 
 
 def test_a_limit_is_kept_to_the_byte() -> None:
     raw = cbor.encode(bytes(100))
     assert cbor.decode(raw, len(raw)) == bytes(100)
-    with pytest.raises(DecodeError, match="102 bytes where 101 are allowed") as caught:
+    with charged(Offence.OVERSIZE, DecodeError, match="102 bytes where 101 are allowed"):
         cbor.decode(raw, len(raw) - 1)
-    assert caught.value.offence is Offence.OVERSIZE
 
 
 def test_the_limit_of_a_frame_holds_where_none_is_named() -> None:
-    with pytest.raises(DecodeError) as caught:
+    with charged(Offence.OVERSIZE, DecodeError):
         cbor.decode(bytes(cbor.DEFAULT_LIMIT + 1))
-    assert caught.value.offence is Offence.OVERSIZE
 
 
 # typed messages
@@ -288,17 +285,15 @@ MISFITS = {
 
 @pytest.mark.parametrize("value", MISFITS.values(), ids=MISFITS)
 def test_what_does_not_fit_a_message_is_refused(value: Any) -> None:
-    with pytest.raises(DecodeError, match="not a Outer") as caught:
+    with charged(Offence.DECODE, DecodeError, match="not a Outer"):
         cbor.decode_as(cbor.encode(value), Outer)
-    assert caught.value.offence is Offence.DECODE
 
 
 def test_a_message_has_a_limit_of_its_own() -> None:
     raw = cbor.encode_struct(MESSAGE)
     assert cbor.decode_as(raw, Outer, len(raw)) == MESSAGE
-    with pytest.raises(DecodeError) as caught:
+    with charged(Offence.OVERSIZE, DecodeError):
         cbor.decode_as(raw, Outer, len(raw) - 1)
-    assert caught.value.offence is Offence.OVERSIZE
 
 
 def test_a_message_in_a_second_spelling_is_refused() -> None:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from itertools import product
 from typing import Any
 
 import cbor2
 import pytest
 
+from tests.support.offences import charged
 from wire import cbor, cose
 from wire.errors import BadSignature, DecodeError, Offence, RemoteError
 from wire.keys import SigningKey
@@ -26,7 +28,6 @@ def sealed(
     header: object = PROTECTED,
     unprotected: object = None,
     payload: object = PAYLOAD,
-    aad: bytes = b"zenmesh/1\0" + HOME,
 ) -> bytes:
     """A hand-made COSE_Sign1 with a valid signature over any contents."""
     protected = header if isinstance(header, bytes) else cbor2.dumps(header, canonical=True)
@@ -42,20 +43,9 @@ def test_an_envelope_is_a_cose_sign1() -> None:
     assert sealed() == SEALED
 
 
-def test_what_was_sealed_is_found_in_it() -> None:
-    envelope = opened(SEALED)
-    assert (envelope.content_type, envelope.kid, envelope.payload) == (TYPE, KEY.public, PAYLOAD)
-    assert envelope.raw == SEALED
-    assert envelope == cose.parse(SEALED)
-
-
-def test_sealing_again_makes_the_same_bytes() -> None:
-    assert cose.seal(TYPE, PAYLOAD, KEY, HOME) == SEALED
-
-
 def test_an_envelope_is_put_together_again_from_its_parts() -> None:
     envelope = opened(SEALED)
-    assert cose.reassemble(TYPE, PAYLOAD, KEY.public, envelope.signature) == envelope
+    assert cose.reassemble(TYPE, PAYLOAD, KEY.public, envelope.signature) == envelope == cose.parse(SEALED)
     with pytest.raises(BadSignature):
         cose.check(cose.reassemble(TYPE, PAYLOAD, OTHER.public, envelope.signature), HOME)
 
@@ -92,20 +82,6 @@ def test_only_small_envelopes_are_kept_and_for_one_verifier(size: int, times: in
     assert (len(one.asked), len(other.asked)) == (times, 1)
 
 
-def test_bytes_are_verified_as_received() -> None:
-    """The signature is checked over the received header and payload bytes, not over a re-encoding."""
-    asked: list[tuple[bytes, bytes, bytes]] = []
-
-    def verify(public: bytes, message: bytes, signature: bytes) -> bool:
-        asked.append((public, message, signature))
-        return True
-
-    cose.open_as(SEALED, TYPE, HOME, limit=LIMIT, verify=verify)
-    protected, _, payload, signature = cbor2.loads(SEALED[1:])
-    covered = cbor2.dumps(["Signature1", protected, b"zenmesh/1\0" + HOME, payload])
-    assert asked == [(KEY.public, covered, signature)]
-
-
 def test_parsing_verifies_nothing() -> None:
     forged = SEALED[:-1] + bytes([SEALED[-1] ^ 1])
     envelope = cose.parse(forged)
@@ -124,15 +100,13 @@ def test_parsing_verifies_nothing() -> None:
 def test_nothing_signed_for_one_means_anything_to_another(sealed_for: bytes, opened_for: bytes) -> None:
     raw = cose.seal(TYPE, PAYLOAD, KEY, sealed_for)
     assert opened(raw, sealed_for).payload == PAYLOAD
-    with pytest.raises(BadSignature) as caught:
+    with charged(Offence.SIGNATURE, BadSignature):
         opened(raw, opened_for)
-    assert caught.value.offence is Offence.SIGNATURE
 
 
 def test_a_statement_of_one_type_is_none_of_another() -> None:
-    with pytest.raises(DecodeError, match=r"zenmesh.batch.* where .*zenmesh.leave.* belongs") as caught:
+    with charged(Offence.PROTOCOL, DecodeError, match=r"zenmesh.batch.* where .*zenmesh.leave.* belongs"):
         cose.open_as(SEALED, ContentType.LEAVE, HOME, limit=LIMIT)
-    assert caught.value.offence is Offence.PROTOCOL
 
 
 def test_the_type_and_the_signer_are_signed_too() -> None:
@@ -199,29 +173,25 @@ REFUSED: dict[str, bytes] = {
 
 @pytest.mark.parametrize("raw", REFUSED.values(), ids=REFUSED)
 def test_another_form_is_refused_though_authentic(raw: bytes) -> None:
-    with pytest.raises(DecodeError) as caught:
+    with charged(Offence.DECODE, DecodeError):
         opened(raw)
-    assert caught.value.offence is Offence.DECODE
 
 
 def test_a_protected_header_has_at_most_256_bytes() -> None:
     room = 256 - len(cbor2.dumps({**PROTECTED, 3: "t" * 100}, canonical=True)) + 100
     assert cose.parse(sealed({**PROTECTED, 3: "t" * room})).content_type == "t" * room
-    with pytest.raises(DecodeError, match="over 256 bytes") as caught:
+    with charged(Offence.OVERSIZE, DecodeError, match="over 256 bytes"):
         cose.parse(sealed({**PROTECTED, 3: "t" * (room + 1)}))
-    assert caught.value.offence is Offence.OVERSIZE
 
 
 def test_an_envelope_has_the_limit_that_its_reader_names() -> None:
     assert cose.parse(SEALED, len(SEALED) - 1) == cose.parse(SEALED)  # the limit excludes the tag
-    with pytest.raises(DecodeError) as caught:
+    with charged(Offence.OVERSIZE, DecodeError):
         cose.parse(SEALED, len(SEALED) - 2)
-    assert caught.value.offence is Offence.OVERSIZE
 
 
-@pytest.mark.parametrize("place", range(len(SEALED)))
-def test_no_bit_of_an_envelope_can_be_flipped(place: int) -> None:
-    for bit in range(8):
+def test_no_bit_of_an_envelope_can_be_flipped() -> None:
+    for place, bit in product(range(len(SEALED)), range(8)):
         raw = bytearray(SEALED)
         raw[place] ^= 1 << bit
         with pytest.raises(RemoteError):

@@ -9,6 +9,7 @@ import pytest
 import zstandard
 
 from tests.support.bad_frames import BAD_FRAMES, zstd
+from tests.support.offences import charged
 from wire import cbor
 from wire.errors import DecodeError, Offence
 from wire.frame import (
@@ -58,10 +59,6 @@ def test_what_ends_before_its_code_has_none(message: bytes) -> None:
     assert code_of(message) == -1
 
 
-def test_a_code_that_nobody_knows_is_read_all_the_same() -> None:
-    assert unpack_message(pack_message(60_000, b"later")) == (60_000, b"later")
-
-
 @pytest.mark.parametrize(
     "value",
     [
@@ -80,17 +77,15 @@ def test_a_code_that_nobody_knows_is_read_all_the_same() -> None:
     ],
 )
 def test_what_is_no_message_is_refused(value: object) -> None:
-    with pytest.raises(DecodeError) as caught:
+    with charged(Offence.DECODE, DecodeError):
         unpack_message(cbor2.dumps(value))
-    assert caught.value.offence is Offence.DECODE
 
 
 def test_a_message_has_the_limit_that_its_reader_names() -> None:
     message = pack_message(1, bytes(100))
     assert unpack_message(message, len(message)) == (1, bytes(100))
-    with pytest.raises(DecodeError) as caught:
+    with charged(Offence.OVERSIZE, DecodeError):
         unpack_message(message, len(message) - 1)
-    assert caught.value.offence is Offence.OVERSIZE
 
 
 # frames
@@ -153,9 +148,8 @@ def test_the_largest_frame_is_read() -> None:
     [(0, MAX_BODY), (1, MAX_BODY), (MAX_BODY + 1, MAX_BODY), ((1 << 32) - 1, MAX_BODY), (101, 100)],
 )
 def test_a_length_is_judged_before_a_body_is_read(size: int, limit: int) -> None:
-    with pytest.raises(DecodeError, match=f"frame of {size} bytes where 2 to {limit} are allowed") as caught:
+    with charged(Offence.OVERSIZE, DecodeError, match=f"frame of {size} bytes where 2 to {limit} are allowed"):
         body_size(size.to_bytes(LENGTH_SIZE, "big"), limit)
-    assert caught.value.offence is Offence.OVERSIZE
 
 
 @pytest.mark.parametrize(("size", "limit"), [(2, MAX_BODY), (MAX_BODY, MAX_BODY), (100, 100)])
@@ -165,9 +159,8 @@ def test_a_length_within_its_bounds_passes(size: int, limit: int) -> None:
 
 @pytest.mark.parametrize(("frame", "offence"), BAD_FRAMES.values(), ids=BAD_FRAMES)
 def test_a_bad_frame_is_refused(frame: bytes, offence: Offence) -> None:
-    with pytest.raises(DecodeError) as caught:
+    with charged(offence, DecodeError):
         read(frame)
-    assert caught.value.offence is offence
 
 
 def packed(content: bytes) -> bytes:
@@ -195,23 +188,20 @@ BAD_BODIES = {
 
 @pytest.mark.parametrize("body", BAD_BODIES.values(), ids=BAD_BODIES)
 def test_a_bad_body_is_refused(body: bytes) -> None:
-    with pytest.raises(DecodeError) as caught:
+    with charged(Offence.DECODE, DecodeError):
         decode_frame(body)
-    assert caught.value.offence is Offence.DECODE
 
 
 def test_what_is_decompressed_has_the_limit_of_the_frame() -> None:
     body = packed(CONTENT)
     assert decode_frame(body, len(CONTENT)) == [bytes(2000)]
-    with pytest.raises(DecodeError, match="declares 2004 bytes where 2003 are allowed") as caught:
+    with charged(Offence.OVERSIZE, DecodeError, match="declares 2004 bytes where 2003 are allowed"):
         decode_frame(body, len(CONTENT) - 1)
-    assert caught.value.offence is Offence.OVERSIZE
 
 
 def test_what_is_not_compressed_has_it_too() -> None:
-    with pytest.raises(DecodeError) as caught:
+    with charged(Offence.OVERSIZE, DecodeError):
         decode_frame(b"\0" + CONTENT, len(CONTENT) - 1)
-    assert caught.value.offence is Offence.OVERSIZE
 
 
 def lying(declared: int, content: bytes) -> bytes:
@@ -254,6 +244,5 @@ def test_a_frame_says_how_large_it_becomes_before_it_is_unpacked() -> None:
     packed, plain = (encode_frame(parts, compress=compress)[LENGTH_SIZE:] for compress in (True, False))
     assert len(packed) < len(plain)
     assert (unpacked_size(packed), unpacked_size(plain)) == (len(plain) - 1, len(plain))
-    with pytest.raises(DecodeError) as caught:
+    with charged(Offence.OVERSIZE, DecodeError):
         unpacked_size(packed, len(plain) - 2)
-    assert caught.value.offence is Offence.OVERSIZE

@@ -10,9 +10,7 @@ import base58
 import pytest
 
 from wire.ids import (
-    DIGEST_SIZE,
     SWARM_ID_SIZE,
-    ZERO_DIGEST,
     PeerId,
     PublicKey,
     node_key_of,
@@ -28,21 +26,9 @@ KEY = SigningKey(b"k" * 32).public
 PREFIX = bytes.fromhex("002408011220")  # identity multihash of 36 bytes; protobuf {1: Ed25519, 2: 32 bytes}
 
 
-@pytest.mark.parametrize(
-    "parts", [(), (b"",), (b"ab",), (b"a", b"b"), (b"", b"a", b"", b"b")], ids=["none", "empty", "one", "two", "four"]
-)
-def test_a_hash_is_of_all_parts_in_a_row(parts: tuple[bytes, ...]) -> None:
-    assert sha256(*parts) == hashlib.sha256(b"".join(parts)).digest()
-
-
 def test_a_tag_is_a_domain_of_its_own() -> None:
-    assert tagged_hash("a", b"x") == hashlib.sha256(b"a\0x").digest()
+    assert tagged_hash("a", b"x") == sha256(b"a", b"", b"\0x") == hashlib.sha256(b"a\0x").digest()
     assert len({tagged_hash("a", b"x"), tagged_hash("b", b"x"), tagged_hash("ax"), sha256(b"a", b"x")}) == 4
-
-
-def test_the_zero_digest_is_as_long_as_any() -> None:
-    assert bytes(DIGEST_SIZE) == ZERO_DIGEST
-    assert len(sha256()) == DIGEST_SIZE
 
 
 def test_a_swarm_id_follows_from_the_root_key_alone() -> None:

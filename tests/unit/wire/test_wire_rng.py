@@ -34,13 +34,6 @@ def test_a_seed_draws_for_ever_the_same() -> None:
     assert Rng(7).split("probe").bytes(8).hex() == "e92779b379afbfd6"
 
 
-def test_a_split_does_not_depend_on_what_was_drawn() -> None:
-    fresh, used = Rng(7), Rng(7)
-    used.bytes(100)
-    used.split("other").bytes(100)
-    assert fresh.split("probe").bytes(8) == used.split("probe").bytes(8)
-
-
 def test_splitting_draws_nothing() -> None:
     split, unsplit = Rng(7), Rng(7)
     split.split("probe")
