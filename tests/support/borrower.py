@@ -7,19 +7,38 @@ from typing import Any
 import msgspec
 
 from chaos.workers import Run
-from mesh.protocol.commands import GetStatus
+from mesh.protocol.agent_io import Pool
+from mesh.protocol.commands import Failure, GetStatus
 from mesh.protocol.outbox import pack
-from mesh.protocol.work.commands import TaskItem, TaskShow, TaskSubmitMany, TaskWait
+from mesh.protocol.work.commands import TaskItem, TaskShow, TaskSubmit, TaskSubmitMany, TaskWait
+from tests.support.lenders import Row, ask
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
-from tests.unit.protocol.work.test_tasks import ask, pool, refused, sim_of, submit
 from wire.frame import unpack_message
 from wire.time import SECOND
 from wire.types import Channel, MessageType
 
-__all__ = ["ask", "pool", "refused", "sim_of", "submit"]
 
-Row = dict[str, Any]
+def pool(type_: str = "indexer", count: int = 1, **terms: object) -> Pool:
+    return Pool(type=type_, command=("work",), count=count, **terms)
+
+
+def sim_of(pools: dict[str, tuple[Pool, ...]], *names: str) -> tuple[SimFederation, SimulatedAgents]:
+    sim = SimFederation(*(names or ("alpha", "beta", "gamma")))
+    agents = SimulatedAgents(sim, pools)
+    sim.form()
+    sim.world.run(SECOND)
+    return sim, agents
+
+
+def refused(sim: SimFederation, name: str, operation: object) -> Failure:
+    outcome = sim.world.ask(sim[name], operation)
+    assert isinstance(outcome, Failure), outcome
+    return outcome
+
+
+def submit(sim: SimFederation, name: str = "alpha", **fields: object) -> Row:
+    return ask(sim, name, TaskSubmit(**{"type": "indexer", **fields}))
 
 
 def show(sim: SimFederation, task: Row) -> Row:
@@ -53,8 +72,7 @@ def name_of(run: Run) -> str:
 
 
 def restart(sim: SimFederation, name: str = "alpha") -> None:
-    sim.world.crash(sim[name])
-    sim.world.start(sim[name])
+    sim.restart(name)
 
 
 def says(sim: SimFederation, sender: str, kind: MessageType, body: msgspec.Struct) -> None:

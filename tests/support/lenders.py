@@ -10,6 +10,7 @@ from mesh.protocol.agent_io import Mode, Pool
 from mesh.protocol.commands import Success
 from mesh.protocol.effects import Send
 from mesh.protocol.events import Notice
+from mesh.protocol.features import Feature
 from mesh.protocol.outbox import pack
 from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.commands import Drain, GetAgents, TaskShow, TaskSubmit, TaskWait
@@ -28,6 +29,10 @@ Row = dict[str, Any]
 
 def pool(**terms: Any) -> Pool:
     return Pool(**{"type": "indexer", "command": ("work",), "mode": Mode.LINES, **terms})
+
+
+def coder(**terms: Any) -> Pool:
+    return pool(**{"mode": Mode.ACP, "preset": "claude", **terms})
 
 
 def lenders(**pools: Pool) -> tuple[SimFederation, SimulatedAgents]:
@@ -86,8 +91,7 @@ def forge(sim: SimFederation, sender: str, to: str, kind: MessageType, body: msg
 
 
 def restart(sim: SimFederation, name: str) -> None:
-    sim.world.crash(sim[name])
-    sim.world.start(sim[name])
+    sim.restart(name)
     sim.world.run(4 * SECOND)
 
 
@@ -96,6 +100,12 @@ def pass_days(sim: SimFederation, days: float) -> None:
     for name, host in sim.hosts.items():
         host.clock_skew_ms += int(days * 24 * 3600 * 1000)
         ask(sim, name, GetAgents())  # a node reads its clock with each event
+
+
+def forget_feature(sim: SimFederation, lender: str, feature: Feature) -> None:
+    """Make alpha take a lender for a node that is too old for this feature."""
+    link = sim.node("alpha").context.links.get(sim[lender].peer)
+    link.features = tuple(one for one in link.features if one != feature)
 
 
 def needed(sim: SimFederation, name: str) -> set[bytes]:

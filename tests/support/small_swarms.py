@@ -191,6 +191,23 @@ class SimFederation:
         self.swarms[name].certify(self.federation)
         self.world.start(self[name])
 
+    def restart(self, name: str, after: int = 0) -> None:
+        """Kill a node, and start it again: at once, or `after` so many microseconds."""
+        self.world.crash(self[name])
+        if after:
+            self.world.run(after)
+        self.world.start(self[name])
+
+    def join(self, name: str, ticket: str) -> None:
+        """Start a node that asks for admission with this ticket."""
+        self.swarms[name].intent = JoinIntent(ticket=parse_ticket(ticket))
+        self.world.start(self[name])
+
+    def ask_to_join(self, name: str, member: str = "alpha") -> None:
+        """Start a node that asks a member for admission, without a ticket."""
+        self.swarms[name].intent = JoinIntent(peer=f"{self[member].address}/p2p/{self[member].peer}")
+        self.world.start(self[name])
+
     @property
     def federation(self) -> FederationId:
         return self.nodes()[0].context.federation
@@ -218,8 +235,7 @@ class SimFederation:
     def _form(self, names: Sequence[str]) -> None:
         self.world.start(self[names[0]])
         for name in names[1:]:
-            self.swarms[name].intent = JoinIntent(ticket=parse_ticket(self.ticket(names[0])))
-            self.world.start(self[name])
+            self.join(name, self.ticket(names[0]))
         self.settle()
 
     def ticket(self, inviter: str) -> str:
@@ -287,3 +303,10 @@ class SimFederation:
             anchor=swarm.anchor,
             archive=host.archive,
         )
+
+
+def formed(*names: str, **options: Any) -> SimFederation:
+    """Return a federation in which all these swarms are members, and in sync."""
+    sim = SimFederation(*names, **options)
+    sim.form()
+    return sim

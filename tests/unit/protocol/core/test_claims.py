@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 import pytest
@@ -13,8 +14,8 @@ from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.messages import Hello, Ping
 from mesh.protocol.outbox import pack
 from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE, save_doubt
-from tests.support.governed import propose, read_only, result, sim_of
-from tests.support.small_swarms import SimFederation
+from tests.support.governed import propose, put, read_only, result, sim_of
+from tests.support.small_swarms import SimFederation, formed
 from tests.support.small_world import Host
 from wire import cbor
 from wire.frame import unpack_message
@@ -44,12 +45,24 @@ TERMS = Lie({"term": 5}, "beta knows term 5 of this swarm")
 either = pytest.mark.parametrize("lie", [HEADS, TERMS], ids=["another record", "a newer term"])
 
 
-@either
-def test_an_empty_word_holds_a_node_back_only_until_it_is_checked(lie: Lie) -> None:
-    sim = SimFederation("alpha", "beta", "gamma")
-    sim.form()
-    assert isinstance(sim.world.ask(sim["gamma"], MemoryPut(key="k", value=b"1")), Success)
+def without_sync(lie: Lie) -> Callable[[Host, PeerId, Send], bytes | None]:
+    """Tell the lie, and drop beta's sync messages, so that nobody can check it."""
+    return lambda host, peer, sent: (
+        None if host.name == "beta" and sent.channel is Channel.SYNC else lie(host, peer, sent)
+    )
+
+
+@pytest.fixture
+def sim() -> SimFederation:
+    """Three swarms that all hold a write of gamma."""
+    sim = formed("alpha", "beta", "gamma")
+    put(sim, "gamma")
     sim.world.run(5 * SECOND)
+    return sim
+
+
+@either
+def test_an_empty_word_holds_a_node_back_only_until_it_is_checked(sim: SimFederation, lie: Lie) -> None:
     sim.world.crash(sim["alpha"])  # so no other node reports what it holds
     sim.world.crash(sim["gamma"])
     sim.world.tamper = lie
@@ -60,31 +73,18 @@ def test_an_empty_word_holds_a_node_back_only_until_it_is_checked(lie: Lie) -> N
 
 
 @either
-def test_a_word_that_cannot_be_checked_holds_it_back(lie: Lie) -> None:
+def test_a_word_that_cannot_be_checked_holds_it_back(sim: SimFederation, lie: Lie) -> None:
     """The node stays read-only while it cannot check a claim about its log, because all sync messages are lost."""
-    sim = SimFederation("alpha", "beta", "gamma")
-    sim.form()
-    assert isinstance(sim.world.ask(sim["gamma"], MemoryPut(key="k", value=b"1")), Success)
-    sim.world.run(5 * SECOND)
     sim.world.crash(sim["alpha"])
     sim.world.crash(sim["gamma"])
-
-    def silent(host: Host, peer: PeerId, effect: Send) -> bytes | None:
-        lost = host.name == "beta" and effect.channel is Channel.SYNC
-        return None if lost else lie(host, peer, effect)
-
-    sim.world.tamper = silent
+    sim.world.tamper = without_sync(lie)
     sim.world.start(sim["gamma"])
     sim.world.run(120 * SECOND)
     assert lie.shown in read_only(sim, "gamma")
 
 
 @either
-def test_the_claim_of_a_peer_ends_when_it_leaves(lie: Lie) -> None:
-    sim = SimFederation("alpha", "beta", "gamma")
-    sim.form()
-    assert isinstance(sim.world.ask(sim["gamma"], MemoryPut(key="k", value=b"1")), Success)
-    sim.world.run(5 * SECOND)
+def test_the_claim_of_a_peer_ends_when_it_leaves(sim: SimFederation, lie: Lie) -> None:
     sim.world.crash(sim["alpha"])
     sim.world.crash(sim["gamma"])
     sim.world.tamper = lambda host, peer, effect: None if effect.channel is Channel.SYNC else lie(host, peer, effect)
@@ -95,11 +95,7 @@ def test_the_claim_of_a_peer_ends_when_it_leaves(lie: Lie) -> None:
 
 
 @either
-def test_a_node_that_may_sign_ignores_claims_without_proof(lie: Lie) -> None:
-    sim = SimFederation("alpha", "beta", "gamma")
-    sim.form()
-    assert isinstance(sim.world.ask(sim["gamma"], MemoryPut(key="k", value=b"1")), Success)
-    sim.world.run(5 * SECOND)
+def test_a_node_that_may_sign_ignores_claims_without_proof(sim: SimFederation, lie: Lie) -> None:
     sim.world.crash(sim["beta"])
     sim.world.tamper = lie
     sim.world.start(sim["beta"])
@@ -114,12 +110,7 @@ def test_one_of_four_silences_nobody_for_long_though_it_shows_nothing(lie: Lie) 
     sim.world.run(2 * SECOND)
     sim.world.crash(sim["delta"])  # so the majority that answers must include the liar
     sim.world.crash(sim["gamma"])
-
-    def silent(host: Host, peer: PeerId, effect: Send) -> bytes | None:
-        lost = host.name == "beta" and effect.channel is Channel.SYNC
-        return None if lost else lie(host, peer, effect)
-
-    sim.world.tamper = silent
+    sim.world.tamper = without_sync(lie)
     sim.world.start(sim["gamma"])
     sim.world.run_until(lambda: lie.shown in read_only(sim, "gamma"))
     sim.world.run_until(lambda: read_only(sim, "gamma") == "", limit=12 * SECOND)

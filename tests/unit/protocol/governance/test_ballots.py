@@ -47,9 +47,7 @@ def test_a_ballot_that_a_crash_kept_at_home_is_sent_after_the_restart() -> None:
     leader = sim.node("alpha").services.find(ReplicaDriver).replica.leader().swarm
     voter = next(node.context.me.name for node in sim.nodes() if node.context.me.swarm != leader)
     result(sim.world.ask(sim[voter], Vote(proposal=proposal, choice="reject")))
-    sim.world.crash(sim[voter])
-    sim.world.run(5 * SECOND)
-    sim.world.start(sim[voter])
+    sim.restart(voter, after=5 * SECOND)
     sim.world.run_until(lambda: voter in counted(sim, proposal))
     assert counted(sim, proposal) == {voter: "REJECT"}
 
@@ -181,8 +179,7 @@ def test_the_operator_is_asked_once_about_what_no_policy_decides() -> None:
     sim.world.run_until(lambda: decisions(sim, "alpha") == [(proposal, "APPROVED")])
     sim.world.run(5 * SECOND)
     assert [sim[name].concluded for name in ("alpha", "beta", "gamma")] == [[proposal]] * 3
-    sim.world.crash(sim["beta"])
-    sim.world.start(sim["beta"])
+    sim.restart("beta")
     sim.world.run(10 * SECOND)
     assert result(propose(sim, "beta", "set_policy", max_agents=3))["status"] == "APPROVED"
     assert [len(sim[name].proposals) for name in ("alpha", "beta", "gamma")] == [1, 1, 1]

@@ -12,7 +12,7 @@ from mesh.protocol.governance import expiry
 from mesh.protocol.governance.expiry import DAY_MS
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from tests.support.governed import propose, result, sim_of, voting
-from tests.support.small_swarms import CREATORS_RULE, SimFederation
+from tests.support.small_swarms import CREATORS_RULE, SimFederation, formed
 from tests.support.small_world import WALL_START_MS
 from wire.time import MILLISECOND, SECOND
 
@@ -50,8 +50,7 @@ def test_a_month_before_its_end_everyone_is_warned_with_the_command_that_fixes_i
 
 
 def test_a_backup_whose_time_is_nearly_up_is_named_to_its_own_operator_alone() -> None:
-    sim = SimFederation("alpha", "beta")
-    sim.form()
+    sim = formed("alpha", "beta")
     name = sim.add_backup("beta")
     sim.name_backups("beta", name)
     member = sim.node("beta").context.chain.member_by_name("beta")
@@ -90,8 +89,7 @@ def test_two_and_one_go_on_after_the_end_and_are_asked_again_when_a_third_has_co
 
 
 def test_nobody_is_said_to_have_expired_while_the_creator_governs() -> None:
-    sim = SimFederation("alpha", "beta", lives_ms={"beta": 10_000})
-    sim.form()
+    sim = formed("alpha", "beta", lives_ms={"beta": 10_000})
     sim.world.run(60 * SECOND)
     assert state(sim, "alpha", "beta") is MemberState.ACTIVE
     assert "has ended" in warnings(sim, "beta")[0]
@@ -99,8 +97,7 @@ def test_nobody_is_said_to_have_expired_while_the_creator_governs() -> None:
 
 def test_a_member_that_was_past_its_end_at_the_handover_has_a_month_to_renew() -> None:
     """Expiry was not enforced under the creator. No member may lose its vote before its operator can act."""
-    sim = SimFederation("alpha", "beta", "gamma", config=CREATORS_RULE, lives_ms={"alpha": 5_000, "beta": 5_000})
-    sim.form()
+    sim = formed("alpha", "beta", "gamma", config=CREATORS_RULE, lives_ms={"alpha": 5_000, "beta": 5_000})
     sim.world.run(60 * SECOND)
     assert len([line for line in warnings(sim, "beta") if "has ended" in line]) == 2
     sim.config = NodeConfig(govern_patience=60 * SECOND)

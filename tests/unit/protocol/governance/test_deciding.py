@@ -17,7 +17,6 @@ from mesh.protocol.commands import (
     GetDecisions,
     GetProposals,
     Leave,
-    Outcome,
     Propose,
     Success,
     Vote,
@@ -42,7 +41,7 @@ from tests.support.governed import (
     sim_of,
     swarm_hex,
 )
-from tests.support.small_swarms import CREATORS_RULE, SimFederation
+from tests.support.small_swarms import CREATORS_RULE, SimFederation, formed
 from wire.time import SECOND
 from wire.types import MessageType
 
@@ -62,13 +61,6 @@ def test_a_proposal_is_decided_and_its_proof_convinces_who_has_the_genesis(size:
         replayed = proofs.replay(genesis, rows)
         assert proofs.document(replayed, bytes.fromhex(decided["proposal"])) == document
         assert replayed.standing.priorities == {("task", "t1"): "critical"}
-
-
-def test_the_queens_admit_whom_a_ticket_brings() -> None:
-    sim = sim_of(3)
-    chain = sim.node("gamma").context.chain
-    assert chain.governed
-    assert [member.state for member in chain.members()] == [MemberState.ACTIVE] * 3
 
 
 def test_what_the_queens_reject_changes_nothing() -> None:
@@ -140,13 +132,9 @@ def test_five_queens_split_into_two_and_three_decide_nothing() -> None:
     assert "MINORITY" in states["alpha"]
     assert "DEGRADED" in states["gamma"]
     sim.world.heal()
-    decided = result(propose_when_quorate(sim, "alpha"))
-    assert (decided["status"], decided["height"]) == ("APPROVED", height + 1)
-
-
-def propose_when_quorate(sim: SimFederation, name: str) -> Outcome:
     sim.world.run(10 * SECOND)
-    return propose(sim, name)
+    decided = result(propose(sim, "alpha"))
+    assert (decided["status"], decided["height"]) == ("APPROVED", height + 1)
 
 
 def test_four_go_on_without_their_leader() -> None:
@@ -179,10 +167,8 @@ def test_a_node_that_is_to_be_expelled_neither_votes_on_that_nor_counts() -> Non
     asked = str(result(sim.world.ask(sim["alpha"], command))["proposal"])
     sim.world.run_until(lambda: all(len(node.context.chain.standing.open) == 1 for node in sim.nodes()))
     failure = refused(sim.world.ask(sim["delta"], Vote(proposal=asked, choice="reject")))
-    assert (failure.kind, "cannot vote on its own expulsion" in failure.message) == (
-        FailureKind.REJECTED,
-        True,
-    )
+    assert failure.kind is FailureKind.REJECTED
+    assert "cannot vote on its own expulsion" in failure.message
     result(sim.world.ask(sim["beta"], Vote(proposal=asked, choice="approve")))
     sim.world.run_until(lambda: bool(opened(sim)["ballots"]))
     assert opened(sim)["tally"] == {"approve": 1, "reject": 0, "abstain": 0, "total": 3}
@@ -240,8 +226,7 @@ def test_decisions_survive_that_all_crash() -> None:
 
 
 def test_a_federation_of_before_is_handed_over_once_all_are_ready() -> None:
-    sim = SimFederation(*NAMES[:3], config=CREATORS_RULE)
-    sim.form()
+    sim = formed(*NAMES[:3], config=CREATORS_RULE)
     chain = sim.node("alpha").context.chain
     before = chain.federation_id, [member.name for member in chain.members()]
     assert not chain.governed

@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from consensus.blocks import leave_tx, promote_tx
-from mesh.protocol.events import MessageReceived
-from tests.support.small_swarms import SimFederation
+from tests.support.small_swarms import SimFederation, formed
 from wire.frame import pack_message
 from wire.ids import swarm_id_of
 from wire.types import Channel, MessageType
@@ -14,15 +13,12 @@ from wire.types import Channel, MessageType
 
 @pytest.fixture
 def sim() -> SimFederation:
-    sim = SimFederation("alpha", "beta")
-    sim.form()
-    return sim
+    return formed("alpha", "beta")
 
 
 def submit(sim: SimFederation, transaction: bytes) -> None:
     """Deliver `transaction` from beta to the creator, alpha."""
-    message = pack_message(MessageType.TX_SUBMIT, transaction)
-    sim.world.deliver(sim["alpha"], MessageReceived(peer=sim["beta"].peer, channel=Channel.MESH, message=message))
+    sim.world.hear(sim["alpha"], sim["beta"], Channel.MESH, pack_message(MessageType.TX_SUBMIT, transaction))
 
 
 def promotion(sim: SimFederation, height: int = 0) -> bytes:

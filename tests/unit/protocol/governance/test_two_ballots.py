@@ -10,7 +10,6 @@ from consensus.blocks import BallotTx, ProposalTx, encode_tx
 from consensus.governance.proposals import BallotBody, Choice, ProposalBody, Subject, seal_ballot, seal_proposal
 from consensus.membership import MemberState
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.events import MessageReceived
 from mesh.protocol.governance.equivocation import MAX_BALLOTS, EquivocationDetector
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from tests.support.governed import URGENT, propose, put_to_vote, result, sim_of
@@ -43,8 +42,7 @@ def ballot(sim: SimFederation, proposal: bytes, choice: Choice, reason: str = ""
 
 def say(sim: SimFederation, name: str, tx: bytes) -> None:
     """The liar submits a transaction to one of the others."""
-    message = pack_message(MessageType.TX_SUBMIT, tx)
-    sim.world.deliver(sim[name], MessageReceived(peer=sim[LIAR].peer, channel=Channel.MESH, message=message))
+    sim.world.hear(sim[name], sim[LIAR], Channel.MESH, pack_message(MessageType.TX_SUBMIT, tx))
 
 
 def undecided() -> tuple[SimFederation, bytes]:
@@ -160,8 +158,7 @@ def test_a_node_that_hears_of_another_proposal_under_one_id_takes_no_ballot_for_
     context = sim.node("alpha").context
     for voter in ("beta", "gamma", "delta") * 3:
         message = pack_message(MessageType.TX_SUBMIT, other_ballot(sim, proposal, voter))
-        event = MessageReceived(peer=sim[voter].peer, channel=Channel.MESH, message=message)
-        sim.world.deliver(sim["alpha"], event)
+        sim.world.hear(sim["alpha"], sim[voter], Channel.MESH, message)
     assert not any(name.startswith("offence") for name in context.counters)
 
 

@@ -15,7 +15,7 @@ from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.replication.own_log_check import FORGOTTEN, OwnLogCheck
 from tests.support.governed import put_to_vote, result, sim_of
-from tests.support.small_swarms import SimFederation
+from tests.support.small_swarms import SimFederation, formed
 from wire import cbor, cose
 from wire.frame import pack_message, unpack_message
 from wire.ids import PeerId
@@ -137,8 +137,7 @@ def test_what_is_no_statement_is_an_offence(sim: tuple[SimFederation, str, str],
 
 
 def test_nothing_is_shown_while_the_creator_governs() -> None:
-    sims = SimFederation("alpha", "beta", config=NodeConfig(govern=False))
-    sims.form()
+    sims = formed("alpha", "beta", config=NodeConfig(govern=False))
     assert sims.node("alpha").context.chain.governed is False
     assert shown(greeted(sims, "alpha", sims["beta"].peer)) == []
     assert hears(sims, "alpha", b"x") == []

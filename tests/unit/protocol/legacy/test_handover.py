@@ -9,7 +9,7 @@ import pytest
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.config import NodeConfig
 from tests.support.governed import result
-from tests.support.small_swarms import CREATORS_RULE, SimFederation
+from tests.support.small_swarms import CREATORS_RULE, SimFederation, formed
 from wire.time import SECOND
 
 HELD_BACK = "this node holds the handover back"
@@ -19,8 +19,7 @@ READY = NodeConfig(govern_patience=60 * SECOND)
 @pytest.fixture
 def sim() -> SimFederation:
     """A legacy federation whose nodes are all down."""
-    sim = SimFederation("alpha", "beta", "gamma", config=CREATORS_RULE)
-    sim.form()
+    sim = formed("alpha", "beta", "gamma", config=CREATORS_RULE)
     for host in sim.hosts.values():
         sim.world.stop(host)
     return sim

@@ -217,8 +217,7 @@ def test_a_node_that_may_not_sign_drafts_nothing(sim: SimFederation) -> None:
     """A read-only node drafts no takeover, because its own queen would not be among the new voters."""
     for name in OTHERS[1:]:
         sim.world.stop(sim[name])
-    sim.world.crash(sim["beta"])
-    sim.world.start(sim["beta"])
+    sim.restart("beta")
     told = said(sim.world.ask(sim["beta"], DraftTakeover()))
     assert "no request was made: read-only: asking the other members" in told
 

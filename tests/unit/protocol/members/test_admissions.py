@@ -11,10 +11,9 @@ from consensus.genesis import Params
 from consensus.governance.state import MAX_OPEN_OF_ONE
 from consensus.tickets import parse_ticket
 from mesh.protocol.commands import Admit, GetStatus, Invite, MemoryPut, Propose, Vote
-from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.members.queens_rule import MOST_OPEN
 from tests.support.governed import URGENT, decisions, proposals, propose, refused, result, sim_of, status
-from tests.support.small_swarms import SimFederation
+from tests.support.small_swarms import SimFederation, formed
 from wire.time import SECOND
 
 STRANGERS = [f"stranger{number}" for number in range(MAX_OPEN_OF_ONE + 2)]
@@ -24,10 +23,9 @@ def ask_in(sim: SimFederation, *names: str, ticket: str | None = None) -> None:
     """Start these swarms, and let each ask alpha for admission, with `ticket` if it is given."""
     for name in names:
         if ticket is None:
-            sim.swarms[name].intent = JoinIntent(peer=f"{sim['alpha'].address}/p2p/{sim['alpha'].peer}")
+            sim.ask_to_join(name)
         else:
-            sim.swarms[name].intent = JoinIntent(ticket=parse_ticket(ticket))
-        sim.world.start(sim[name])
+            sim.join(name, ticket)
     sim.world.run(10 * SECOND)
 
 
@@ -118,8 +116,7 @@ def test_a_ticket_says_whether_it_gives_a_vote_at_once() -> None:
 
 
 def test_a_guest_takes_part_and_the_others_give_it_its_vote() -> None:
-    sim = SimFederation("alpha", "beta", "gamma", "delta", "eve", params=Params())
-    sim.form()
+    sim = formed("alpha", "beta", "gamma", "delta", "eve", params=Params())
     (guest,) = [row["swarm"] for row in status(sim, "alpha")["without_vote"]]
     voters = [name for name in sim.swarms if name != guest]
     result(sim.world.ask(sim[guest], MemoryPut(key="plan", value=b"1", replicated=True)))

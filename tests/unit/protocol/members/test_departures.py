@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from consensus.blocks import block_hash, leave_tx, sign_core
-from mesh.protocol.commands import GetStatus, Success
-from mesh.protocol.events import MessageReceived
 from mesh.protocol.lifecycle import Lifecycle
 from mesh.protocol.messages import BlockRecord, ChainBlocks
 from mesh.protocol.trace import TraceKind
-from tests.support.governed import put, sim_of
-from tests.support.small_swarms import SimFederation
+from tests.support.governed import put, sim_of, status
+from tests.support.small_swarms import SimFederation, formed
 from wire import cbor
 from wire.frame import pack_message
 from wire.ids import swarm_id_of
@@ -22,19 +20,15 @@ def leave(sim: SimFederation, name: str) -> None:
     swarm = sim.swarms[name]
     federation = sim.node("alpha").context.federation
     transaction = leave_tx(federation, swarm_id_of(swarm.root.public), swarm.term, swarm.queen())
-    message = pack_message(MessageType.TX_SUBMIT, transaction)
-    sim.world.deliver(sim["alpha"], MessageReceived(peer=sim[name].peer, channel=Channel.MESH, message=message))
+    sim.world.hear(sim["alpha"], sim[name], Channel.MESH, pack_message(MessageType.TX_SUBMIT, transaction))
 
 
 def reason(sim: SimFederation, name: str) -> str:
-    outcome = sim.world.ask(sim[name], GetStatus())
-    assert isinstance(outcome, Success)
-    return str(outcome.result["lifecycle_reason"])
+    return status(sim, name)["lifecycle_reason"]
 
 
 def test_when_the_only_other_member_left_who_stays_is_operational() -> None:
-    sim = SimFederation("alpha", "beta")
-    sim.form()
+    sim = formed("alpha", "beta")
     leave(sim, "beta")
     sim.world.run(30 * SECOND)
     assert sim.node("alpha").lifecycle is Lifecycle.OPERATIONAL
@@ -42,8 +36,7 @@ def test_when_the_only_other_member_left_who_stays_is_operational() -> None:
 
 
 def test_one_of_three_leaves_and_the_others_stay_operational() -> None:
-    sim = SimFederation("alpha", "beta", "gamma")
-    sim.form()
+    sim = formed("alpha", "beta", "gamma")
     leave(sim, "beta")
     sim.world.run(30 * SECOND)
     assert sim.node("alpha").lifecycle is sim.node("gamma").lifecycle is Lifecycle.OPERATIONAL
@@ -51,8 +44,7 @@ def test_one_of_three_leaves_and_the_others_stay_operational() -> None:
 
 
 def test_when_the_only_other_member_stops_the_reason_says_how_many_are_missing() -> None:
-    sim = SimFederation("alpha", "beta")
-    sim.form()
+    sim = formed("alpha", "beta")
     sim.world.stop(sim["beta"])
     sim.world.run(10 * SECOND)
     assert reason(sim, "alpha") == "only 0 of 1 other member(s) are linked: waiting for 1 more"

@@ -11,7 +11,7 @@ from mesh.protocol.events import Command, MessageReceived
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.messages import BlockRecord, ChainBlocks
 from tests.support.governed import propose, refused, result, sim_of, swarm_hex
-from tests.support.small_swarms import CREATORS_RULE, SimFederation
+from tests.support.small_swarms import CREATORS_RULE, SimFederation, formed
 from wire import cbor
 from wire.frame import pack_message
 from wire.ids import swarm_id_of
@@ -58,7 +58,6 @@ def test_a_member_that_leaves_is_told_when_the_chain_says_so(size: int) -> None:
 
 def test_a_member_that_leaves_a_federation_of_two_may_stop_its_node_once_it_is_told() -> None:
     """The leaving node has both COMMITs. The other has only its own until it gets the block."""
-    sim = sim_of(2)
     for delay in range(40):  # vary the messages that are in flight when the node answers and stops
         sim = sim_of(2, seed=delay)
         result(sim.world.ask(sim["beta"], Leave()))
@@ -135,8 +134,7 @@ def test_a_member_that_left_says_so_after_a_restart_too_and_looks_for_nobody(siz
 
 
 def test_where_the_creator_governs_a_member_leaves_through_it() -> None:
-    sim = SimFederation("alpha", "beta", "gamma", config=CREATORS_RULE)
-    sim.form()
+    sim = formed("alpha", "beta", "gamma", config=CREATORS_RULE)
     assert result(sim.world.ask(sim["gamma"], Leave()))["state"] == "LEFT"
     assert sim.node("alpha").context.chain.member_by_name("gamma") is None
     failure = refused(sim.world.ask(sim["alpha"], Leave()))
@@ -145,8 +143,7 @@ def test_where_the_creator_governs_a_member_leaves_through_it() -> None:
 
 
 def test_where_the_creator_is_out_of_reach_nobody_leaves() -> None:
-    sim = SimFederation("alpha", "beta", "gamma", config=CREATORS_RULE)
-    sim.form()
+    sim = formed("alpha", "beta", "gamma", config=CREATORS_RULE)
     sim.world.crash(sim["alpha"])
     sim.world.run(10 * SECOND)
     failure = refused(sim.world.ask(sim["gamma"], Leave()))

@@ -7,7 +7,7 @@ import pytest
 from mesh.protocol.effects import Disconnect, Effect, Send, Trace
 from mesh.protocol.events import MessageReceived, PeerUp
 from mesh.protocol.messages import PROTOCOL_VERSION, Hello, Refusal
-from tests.support.small_swarms import SimFederation
+from tests.support.small_swarms import SimFederation, formed
 from wire import cbor
 from wire.frame import pack_message, unpack_message
 from wire.ids import peer_id_of
@@ -20,9 +20,7 @@ HELLO = Hello(PROTOCOL_VERSION, b"f" * 32, bytes(16), 1, bytes(16), 0, 0, bytes(
 
 @pytest.fixture
 def sim() -> SimFederation:
-    sim = SimFederation("alpha", "beta")
-    sim.form()
-    return sim
+    return formed("alpha", "beta")
 
 
 def said_to(sim: SimFederation, kind: MessageType, payload: bytes, times: int) -> list[Effect]:

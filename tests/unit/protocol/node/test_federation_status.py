@@ -9,8 +9,8 @@ from mesh.protocol.node.federation_status import PATIENCE, GetFederationStatus
 from mesh.protocol.node.report_cache import ReportCache
 from mesh.protocol.outbox import pack
 from tests.support import governed
+from tests.support.borrower import ask, pool, sim_of, submit
 from tests.support.small_swarms import SimFederation
-from tests.unit.protocol.work.test_tasks import ask, pool, sim_of, submit
 from wire.frame import unpack_message
 from wire.time import SECOND
 from wire.types import Channel, MessageType

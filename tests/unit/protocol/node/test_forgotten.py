@@ -55,12 +55,10 @@ def told_of_more(sim: SimFederation, term: int) -> None:
     ("term", "saved"), [(1, Told(((1, 1),))), (5, False)], ids=["her term", "a term that nobody knows"]
 )
 def test_a_word_and_a_kill_cost_a_queen_no_vote(sim: SimFederation, term: int, saved: Doubt) -> None:
-    sim.world.crash(sim[QUEEN])
-    sim.world.start(sim[QUEEN])
+    sim.restart(QUEEN)
     told_of_more(sim, term)
     assert doubt(sim) == saved
-    sim.world.crash(sim[QUEEN])
-    sim.world.start(sim[QUEEN])
+    sim.restart(QUEEN)
     assert not sim.node(QUEEN).services.find(OwnLogCheck).forgetful
     sim.world.run_until(lambda: not sim.node(QUEEN).services.find(ReplicaDriver).abstaining)
     assert doubt(sim) is False

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from consensus.genesis import Params
-from consensus.tickets import parse_ticket
+from consensus.genesis import VERSION, Params
 from mesh.protocol.commands import (
     Admit,
     Failure,
@@ -25,8 +24,8 @@ from mesh.protocol.events import PeerFound
 from mesh.protocol.lifecycle import Lifecycle
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.members.joiner import Joiner
-from tests.support.governed import status
-from tests.support.small_swarms import CREATORS_RULE, SimFederation
+from tests.support.governed import refused, result, status
+from tests.support.small_swarms import CREATORS_RULE, SimFederation, formed
 from wire.time import SECOND
 
 NAMES = tuple(f"n{number:02}" for number in range(16))
@@ -38,8 +37,7 @@ def values(sim: SimFederation, name: str, key: str) -> object:
 
 
 def test_three_swarms_form_a_federation_and_share_a_write() -> None:
-    sim = SimFederation("alpha", "beta", "gamma")
-    sim.form()
+    sim = formed("alpha", "beta", "gamma")
     outcome = sim.world.ask(sim["beta"], MemoryPut(key="plan", value=b'{"step": 1}'))
     assert isinstance(outcome, Success), outcome
     sim.world.run_until(lambda: all(values(sim, name, "plan") for name in sim.swarms), SECOND)
@@ -47,26 +45,23 @@ def test_three_swarms_form_a_federation_and_share_a_write() -> None:
 
 
 def test_every_member_is_linked_to_every_other() -> None:
-    sim = SimFederation("alpha", "beta", "gamma", "delta")
-    sim.form()
+    sim = formed("alpha", "beta", "gamma", "delta")
     sim.world.run_until(lambda: all(len(node.context.links.members()) == 3 for node in sim.nodes()), 10 * SECOND)
 
 
 def test_status_shows_the_federation() -> None:
-    sim = SimFederation("alpha", "beta", "gamma")
-    sim.form()
+    sim = formed("alpha", "beta", "gamma")
     seen = status(sim, "gamma")
     assert seen["lifecycle"] == "OPERATIONAL"
     assert seen["height"] == 5  # the creator hands over to itself, then two are admitted and promoted
-    assert sorted(member["swarm"] for member in seen["members"]) == ["alpha", "beta", "gamma"]  # type: ignore[attr-defined, index]
-    assert seen["quorum"]["crash_faults_tolerated"] == 1  # type: ignore[index]
+    assert sorted(member["swarm"] for member in seen["members"]) == ["alpha", "beta", "gamma"]
+    assert seen["quorum"]["crash_faults_tolerated"] == 1
 
 
 def test_any_member_invites() -> None:
     sim = SimFederation("alpha", "beta", "gamma")
     sim.form(["alpha", "beta"])
-    sim.swarms["gamma"].intent = JoinIntent(ticket=parse_ticket(sim.ticket("beta")))
-    sim.world.start(sim["gamma"])
+    sim.join("gamma", sim.ticket("beta"))
     sim.settle()
     assert sim.node("alpha").context.chain.member_by_name("gamma") is not None
 
@@ -83,53 +78,49 @@ def test_any_member_invites() -> None:
 def test_a_join_waits_while_the_creator_is_away_and_says_so(config: NodeConfig, why: str) -> None:
     sim = SimFederation("alpha", "beta", "gamma", config=config)
     sim.form(["alpha", "beta"])
-    ticket = parse_ticket(sim.ticket("beta"))
+    ticket = sim.ticket("beta")
     sim.world.stop(sim["alpha"])
-    sim.swarms["gamma"].intent = JoinIntent(ticket=ticket)
-    sim.world.start(sim["gamma"])
+    sim.join("gamma", ticket)
     sim.world.run(15 * SECOND)
     pending = status(sim, "gamma")["pending_join"]
-    assert pending["state"] == "pending"  # type: ignore[index]
-    assert why in pending["reason"]  # type: ignore[index]
+    assert pending["state"] == "pending"
+    assert why in pending["reason"]
     sim.world.start(sim["alpha"])
     sim.settle()
 
 
-def test_a_fourth_votes_at_once_though_one_of_three_is_away() -> None:
-    """The new member has no weight until its node is up, so the others keep their quorum."""
-    sim = SimFederation("alpha", "beta", "gamma", "delta")
+def a_fourth_asks_while_gamma_is_away(version: int = VERSION) -> SimFederation:
+    sim = SimFederation("alpha", "beta", "gamma", "delta", version=version)
     sim.form(["alpha", "beta", "gamma"])
-    ticket = parse_ticket(sim.ticket("alpha"))
+    ticket = sim.ticket("alpha")
     sim.world.crash(sim["gamma"])
     sim.world.run(10 * SECOND)
-    sim.swarms["delta"].intent = JoinIntent(ticket=ticket)
-    sim.world.start(sim["delta"])
+    sim.join("delta", ticket)
     sim.world.run(15 * SECOND)
+    return sim
+
+
+def test_a_fourth_votes_at_once_though_one_of_three_is_away() -> None:
+    """The new member has no weight until its node is up, so the others keep their quorum."""
+    sim = a_fourth_asks_while_gamma_is_away()
     seen = status(sim, "delta")["quorum"]
-    assert (seen["weight"], seen["needed"], seen["state"]) == (3, 3, "QUORATE")  # type: ignore[index]
+    assert (seen["weight"], seen["needed"], seen["state"]) == (3, 3, "QUORATE")
     sim.world.start(sim["gamma"])
     sim.settle()
-    assert status(sim, "delta")["quorum"]["crash_faults_tolerated"] == 1  # type: ignore[index]
+    assert status(sim, "delta")["quorum"]["crash_faults_tolerated"] == 1
 
 
 def test_by_the_first_rules_a_fourth_waits_while_one_of_three_is_away() -> None:
     """With a fourth member the quorum becomes two thirds. The two running members could not even give it its vote."""
-    sim = SimFederation("alpha", "beta", "gamma", "delta", version=1)
-    sim.form(["alpha", "beta", "gamma"])
-    ticket = parse_ticket(sim.ticket("alpha"))
-    sim.world.crash(sim["gamma"])
-    sim.world.run(10 * SECOND)
-    sim.swarms["delta"].intent = JoinIntent(ticket=ticket)
-    sim.world.start(sim["delta"])
-    sim.world.run(15 * SECOND)
+    sim = a_fourth_asks_while_gamma_is_away(version=1)
     pending = status(sim, "delta")["pending_join"]
-    assert pending["state"] == "pending"  # type: ignore[index]
-    assert "with one more member a decision takes 3 of 3 weight" in pending["reason"]  # type: ignore[index]
-    assert "waiting for gamma" in pending["reason"]  # type: ignore[index]
-    assert status(sim, "alpha")["quorum"]["state"] == "QUORATE"  # type: ignore[index]
+    assert pending["state"] == "pending"
+    assert "with one more member a decision takes 3 of 3 weight" in pending["reason"]
+    assert "waiting for gamma" in pending["reason"]
+    assert status(sim, "alpha")["quorum"]["state"] == "QUORATE"
     sim.world.start(sim["gamma"])
     sim.settle()
-    assert status(sim, "delta")["quorum"]["crash_faults_tolerated"] == 1  # type: ignore[index]
+    assert status(sim, "delta")["quorum"]["crash_faults_tolerated"] == 1
 
 
 def test_nor_does_an_operator_propose_a_fourth_while_one_of_three_is_away() -> None:
@@ -138,8 +129,7 @@ def test_nor_does_an_operator_propose_a_fourth_while_one_of_three_is_away() -> N
     fourth = Propose(subject="FEDERATION_POLICY", action="admit", details={"certificate": "00"})
     sim.world.crash(sim["gamma"])
     sim.world.run(10 * SECOND)
-    outcome = sim.world.ask(sim["alpha"], fourth)
-    assert isinstance(outcome, Failure)
+    outcome = refused(sim.world.ask(sim["alpha"], fourth))
     assert "nothing was proposed: with one more member a decision takes 3 of 3 weight" in outcome.message
     sim.world.start(sim["gamma"])
     sim.settle()
@@ -154,8 +144,7 @@ def test_a_join_takes_a_few_messages_of_each_member() -> None:
     sim.form(NAMES[:-1])
     sim.world.run(10 * SECOND)
     before = received(sim)
-    sim.swarms[NAMES[-1]].intent = JoinIntent(ticket=parse_ticket(sim.ticket(NAMES[0])))
-    sim.world.start(sim[NAMES[-1]])
+    sim.join(NAMES[-1], sim.ticket(NAMES[0]))
     sim.settle()
     sim.world.run(10 * SECOND)
     assert received(sim) - before < 30 * len(NAMES)
@@ -174,10 +163,9 @@ def received(sim: SimFederation) -> int:
 def test_a_fifth_waits_for_nobody() -> None:
     sim = SimFederation("alpha", "beta", "gamma", "delta", "epsilon")
     sim.form(["alpha", "beta", "gamma", "delta"])
-    ticket = parse_ticket(sim.ticket("beta"))
+    ticket = sim.ticket("beta")
     sim.world.crash(sim["delta"])
-    sim.swarms["epsilon"].intent = JoinIntent(ticket=ticket)
-    sim.world.start(sim["epsilon"])
+    sim.join("epsilon", ticket)
     sim.world.run(15 * SECOND)
     found = sim.node("alpha").context.chain.member_by_name("epsilon")
     assert found is not None
@@ -188,58 +176,49 @@ def test_a_fifth_waits_for_nobody() -> None:
 def test_a_ticket_admits_one_swarm_only() -> None:
     sim = SimFederation("alpha", "beta", "gamma")
     sim.form(["alpha"])
-    ticket = parse_ticket(sim.ticket("alpha"))
-    for name in ("beta", "gamma"):
-        sim.swarms[name].intent = JoinIntent(ticket=ticket)
-    sim.world.start(sim["beta"])
+    ticket = sim.ticket("alpha")
+    sim.join("beta", ticket)
     sim.settle()
-    sim.world.start(sim["gamma"])
+    sim.join("gamma", ticket)
     sim.world.run(5 * SECOND)
     machine = sim["gamma"].machine
     assert isinstance(machine, Joiner)
-    assert status(sim, "gamma")["pending_join"]["state"] == "rejected"  # type: ignore[index]
+    assert status(sim, "gamma")["pending_join"]["state"] == "rejected"
 
 
-def test_a_node_that_asks_which_federation_it_is_has_no_answer_to_its_join_yet() -> None:
+def test_a_join_without_a_ticket_is_refused_and_never_shown_as_pending() -> None:
     sim = SimFederation("alpha", "beta")
     sim.form(["alpha"])
-    sim.swarms["beta"].intent = JoinIntent(peer=f"{sim['alpha'].address}/p2p/{sim['alpha'].peer}")
-    sim.world.start(sim["beta"])
+    sim.ask_to_join("beta")
     seen = [status(sim, "beta")["pending_join"]]
-    while seen[-1]["state"] != "rejected":  # type: ignore[index]
+    while seen[-1]["state"] != "rejected":
         assert len(seen) < 5_000
         sim.world.run(SECOND // 1_000)
         seen.append(status(sim, "beta")["pending_join"])
-    assert "pending" not in [one["state"] for one in seen]  # type: ignore[index]
-    assert "admits by ticket" in seen[-1]["reason"]  # type: ignore[index]
+    assert "pending" not in [one["state"] for one in seen]
+    assert "admits by ticket" in seen[-1]["reason"]
 
 
 def test_an_expired_ticket_is_refused_by_the_federation() -> None:
     sim = SimFederation("alpha", "beta")
     sim.form(["alpha"])
-    outcome = sim.world.ask(sim["alpha"], Invite(expires_s=1))
-    assert isinstance(outcome, Success)
+    ticket = result(sim.world.ask(sim["alpha"], Invite(expires_s=1)))["ticket"]
     sim.world.run(2 * SECOND)
-    sim.swarms["beta"].intent = JoinIntent(ticket=parse_ticket(str(outcome.result["ticket"])))
-    sim.world.start(sim["beta"])
+    sim.join("beta", ticket)
     sim.world.run(5 * SECOND)
-    assert status(sim, "beta")["pending_join"]["state"] == "rejected"  # type: ignore[index]
+    assert status(sim, "beta")["pending_join"]["state"] == "rejected"
 
 
 @pytest.mark.parametrize("config", [CREATORS_RULE, NodeConfig()], ids=["the creator's", "the queens'"])
 def test_under_the_vote_policy_the_operator_admits(config: NodeConfig) -> None:
     sim = SimFederation("alpha", "beta", params=Params(admission="vote"), config=config)
     sim.form(["alpha"])
-    peer = f"{sim['alpha'].address}/p2p/{sim['alpha'].peer}"
-    sim.swarms["beta"].intent = JoinIntent(peer=peer)
-    sim.world.start(sim["beta"])
+    sim.ask_to_join("beta")
     sim.world.run_until(lambda: bool(status(sim, "alpha")["pending_joins"]), 10 * SECOND)
-    refused = sim.world.ask(sim["alpha"], Admit(swarm="nobody"))
-    assert isinstance(refused, Failure)
-    assert "beta" in refused.message
-    admitted = sim.world.ask(sim["alpha"], Admit(swarm="beta"))
-    assert isinstance(admitted, Success)
-    assert admitted.result["state"] == "admitted"
+    failure = refused(sim.world.ask(sim["alpha"], Admit(swarm="nobody")))
+    assert "beta" in failure.message
+    admitted = result(sim.world.ask(sim["alpha"], Admit(swarm="beta")))
+    assert admitted["state"] == "admitted"
     assert status(sim, "alpha")["pending_joins"] == []
     sim.settle()
 
@@ -248,8 +227,7 @@ def test_under_the_vote_policy_a_majority_of_the_operators_admits() -> None:
     sim = SimFederation("alpha", "beta", "gamma", params=Params(admission="vote"))
     sim.form(["alpha"])
     for name, operators in (("beta", ["alpha"]), ("gamma", ["alpha", "beta"])):
-        sim.swarms[name].intent = JoinIntent(peer=f"{sim['alpha'].address}/p2p/{sim['alpha'].peer}")
-        sim.world.start(sim[name])
+        sim.ask_to_join(name)
         for operator in operators:
             asks = [{"swarm": name}]
             sim.world.run_until(lambda who=operator, asks=asks: status(sim, who)["pending_joins"] == asks)  # type: ignore[misc]
@@ -261,8 +239,7 @@ def test_under_the_vote_policy_a_majority_of_the_operators_admits() -> None:
 
 
 def test_an_admission_of_what_is_no_swarm_waits_for_nobody() -> None:
-    sim = SimFederation("alpha")
-    sim.form()
+    sim = formed("alpha")
     details = {"certificate": "00"}
     command = Propose(subject="FEDERATION_POLICY", action="admit", details=details, deadline_s=3600)
     assert isinstance(sim.world.ask(sim["alpha"], command), Success)
@@ -284,30 +261,19 @@ def test_under_the_open_policy_whoever_asks_is_in() -> None:
     sim.settle()
 
 
-def test_without_a_ticket_the_ticket_policy_refuses() -> None:
-    sim = SimFederation("alpha", "beta")
-    sim.form(["alpha"])
-    sim.swarms["beta"].intent = JoinIntent(peer=f"{sim['alpha'].address}/p2p/{sim['alpha'].peer}")
-    sim.world.start(sim["beta"])
-    sim.world.run(5 * SECOND)
-    assert status(sim, "beta")["pending_join"]["state"] == "rejected"  # type: ignore[index]
-
-
 def test_a_running_node_without_a_federation_takes_a_ticket() -> None:
     sim = SimFederation("alpha", "beta")
     sim.form(["alpha"])
     ticket = sim.ticket("alpha")
     sim.world.start(sim["beta"])
-    refused = sim.world.ask(sim["beta"], MemoryPut(key="k", value=b"1"))
-    assert isinstance(refused, Failure)
-    assert refused.kind is FailureKind.NOT_MEMBER
+    failure = refused(sim.world.ask(sim["beta"], MemoryPut(key="k", value=b"1")))
+    assert failure.kind is FailureKind.NOT_MEMBER
     for wrong in (Join(), Join(ticket="zm1nonsense"), Join(peer="/ip4/1.2.3.4/tcp/1")):
         outcome = sim.world.ask(sim["beta"], wrong)
         assert isinstance(outcome, Failure), wrong
     assert isinstance(sim.world.ask(sim["beta"], Join(ticket=ticket)), Success)
     sim.settle()
-    again = sim.world.ask(sim["beta"], Join(ticket=ticket))
-    assert isinstance(again, Failure)
+    again = refused(sim.world.ask(sim["beta"], Join(ticket=ticket)))
     assert "already" in again.message
 
 
@@ -327,19 +293,16 @@ def test_members_of_another_federation_are_left_alone() -> None:
 
 
 def test_memory_is_listed_replaced_and_removed() -> None:
-    sim = SimFederation("alpha", "beta")
-    sim.form()
+    sim = formed("alpha", "beta")
     for value in (b"1", b"2"):
         assert isinstance(sim.world.ask(sim["alpha"], MemoryPut(key="a/x", value=value)), Success)
     sim.world.ask(sim["alpha"], MemoryPut(key="b/y", value=b'"text"'))
     sim.world.ask(sim["beta"], MemoryPut(key="a/z", value=b"[]", replicated=True))
     sim.world.run(SECOND)
-    listed = sim.world.ask(sim["beta"], MemoryList(prefix="a/"))
-    assert isinstance(listed, Success)
-    assert listed.result["keys"] == {"alpha": ["a/x"], "beta": ["a/z"]}
-    one = sim.world.ask(sim["beta"], MemoryGet(key="a/x", swarm="alpha"))
-    assert isinstance(one, Success)
-    assert one.result["value"] == 2
+    listed = result(sim.world.ask(sim["beta"], MemoryList(prefix="a/")))
+    assert listed["keys"] == {"alpha": ["a/x"], "beta": ["a/z"]}
+    one = result(sim.world.ask(sim["beta"], MemoryGet(key="a/x", swarm="alpha")))
+    assert one["value"] == 2
     assert isinstance(sim.world.ask(sim["alpha"], MemoryRemove(key="a/x")), Success)
     sim.world.run(SECOND)
     assert values(sim, "beta", "a/x") is None
@@ -358,14 +321,11 @@ def test_memory_is_listed_replaced_and_removed() -> None:
 
 
 def test_a_replicated_write_waits_for_others_and_says_when_they_are_away() -> None:
-    sim = SimFederation("alpha", "beta", "gamma")
-    sim.form()
-    done = sim.world.ask(sim["alpha"], MemoryPut(key="k", value=b"1", replicated=True))
-    assert isinstance(done, Success)
-    assert done.result["replicated"] is True
+    sim = formed("alpha", "beta", "gamma")
+    done = result(sim.world.ask(sim["alpha"], MemoryPut(key="k", value=b"1", replicated=True)))
+    assert done["replicated"] is True
     sim.world.partition([sim["alpha"]], [sim["beta"], sim["gamma"]])
-    alone = sim.world.ask(sim["alpha"], MemoryPut(key="k", value=b"2", replicated=True))
-    assert isinstance(alone, Failure)
+    alone = refused(sim.world.ask(sim["alpha"], MemoryPut(key="k", value=b"2", replicated=True)))
     assert alone.kind is FailureKind.NO_QUORUM
 
 
@@ -377,12 +337,11 @@ def test_a_node_that_is_operational_is_named_by_the_chain_it_holds(seed: int) ->
     sim = SimFederation("alpha", "beta", "gamma", "delta", seed=seed)
     sim.world.start(sim["alpha"])
     for name in ("beta", "gamma", "delta"):
-        sim.swarms[name].intent = JoinIntent(ticket=parse_ticket(sim.ticket("alpha")))
-        sim.world.start(sim[name])
+        sim.join(name, sim.ticket("alpha"))
 
-    def formed() -> bool:
+    def all_ready() -> bool:
         ready = [node for node in sim.nodes() if node.lifecycle is Lifecycle.OPERATIONAL]
         assert all(node.context.chain.member(node.context.me.swarm) for node in ready)
         return len(ready) == len(sim.swarms)
 
-    sim.world.run_until(formed)
+    sim.world.run_until(all_ready)

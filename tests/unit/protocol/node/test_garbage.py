@@ -9,7 +9,7 @@ import pytest
 from mesh.protocol.commands import MemoryPut, Success
 from mesh.protocol.events import GossipReceived, MessageReceived, PeerUp, StreamOffence
 from mesh.protocol.topics import state_topic
-from tests.support.small_swarms import SimFederation
+from tests.support.small_swarms import SimFederation, formed
 from wire import cbor
 from wire.errors import Offence, RemoteError
 from wire.frame import pack_message
@@ -24,8 +24,7 @@ PAYLOADS = (b"", b"\x80", b"\xf6", b"\x00", cbor.encode([1, b"x" * 32, "text", N
 
 
 def sim_with_stranger() -> SimFederation:
-    sim = SimFederation("alpha", "beta")
-    sim.form()
+    sim = formed("alpha", "beta")
     sim.world.deliver(sim["alpha"], PeerUp(peer=STRANGER, address="/ip4/10.0.9.9/tcp/1", inbound=True))
     return sim
 
@@ -95,8 +94,7 @@ def test_offences_of_the_stream_layer_add_up_to_a_ban() -> None:
 def test_an_unknown_type_is_counted_and_ignored() -> None:
     sim = sim_with_stranger()
     before = sim.node("alpha").context.scores.score(sim["beta"].peer, sim.world.now)
-    event = MessageReceived(peer=sim["beta"].peer, channel=Channel.MESH, message=pack_message(999, b"later"))
-    sim.world.deliver(sim["alpha"], event)
+    sim.world.hear(sim["alpha"], sim["beta"], Channel.MESH, pack_message(999, b"later"))
     node = sim.node("alpha")
     assert node.context.counters["unknown_messages"] == 1
     assert node.context.scores.score(sim["beta"].peer, sim.world.now) == before

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from crdt import batch, fork
-from crdt.ops import Author, Op, OpKind
+from crdt.ops import Op, OpKind
 from crdt.replica import Replica
 from mesh.protocol.commands import MemoryPut, Success
 from mesh.protocol.effects import RecordKind
@@ -18,9 +18,9 @@ from mesh.protocol.node.node import Node
 from mesh.protocol.peers.scores import PENALTY
 from mesh.protocol.topics import state_topic
 from mesh.protocol.work.transfers import PATIENCE
-from tests.support.small_swarms import SimFederation
+from tests.support.small_swarms import formed
 from wire import cbor
-from wire.errors import BadSignature, Offence, RemoteError
+from wire.errors import BadSignature, Offence
 from wire.frame import pack_message
 from wire.keys import SigningKey
 from wire.time import SECOND, hlc_of
@@ -33,16 +33,11 @@ class ThreeSwarms:
     """alpha, beta and gamma; gamma is silent, and the tests speak in its place."""
 
     def __init__(self) -> None:
-        self.sim = SimFederation("alpha", "beta", "gamma")
-        self.sim.form()
+        self.sim = formed("alpha", "beta", "gamma")
         self.alpha: Node = self.sim.node("alpha")
         swarm = self.sim.swarms["gamma"]
         self.key = swarm.queen()
-        self.author = next(
-            Author(member.swarm, member.term)
-            for member in self.alpha.context.chain.members()
-            if member.name == "gamma"
-        )
+        self.author = self.sim.node("gamma").context.me.author
         self.wall_ms = self.alpha.context.wall_ms(self.sim.world.now)
 
     def batches(self, *values: str, ahead_ms: int = 0, key: SigningKey | None = None) -> list[bytes]:
@@ -57,9 +52,10 @@ class ThreeSwarms:
 
     def say(self, batches: Sequence[bytes], sender: str = "gamma") -> None:
         for raw in batches:
-            message = pack_message(MessageType.BATCH, raw)
-            event = MessageReceived(peer=self.sim[sender].peer, channel=Channel.MESH, message=message)
-            self.sim.world.deliver(self.sim["alpha"], event)
+            self.send(MessageType.BATCH, raw, sender)
+
+    def send(self, kind: MessageType, body: bytes, sender: str = "gamma", channel: Channel = Channel.MESH) -> None:
+        self.sim.world.hear(self.sim["alpha"], self.sim[sender], channel, pack_message(kind, body))
 
     def charges(self, name: str = "gamma") -> float:
         return self.alpha.context.scores.score(self.sim[name].peer, self.sim.world.now)
@@ -121,9 +117,7 @@ def test_a_batch_from_the_future_is_taken_and_charged_once_a_link(swarms: ThreeS
 def test_a_fork_bans_its_author_and_not_the_messenger(swarms: ThreeSwarms) -> None:
     one, other = (swarms.batches(value)[0] for value in ("a", "b"))
     proof = fork.build(*(batch.parse(raw).signed.envelope.raw for raw in (one, other)))
-    message = pack_message(MessageType.FORK, proof)
-    event = MessageReceived(peer=swarms.sim["beta"].peer, channel=Channel.MESH, message=message)
-    swarms.sim.world.deliver(swarms.sim["alpha"], event)
+    swarms.send(MessageType.FORK, proof, "beta")
     assert swarms.counted(Offence.FORK) == 1
     assert swarms.alpha.context.scores.banned(swarms.sim["gamma"].peer, swarms.sim.world.now)
     assert swarms.charges("beta") == 0
@@ -152,13 +146,11 @@ def test_to_claim_a_new_term_ends_only_one_ban(swarms: ThreeSwarms) -> None:
     link = context.links.get(gamma.peer)
     assert link is not None
     assert link.hello is not None
-    claim = pack_message(MessageType.HELLO, cbor.encode_struct(replace(link.hello, term=2)))
+    claim = cbor.encode_struct(replace(link.hello, term=2))
     banned = []
     for _ in range(2):
         swarms.say([b"no batch"] * 5)
-        swarms.sim.world.deliver(
-            swarms.sim["alpha"], MessageReceived(peer=gamma.peer, channel=Channel.PRIORITY, message=claim)
-        )
+        swarms.send(MessageType.HELLO, claim, channel=Channel.PRIORITY)
         banned.append(context.scores.banned(gamma.peer, swarms.sim.world.now))
     assert context.counters["bans"] == 2
     assert banned == [False, True]
@@ -187,11 +179,7 @@ def test_gossip_of_a_banned_member_is_not_even_looked_at(swarms: ThreeSwarms) ->
     one, other = (swarms.batches(value)[0] for value in ("a", "b"))
     swarms.say([one, other])
     topic = state_topic(swarms.alpha.context.federation)
-    try:
-        relayed = swarms.alpha.check_gossip(swarms.sim["gamma"].peer, topic, b"\xff")
-    except RemoteError:
-        pytest.fail("it was looked at")
-    assert not relayed
+    assert not swarms.alpha.check_gossip(swarms.sim["gamma"].peer, topic, b"\xff"), "reading it would raise"
     assert swarms.alpha.context.counters["gossip_of_banned"] == 1
 
 
@@ -208,13 +196,6 @@ def test_what_a_session_brought_is_acknowledged_once(swarms: ThreeSwarms) -> Non
     assert 0 < beta.context.counters["received_held"] - before < 20
 
 
-def test_nobody_but_the_creator_answers_for_it() -> None:
-    swarms = ThreeSwarms()
-    answer = cbor.encode_struct(JoinOutcome(correlation=bytes(16), response=b""))
-    event = MessageReceived(
-        peer=swarms.sim["gamma"].peer,
-        channel=Channel.MESH,
-        message=pack_message(MessageType.JOIN_OUTCOME, answer),
-    )
-    swarms.sim.world.deliver(swarms.sim["alpha"], event)
+def test_nobody_but_the_creator_answers_for_it(swarms: ThreeSwarms) -> None:
+    swarms.send(MessageType.JOIN_OUTCOME, cbor.encode_struct(JoinOutcome(correlation=bytes(16), response=b"")))
     assert swarms.charges() == PENALTY[Offence.PROTOCOL]

@@ -10,7 +10,8 @@ from mesh.protocol.config import PROFILES, NodeConfig, ProfileName
 from mesh.protocol.events import Command
 from mesh.protocol.members.terms import Terms
 from mesh.protocol.outbox import Outbox
-from tests.support.small_swarms import SimFederation
+from tests.support.governed import refused
+from tests.support.small_swarms import formed
 from wire.frame import unpack_message
 from wire.time import SECOND
 from wire.types import MessageType
@@ -26,8 +27,7 @@ def only_pings(host, peer, send):
     [("renew", "the new certificate is not ordered yet"), ("leave", "leaving is not decided yet")],
 )
 def test_the_wait_ends_though_the_chain_grew(what: str, why: str) -> None:
-    sim = SimFederation("alpha", "beta")
-    sim.form()
+    sim = formed("alpha", "beta")
     world, beta, node = sim.world, sim["beta"], sim.node("beta")
     world.tamper = only_pings
     world.deliver(
@@ -51,10 +51,8 @@ def test_the_wait_ends_though_the_chain_grew(what: str, why: str) -> None:
     ],
 )
 def test_a_renewal_is_refused_when_nobody_answers_its_roll_call(profile, within_s, why) -> None:
-    sim = SimFederation("alpha", "beta", config=NodeConfig(profile=PROFILES[profile]))
-    sim.form()
+    sim = formed("alpha", "beta", config=NodeConfig(profile=PROFILES[profile]))
     sim.world.tamper = lambda host, peer, send: None
-    outcome = sim.world.ask(sim["beta"], sim.renewal("beta", 2 * YEAR_MS), limit=within_s * SECOND)
-    assert isinstance(outcome, Failure)
+    outcome = refused(sim.world.ask(sim["beta"], sim.renewal("beta", 2 * YEAR_MS), limit=within_s * SECOND))
     assert outcome.kind is FailureKind.NO_QUORUM
     assert why in outcome.message

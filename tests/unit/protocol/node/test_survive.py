@@ -11,8 +11,8 @@ from crdt.owner_log import Flag
 from mesh.protocol.commands import Failure, GetPeers, MemoryGet, MemoryPut, Success
 from mesh.protocol.effects import RecordKind, Send
 from mesh.protocol.lifecycle import Lifecycle
-from tests.support.governed import put, read_only
-from tests.support.small_swarms import SimFederation
+from tests.support.governed import put, read_only, refused, result
+from tests.support.small_swarms import SimFederation, formed
 from tests.support.small_world import Host
 from wire.frame import unpack_message
 from wire.ids import PeerId
@@ -28,9 +28,12 @@ def sees(sim: SimFederation, name: str, key: str) -> dict[str, object]:
     return dict(outcome.result["values"]) if isinstance(outcome, Success) else {}  # type: ignore[call-overload]
 
 
-def test_everyone_restarts_and_finds_the_others_from_the_book() -> None:
-    sim = SimFederation(*THREE)
-    sim.form()
+@pytest.fixture
+def sim() -> SimFederation:
+    return formed(*THREE)
+
+
+def test_everyone_restarts_and_finds_the_others_from_the_book(sim: SimFederation) -> None:
     put(sim, "alpha", "k")
     sim.world.run(6 * SECOND)
     for name in THREE:
@@ -41,9 +44,7 @@ def test_everyone_restarts_and_finds_the_others_from_the_book() -> None:
     assert sees(sim, "gamma", "k") == {"alpha": 1}
 
 
-def test_a_crashed_node_catches_up() -> None:
-    sim = SimFederation(*THREE)
-    sim.form()
+def test_a_crashed_node_catches_up(sim: SimFederation) -> None:
     sim.world.crash(sim["beta"])
     put(sim, "alpha", "missed")
     sim.world.run(30 * SECOND)
@@ -52,9 +53,7 @@ def test_a_crashed_node_catches_up() -> None:
     assert sees(sim, "beta", "missed") == {"alpha": 1}
 
 
-def test_both_sides_of_a_partition_are_equal_soon_after_it_heals() -> None:
-    sim = SimFederation(*THREE)
-    sim.form()
+def test_both_sides_of_a_partition_are_equal_soon_after_it_heals(sim: SimFederation) -> None:
     sim.world.run(6 * SECOND)
     sim.world.partition([sim["alpha"]], [sim["beta"], sim["gamma"]])
     sim.world.run(30 * SECOND)
@@ -71,8 +70,7 @@ def test_both_sides_of_a_partition_are_equal_soon_after_it_heals() -> None:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_loss_delays_but_loses_nothing(seed: int) -> None:
-    sim = SimFederation(*THREE, seed=seed)
-    sim.form()
+    sim = formed(*THREE, seed=seed)
     sim.world.lose(0.2)
     for number in range(20):
         put(sim, THREE[number % 3], f"k{number}")
@@ -84,9 +82,7 @@ def batches(host: Host) -> list[tuple[int, bytes]]:
     return [record for record in host.records if record[0] == RecordKind.BATCH]
 
 
-def test_a_node_that_lost_its_last_record_does_not_sign_before_it_has_it_back() -> None:
-    sim = SimFederation(*THREE)
-    sim.form()
+def test_a_node_that_lost_its_last_record_does_not_sign_before_it_has_it_back(sim: SimFederation) -> None:
     put(sim, "beta", "first")
     put(sim, "beta", "second")
     sim.world.run(3 * SECOND)
@@ -110,8 +106,7 @@ def stop_without_the_last_batch(sim: SimFederation, name: str) -> None:
 @pytest.mark.parametrize("names", [THREE, ("beta",)])
 def test_a_marker_that_names_a_batch_which_was_never_written_stops_nobody(names: tuple[str, ...]) -> None:
     """Nodes of 8eff742 and 5b0be0d leave such a marker when they are stopped during a write."""
-    sim = SimFederation(*names)
-    sim.form()
+    sim = formed(*names)
     put(sim, "beta", "first")
     sim.world.run(3 * SECOND)
     sim.world.lose(1.0)
@@ -126,9 +121,7 @@ def test_a_marker_that_names_a_batch_which_was_never_written_stops_nobody(names:
     assert not sim.node("beta").context.abstains
 
 
-def test_a_marker_that_names_a_lost_batch_makes_the_node_wait_for_a_majority() -> None:
-    sim = SimFederation(*THREE)
-    sim.form()
+def test_a_marker_that_names_a_lost_batch_makes_the_node_wait_for_a_majority(sim: SimFederation) -> None:
     put(sim, "beta", "lost")
     sim.world.run(3 * SECOND)
     stop_without_the_last_batch(sim, "beta")
@@ -143,9 +136,7 @@ def test_a_marker_that_names_a_lost_batch_makes_the_node_wait_for_a_majority() -
     assert not any(node.context.counters["forks_found"] for node in sim.nodes())
 
 
-def test_a_node_whose_whole_disk_is_gone_gets_its_own_log_back_before_it_signs() -> None:
-    sim = SimFederation(*THREE)
-    sim.form()
+def test_a_node_whose_whole_disk_is_gone_gets_its_own_log_back_before_it_signs(sim: SimFederation) -> None:
     put(sim, "beta", "precious")
     sim.world.run(3 * SECOND)
     sim.world.crash(sim["beta"])
@@ -159,55 +150,36 @@ def test_a_node_whose_whole_disk_is_gone_gets_its_own_log_back_before_it_signs()
     assert not any(node.context.counters["forks_found"] for node in sim.nodes())
 
 
-def test_a_home_in_a_new_term_fences_the_old_one() -> None:
-    sim = SimFederation(*THREE)
-    sim.form()
-    put(sim, "beta", "old")
+@pytest.mark.parametrize("name", ["alpha", "beta"], ids=["the creator", "another member"])
+def test_a_home_in_a_new_term_fences_the_old_one(sim: SimFederation, name: str) -> None:
+    put(sim, name, "old")
     sim.world.run(3 * SECOND)
-    sim.begin_term("beta")
-    sim.world.run_until(lambda: not read_only(sim, "beta"), 30 * SECOND)
-    put(sim, "beta", "new")
+    sim.begin_term(name)
+    sim.world.run_until(lambda: not read_only(sim, name), 30 * SECOND)
+    put(sim, name, "new")
     sim.settle()
-    assert sees(sim, "alpha", "old") == {"beta": 1}
-    assert sees(sim, "alpha", "new") == {"beta": 1}
-    sim.world.crash(sim["beta"])
-    sim.swarms["beta"].term = 1
-    sim.world.start(sim["beta"])
+    assert sees(sim, "gamma", "old") == {name: 1}
+    assert sees(sim, "gamma", "new") == {name: 1}
+    sim.world.crash(sim[name])
+    sim.swarms[name].term = 1
+    sim.world.start(sim[name])
     sim.world.run(10 * SECOND)
-    assert "term 2" in read_only(sim, "beta")
+    assert "term 2" in read_only(sim, name)
 
 
-def test_a_term_that_was_prepared_and_never_ordered_is_skipped() -> None:
-    sim = SimFederation(*THREE)
-    sim.form()
+def test_a_term_that_was_prepared_and_never_ordered_is_skipped(sim: SimFederation) -> None:
     sim.begin_term("beta", 4)
     beta = sim.node("beta").context.me.swarm
     sim.world.run_until(lambda: sim.node("alpha").context.author_of(beta).term == 4, 60 * SECOND)
 
 
-def test_a_home_with_another_key_of_the_same_term_is_read_only() -> None:
-    sim = SimFederation(*THREE)
-    sim.form()
+def test_a_home_with_another_key_of_the_same_term_is_read_only(sim: SimFederation) -> None:
     me = sim.node("beta").context.me
     sim.node("beta").context.me = replace(me, queen_key=SigningKey(bytes(32)))
     assert "another queen key of term 1" in read_only(sim, "beta")
 
 
-def test_the_creator_itself_may_begin_a_new_term() -> None:
-    sim = SimFederation(*THREE)
-    sim.form()
-    put(sim, "alpha", "old")
-    sim.world.run(3 * SECOND)
-    sim.begin_term("alpha")
-    sim.world.run_until(lambda: not read_only(sim, "alpha"), 30 * SECOND)
-    put(sim, "alpha", "new")
-    sim.settle()
-    assert sees(sim, "gamma", "new") == {"alpha": 1}
-
-
-def test_two_live_copies_of_one_home_make_a_fork_that_everyone_sees() -> None:
-    sim = SimFederation(*THREE)
-    sim.form()
+def test_two_live_copies_of_one_home_make_a_fork_that_everyone_sees(sim: SimFederation) -> None:
     put(sim, "beta", "before")
     sim.world.run(3 * SECOND)
     sim.world.partition([sim["beta"]], [sim["alpha"], sim["gamma"]])
@@ -227,15 +199,12 @@ def test_two_live_copies_of_one_home_make_a_fork_that_everyone_sees() -> None:
     assert not any(node.context.counters["forks_found"] for node in sim.nodes())
 
 
-def test_peers_names_failed_dials_with_their_cause() -> None:
-    sim = SimFederation(*THREE)
-    sim.form()
+def test_peers_names_failed_dials_with_their_cause(sim: SimFederation) -> None:
     sim.world.run(6 * SECOND)
     sim.world.crash(sim["gamma"])
     sim.world.run(10 * SECOND)
-    outcome = sim.world.ask(sim["alpha"], GetPeers())
-    assert isinstance(outcome, Success)
-    rows = {row["swarm"]: row for row in outcome.result["peers"]}  # type: ignore[attr-defined]
+    outcome = result(sim.world.ask(sim["alpha"], GetPeers()))
+    rows = {row["swarm"]: row for row in outcome["peers"]}  # type: ignore[attr-defined]
     assert rows["beta"]["state"] == "established"
     assert rows["gamma"]["state"] in ("dialing", "waiting")
     assert rows["gamma"]["error"] == "refused"
@@ -245,8 +214,7 @@ def test_a_node_alone_in_its_federation_works() -> None:
     sim = SimFederation("alpha")
     sim.world.start(sim["alpha"])
     put(sim, "alpha", "k")
-    sim.world.crash(sim["alpha"])
-    sim.world.start(sim["alpha"])
+    sim.restart("alpha")
     put(sim, "alpha", "k2")
     assert sees(sim, "alpha", "k") == {"alpha": 1}
     assert sim.node("alpha").lifecycle is Lifecycle.OPERATIONAL
@@ -254,8 +222,7 @@ def test_a_node_alone_in_its_federation_works() -> None:
 
 def test_equal_seeds_give_equal_runs() -> None:
     def run() -> list[object]:
-        sim = SimFederation(*THREE, seed=9)
-        sim.form()
+        sim = formed(*THREE, seed=9)
         put(sim, "alpha", "k")
         sim.world.run(10 * SECOND)
         return [(host.name, record) for host in sim.hosts.values() for record in host.trace]
@@ -264,8 +231,7 @@ def test_equal_seeds_give_equal_runs() -> None:
 
 
 def test_a_hello_that_was_dropped_is_said_again_on_a_new_link() -> None:
-    sim = SimFederation("alpha", "beta")
-    sim.form()
+    sim = formed("alpha", "beta")
     sim.world.crash(sim["beta"])
     lost: list[Send] = []
 
@@ -282,19 +248,15 @@ def test_a_hello_that_was_dropped_is_said_again_on_a_new_link() -> None:
 
 
 def test_what_waits_to_be_written_is_refused_once_the_own_log_is_known_to_have_forked() -> None:
-    sim = SimFederation("alpha", "beta")
-    sim.form()
+    sim = formed("alpha", "beta")
     put(sim, "alpha", "before")
     context = sim.node("alpha").context
     context.replica.logs[context.me.author].flag = Flag.FORKED
-    outcome = sim.world.ask(sim["alpha"], MemoryPut(key="k", value=b"1"))
-    assert isinstance(outcome, Failure)
+    outcome = refused(sim.world.ask(sim["alpha"], MemoryPut(key="k", value=b"1")))
     assert "two different records of this swarm's log" in outcome.message
 
 
-def test_own_batches_beyond_a_gap_on_disk_go_on_where_the_others_end() -> None:
-    sim = SimFederation(*THREE)
-    sim.form()
+def test_own_batches_beyond_a_gap_on_disk_go_on_where_the_others_end(sim: SimFederation) -> None:
     for key in ("first", "second"):
         put(sim, "gamma", key)
     sim.world.run(SECOND)
@@ -314,12 +276,10 @@ def test_own_batches_beyond_a_gap_on_disk_go_on_where_the_others_end() -> None:
     assert kept == own[2:] * 2, "written again: a compaction meanwhile would have dropped what was no part of the log"
 
 
-def test_own_batches_beyond_a_gap_that_no_longer_count_are_let_be() -> None:
+def test_own_batches_beyond_a_gap_that_no_longer_count_are_let_be(sim: SimFederation) -> None:
     """A home has a gap in its log, and a newer term has closed that log. The batches after the gap stay unapplied,
     even after peers fill the gap.
     """
-    sim = SimFederation(*THREE)
-    sim.form()
     for key in ("first", "second"):
         put(sim, "gamma", key)
     sim.world.run(SECOND)

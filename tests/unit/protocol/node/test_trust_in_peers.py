@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
 import msgspec
 import pytest
 
 from consensus.admission import JoinResponse, JoinStatus
 from consensus.tickets import Anchor, parse_ticket
-from mesh.protocol.commands import GetPeers, GetStatus, Success
+from mesh.protocol.commands import GetPeers
 from mesh.protocol.effects import Send
 from mesh.protocol.events import PeerFound
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.members.joiner import Joiner
 from mesh.protocol.messages import PROTOCOL_VERSION, Hello, Refusal
-from tests.support.small_swarms import SimFederation
+from tests.support.governed import read_only, result, status
+from tests.support.small_swarms import SimFederation, formed
 from tests.support.small_world import Host
 from wire import cbor
 from wire.frame import pack_message, unpack_message
@@ -25,8 +27,7 @@ from wire.types import MessageType
 
 
 def test_a_hello_of_another_protocol_version_is_refused_with_the_version_spoken_here() -> None:
-    sim = SimFederation("alpha", "beta")
-    sim.form()
+    sim = formed("alpha", "beta")
     sim.world.stop(sim["beta"])
     refusals: list[Refusal] = []
 
@@ -74,9 +75,7 @@ def test_a_peer_that_only_the_lan_names_cannot_end_a_join_by_ticket() -> None:
     sim.world.deliver(sim["gamma"], found)
     sim.world.run_until(lambda: bool(refusals), 10 * SECOND)
     sim.world.run(SECOND)
-    outcome = sim.world.ask(sim["gamma"], GetStatus())
-    assert isinstance(outcome, Success)
-    assert outcome.result["pending_join"]["state"] == "asking"  # type: ignore[index]
+    assert shown(sim, "gamma")["pending"]["state"] == "asking"
     sim.world.heal()
     sim.settle()
 
@@ -102,13 +101,10 @@ def test_a_member_that_has_the_address_of_another_lets_newcomers_in() -> None:
     sim.world.run_until(lambda: len(sim.node("beta").context.chain.members()) == 4, 20 * SECOND)
 
 
-def shown(sim: SimFederation, name: str) -> dict[str, object]:
+def shown(sim: SimFederation, name: str) -> dict[str, Any]:
     """The join as `status` shows it, with each peer's error."""
-    status, peers = sim.world.ask(sim[name], GetStatus()), sim.world.ask(sim[name], GetPeers())
-    assert isinstance(status, Success)
-    assert isinstance(peers, Success)
-    errors = [row["error"] for row in peers.result["peers"]]  # type: ignore[attr-defined]
-    return {"pending": status.result["pending_join"], "errors": errors}
+    errors = [row["error"] for row in result(sim.world.ask(sim[name], GetPeers()))["peers"]]
+    return {"pending": status(sim, name)["pending_join"], "errors": errors}
 
 
 def test_a_yes_without_a_chain_that_says_so_ends_no_asking() -> None:
@@ -128,7 +124,7 @@ def test_a_yes_without_a_chain_that_says_so_ends_no_asking() -> None:
     sim.world.partition([sim["alpha"]], [sim["beta"], sim["gamma"]])
     sim.world.start(sim["gamma"])
     told = "it says that this swarm is a member; its chain does not"
-    sim.world.run_until(lambda: told in shown(sim, "gamma")["errors"], 10 * SECOND)  # type: ignore[operator]
+    sim.world.run_until(lambda: told in shown(sim, "gamma")["errors"], 10 * SECOND)
     assert told in str(shown(sim, "gamma")["pending"])
     sim.world.tamper = None
     sim.world.heal()
@@ -154,15 +150,14 @@ def arrive_with(anchor: Anchor) -> SimFederation:
 )
 def test_a_chain_that_does_not_hold_what_the_ticket_names_ends_no_asking(anchor: Anchor, why: str) -> None:
     sim = arrive_with(anchor)
-    sim.world.run_until(lambda: any(why in str(error) for error in shown(sim, "gamma")["errors"]), 20 * SECOND)  # type: ignore[attr-defined]
+    sim.world.run_until(lambda: any(why in str(error) for error in shown(sim, "gamma")["errors"]), 20 * SECOND)
     sim.world.run(20 * SECOND)
     assert isinstance(sim["gamma"].machine, Joiner)
 
 
 def start_over_with(anchor: Anchor) -> SimFederation:
     """Form a federation, and restart gamma with an empty journal and this anchor."""
-    sim = SimFederation("alpha", "beta", "gamma")
-    sim.form()
+    sim = formed("alpha", "beta", "gamma")
     sim.world.crash(sim["gamma"])
     sim["gamma"].records = ()
     sim.swarms["gamma"].anchor = anchor
@@ -180,17 +175,13 @@ def test_a_member_takes_no_chain_with_another_block_where_its_ticket_names_one()
 
 def test_a_member_signs_nothing_on_a_chain_that_does_not_reach_what_its_ticket_names() -> None:
     sim = start_over_with(Anchor(9, 9, b"\1" * 32))
-    outcome = sim.world.ask(sim["gamma"], GetStatus())
-    assert isinstance(outcome, Success)
-    assert "does not reach the block that this swarm's ticket names" in str(outcome.result["read_only"])
+    assert "does not reach the block that this swarm's ticket names" in read_only(sim, "gamma")
     assert sim.node("gamma").context.chain.height > 0
     assert not sim.node("gamma").context.signing
 
 
 def test_the_anchor_of_an_honest_ticket_holds_over_restarts() -> None:
-    sim = SimFederation("alpha", "beta", "gamma")
-    sim.form()
+    sim = formed("alpha", "beta", "gamma")
     assert sim.swarms["gamma"].anchor is not None
-    sim.world.crash(sim["gamma"])
-    sim.world.start(sim["gamma"])
+    sim.restart("gamma")
     sim.settle()

@@ -13,7 +13,7 @@ from mesh.protocol.replication.memory import COLLECTION
 from mesh.protocol.replication.quorum_contact import QuorumContact
 from mesh.protocol.replication.signing import Signing
 from mesh.protocol.replication.writer import Write, Writer
-from tests.support.small_swarms import SimFederation
+from tests.support.small_swarms import formed
 
 KEY = "k%05d"  # 6 bytes
 
@@ -30,16 +30,9 @@ KEY = "k%05d"  # 6 bytes
     ],
 )
 def test_writes_that_wait_are_written_in_batches(sizes: list[int], config: NodeConfig, batches: int) -> None:
-    sim = SimFederation("alpha", config=config)
-    sim.form()
-    writer, out = (
-        Writer(
-            sim.node("alpha").context,
-            sim.node("alpha").services.find(QuorumContact),
-            sim.node("alpha").services.find(Signing),
-        ),
-        Outbox(),
-    )
+    sim = formed("alpha", config=config)
+    node, out = sim.node("alpha"), Outbox()
+    writer = Writer(node.context, node.services.find(QuorumContact), node.services.find(Signing))
     for number, size in enumerate(sizes):
         op = Op(collection=COLLECTION, key=KEY % number, kind=OpKind.PUT, value=b"v" * size, observed=())
         writer.submit(Write(request_id=number, op=op, replicated=False), out)

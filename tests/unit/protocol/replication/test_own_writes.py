@@ -15,7 +15,7 @@ from mesh.protocol.replication.memory import COLLECTION
 from mesh.protocol.replication.quorum_contact import QuorumContact
 from mesh.protocol.replication.signing import Signing
 from mesh.protocol.replication.writer import Write, Writer
-from tests.support.small_swarms import SimFederation
+from tests.support.small_swarms import SimFederation, formed
 from wire.time import SECOND
 
 CONFIG = NodeConfig()
@@ -24,11 +24,8 @@ PAUSE, PATIENCE = CONFIG.gossip_interval, CONFIG.replicated_deadline
 
 def writer_of(sim: SimFederation) -> Writer:
     sim.form()
-    return Writer(
-        sim.node("alpha").context,
-        sim.node("alpha").services.find(QuorumContact),
-        sim.node("alpha").services.find(Signing),
-    )
+    node = sim.node("alpha")
+    return Writer(node.context, node.services.find(QuorumContact), node.services.find(Signing))
 
 
 def submit(writer: Writer, out: Outbox, *, size: int = 1, replicated: bool = False) -> None:
@@ -57,8 +54,7 @@ def test_after_a_batch_a_write_waits_until_the_next_is_full_or_due(size: int, la
 
 @pytest.mark.parametrize(("writers", "batches"), [(1, range(90, 101)), (3, range(28, 36))])
 def test_members_who_write_at_the_same_time_share_what_one_alone_may(writers: int, batches: range) -> None:
-    sim = SimFederation("alpha", "beta", "gamma")
-    sim.form()
+    sim = formed("alpha", "beta", "gamma")
     context = sim.node("alpha").context
     counts = []
     for second in range(4):

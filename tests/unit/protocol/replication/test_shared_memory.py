@@ -22,7 +22,7 @@ from mesh.protocol.replication.shared import (
 )
 from mesh.protocol.replication.writer import TIDY_PAUSE
 from tests.support.governed import refused, result
-from tests.support.small_swarms import SimFederation
+from tests.support.small_swarms import SimFederation, formed
 from wire.rng import Rng
 from wire.time import MILLISECOND
 
@@ -80,8 +80,7 @@ class Counters:
 @pytest.mark.parametrize("seed", range(4))
 def test_a_thousand_additions_by_four_swarms_make_a_thousand(seed: int) -> None:
     """The network is partitioned and nodes are killed while they count."""
-    sim = SimFederation(*NAMES, seed=seed)
-    sim.form()
+    sim = formed(*NAMES, seed=seed)
     world, rng, counters = sim.world, Rng(seed), Counters(sim, NAMES)
     for turn in count():
         assert turn < 5_000, "the additions do not come to an end"
@@ -117,8 +116,7 @@ def test_the_last_writer_wins_though_its_clock_is_behind() -> None:
 
 
 def test_a_set_has_each_element_once_however_it_is_spelled() -> None:
-    sim = SimFederation("alpha", "beta", "gamma")
-    sim.form()
+    sim = formed("alpha", "beta", "gamma")
     tell(sim, "alpha", SharedAdd(key="found", element=b'{"a": 1, "b": "\xc3\xbc"}'))
     tell(sim, "beta", SharedAdd(key="found", element=b'{"b":"\\u00fc","a":1}'))
     tell(sim, "gamma", SharedAdd(key="found", element=b'"x"'))
@@ -135,8 +133,7 @@ def test_a_set_has_each_element_once_however_it_is_spelled() -> None:
 
 
 def test_what_a_removal_had_not_seen_stays() -> None:
-    sim = SimFederation("alpha", "beta")
-    sim.form()
+    sim = formed("alpha", "beta")
     tell(sim, "alpha", SharedAdd(key="found", element=b'"old"'))
     tell(sim, "alpha", SharedIncrement(key="done", by=5))
     sim.world.partition([sim["alpha"]], [sim["beta"]])
@@ -150,8 +147,7 @@ def test_what_a_removal_had_not_seen_stays() -> None:
 
 
 def test_a_count_goes_on_from_nothing_once_it_was_removed() -> None:
-    sim = SimFederation("alpha", "beta")
-    sim.form()
+    sim = formed("alpha", "beta")
     assert tell(sim, "alpha", SharedIncrement(key="done", by=5))["value"] == 5
     assert tell(sim, "beta", SharedIncrement(key="done", by=-7))["value"] == -2
     tell(sim, "beta", SharedRemove(key="done"))
@@ -161,8 +157,7 @@ def test_a_count_goes_on_from_nothing_once_it_was_removed() -> None:
 
 
 def test_a_key_is_one_thing_at_a_time() -> None:
-    sim = SimFederation("alpha", "beta")
-    sim.form()
+    sim = formed("alpha", "beta")
     tell(sim, "alpha", SharedIncrement(key="n"))
     for operation in (SharedPut(key="n", value=b"1"), SharedAdd(key="n", element=b"1")):
         told = refused(sim.world.ask(sim["beta"], operation))
@@ -194,14 +189,12 @@ def test_a_key_is_one_thing_at_a_time() -> None:
     ids=lambda value: type(value).__name__,
 )
 def test_what_cannot_be_is_refused_at_once(operation: Operation, why: str) -> None:
-    sim = SimFederation("alpha")
-    sim.form()
+    sim = formed("alpha")
     assert refused(sim.world.ask(sim["alpha"], operation, limit=0)).message.startswith(why)
 
 
 def test_a_member_that_leaves_takes_nothing_with_it() -> None:
-    sim = SimFederation("alpha", "beta", "gamma")
-    sim.form()
+    sim = formed("alpha", "beta", "gamma")
     tell(sim, "gamma", SharedIncrement(key="done", by=5))
     tell(sim, "gamma", SharedAdd(key="found", element=b"1"))
     tell(sim, "gamma", SharedPut(key="plan", value=b"1"))

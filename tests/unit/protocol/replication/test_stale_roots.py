@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from mesh.protocol.events import MessageReceived
 from mesh.protocol.messages import Ping
-from tests.support.small_swarms import SimFederation
+from tests.support.small_swarms import formed
 from wire import cbor
 from wire.frame import pack_message
 from wire.time import SECOND
@@ -23,8 +22,7 @@ from wire.types import Channel, MessageType
     ],
 )
 def test_a_session_is_opened_after_two_probes_in_a_row_with_another_root(probes: str, sessions: int) -> None:
-    sim = SimFederation("alpha", "beta")
-    sim.form()
+    sim = formed("alpha", "beta")
     alpha, context = sim["alpha"], sim.node("alpha").context
     before = context.counters["sync_sessions"]
     for number, letter in enumerate(probes):
@@ -32,7 +30,6 @@ def test_a_session_is_opened_after_two_probes_in_a_row_with_another_root(probes:
         if number == len(probes) - 1:
             sim.world.run(SECOND // 2)
         ping = Ping(nonce=1, wall_ms=context.wall_ms(sim.world.now), height=context.chain.height, state_root=root)
-        message = pack_message(MessageType.PING, cbor.encode_struct(ping))
-        sim.world.deliver(alpha, MessageReceived(peer=sim["beta"].peer, channel=Channel.PRIORITY, message=message))
+        sim.world.hear(alpha, sim["beta"], Channel.PRIORITY, pack_message(MessageType.PING, cbor.encode_struct(ping)))
     sim.world.run(SECOND)
     assert context.counters["sync_sessions"] - before == sessions

@@ -16,6 +16,11 @@ PEERS = {letter: PeerId(letter) for letter in "abcdef"}
 A = PEERS["a"]
 
 
+@pytest.fixture
+def doubts() -> SyncScheduler:
+    return SyncScheduler(CONFIG)
+
+
 @pytest.mark.parametrize(
     ("probes", "wanted"),
     [
@@ -46,8 +51,7 @@ def test_probes_call_for_a_session(probes: list[tuple[str, bytes, bytes, int]], 
     assert doubts.wanted() == [PEERS[letter] for letter in wanted]
 
 
-def test_after_a_doubt_one_other_root_is_no_news_again() -> None:
-    doubts = SyncScheduler(CONFIG)
+def test_after_a_doubt_one_other_root_is_no_news_again(doubts: SyncScheduler) -> None:
     for number, root in enumerate((X, Y)):
         doubts.probe(A, root, OWN, number * PERIOD // 2)
     doubts.begun(A, PERIOD)
@@ -57,8 +61,7 @@ def test_after_a_doubt_one_other_root_is_no_news_again() -> None:
     assert doubts.wanted() == [A]
 
 
-def test_a_doubt_is_over_when_we_hold_what_the_peer_showed() -> None:
-    doubts = SyncScheduler(CONFIG)
+def test_a_doubt_is_over_when_we_hold_what_the_peer_showed(doubts: SyncScheduler) -> None:
     doubts.differs(A, X, 0)
     assert doubts.settled(OWN, 0) == []
     assert doubts.settled(X, 0) == [A]
@@ -75,9 +78,8 @@ def test_a_doubt_is_over_when_we_hold_what_the_peer_showed() -> None:
     ],
 )
 def test_a_doubt_is_over_when_we_have_held_meanwhile_what_the_peer_showed(
-    held: list[tuple[bytes, int]], over: bool
+    doubts: SyncScheduler, held: list[tuple[bytes, int]], over: bool
 ) -> None:
-    doubts = SyncScheduler(CONFIG)
     noticed = 0
     happenings = sorted([(now, own) for own, now in held] + [(noticed, b"")])
     for now, own in happenings:
@@ -88,15 +90,13 @@ def test_a_doubt_is_over_when_we_have_held_meanwhile_what_the_peer_showed(
     assert (doubts.settled(NEWER, PERIOD + 2) == [A]) is over
 
 
-def test_a_doubt_is_over_when_the_peer_shows_what_we_hold() -> None:
-    doubts = SyncScheduler(CONFIG)
+def test_a_doubt_is_over_when_the_peer_shows_what_we_hold(doubts: SyncScheduler) -> None:
     doubts.differs(A, X, 0)
     doubts.probe(A, OWN, OWN, 0)
     assert not doubts
 
 
-def test_what_is_certain_stays_whatever_the_roots_say() -> None:
-    doubts = SyncScheduler(CONFIG)
+def test_what_is_certain_stays_whatever_the_roots_say(doubts: SyncScheduler) -> None:
     doubts.certain(A)
     doubts.differs(A, OWN, 0)
     doubts.probe(A, OWN, OWN, 0)
@@ -104,8 +104,7 @@ def test_what_is_certain_stays_whatever_the_roots_say() -> None:
     assert doubts.wanted() == [A]
 
 
-def test_one_doubt_after_another_leads_to_a_session_and_a_slow_one_holds_up_nobody() -> None:
-    doubts = SyncScheduler(CONFIG)
+def test_one_doubt_after_another_leads_to_a_session_and_a_slow_one_holds_up_nobody(doubts: SyncScheduler) -> None:
     for letter in "abc":
         doubts.differs(PEERS[letter], letter.encode(), 0)
     assert doubts.opens(PEERS["a"]) == 0
@@ -115,8 +114,7 @@ def test_one_doubt_after_another_leads_to_a_session_and_a_slow_one_holds_up_nobo
     assert doubts.opens(PEERS["b"]) == doubts.earliest() == 0
 
 
-def test_a_few_doubts_lead_to_sessions_and_the_others_wait() -> None:
-    doubts = SyncScheduler(CONFIG)
+def test_a_few_doubts_lead_to_sessions_and_the_others_wait(doubts: SyncScheduler) -> None:
     for number, peer in enumerate(PEERS.values()):
         doubts.differs(peer, b"%d" % number, 0)
     for number, peer in enumerate(list(PEERS.values())[: CONFIG.sync_sessions]):
@@ -128,8 +126,7 @@ def test_a_few_doubts_lead_to_sessions_and_the_others_wait() -> None:
     assert doubts.opens(PEERS["f"]) == SECOND + PERIOD + PERIOD // 4
 
 
-def test_what_is_certain_waits_for_nobody() -> None:
-    doubts = SyncScheduler(CONFIG)
+def test_what_is_certain_waits_for_nobody(doubts: SyncScheduler) -> None:
     for number in range(CONFIG.sync_sessions):
         doubts.differs(A, X, 0)
         doubts.begun(A, number)
@@ -140,8 +137,7 @@ def test_what_is_certain_waits_for_nobody() -> None:
     assert doubts.opens(A) == PERIOD  # the session for a certain difference did not count against the rate limit
 
 
-def test_a_node_that_was_dialled_leaves_the_beginning_to_the_other_end() -> None:
-    doubts = SyncScheduler(CONFIG)
+def test_a_node_that_was_dialled_leaves_the_beginning_to_the_other_end(doubts: SyncScheduler) -> None:
     doubts.differs(A, X, 0, patient=True)
     doubts.settled(OWN, PERIOD // 2 - 1)
     assert doubts
@@ -151,8 +147,7 @@ def test_a_node_that_was_dialled_leaves_the_beginning_to_the_other_end() -> None
     assert doubts.old(A, PERIOD // 2), "so it is asked first"
 
 
-def test_a_node_that_waits_for_the_other_end_takes_its_turn_too() -> None:
-    doubts = SyncScheduler(CONFIG)
+def test_a_node_that_waits_for_the_other_end_takes_its_turn_too(doubts: SyncScheduler) -> None:
     doubts.differs(A, X, 0, patient=True)
     doubts.differs(PEERS["b"], Y, 0)
     doubts.begun(PEERS["b"], PERIOD)
@@ -175,8 +170,7 @@ def test_a_node_that_is_asked_decides_by_the_next_root(shown: bytes, wanted: lis
     assert not doubts, "one question, one answer"
 
 
-def test_a_doubt_that_is_asked_takes_a_place_and_its_session_none() -> None:
-    doubts = SyncScheduler(CONFIG)
+def test_a_doubt_that_is_asked_takes_a_place_and_its_session_none(doubts: SyncScheduler) -> None:
     for number in range(CONFIG.sync_sessions):
         doubts.differs(A, X, number)
         assert doubts.old(A, number + PERIOD // 2)
@@ -190,8 +184,7 @@ def test_a_doubt_that_is_asked_takes_a_place_and_its_session_none() -> None:
     assert doubts.opens(A) == 0
 
 
-def test_a_session_that_nobody_needed_keeps_its_place_longer() -> None:
-    doubts = SyncScheduler(CONFIG)
+def test_a_session_that_nobody_needed_keeps_its_place_longer(doubts: SyncScheduler) -> None:
     others = list(PEERS.values())[: CONFIG.sync_sessions]
     for peer in others:
         doubts.differs(peer, X, 0)
@@ -205,8 +198,7 @@ def test_a_session_that_nobody_needed_keeps_its_place_longer() -> None:
     assert doubts.opens(PEERS["f"]) == CONFIG.sync_sessions * PERIOD + 10
 
 
-def test_only_the_last_roots_are_remembered() -> None:
-    doubts = SyncScheduler(CONFIG)
+def test_only_the_last_roots_are_remembered(doubts: SyncScheduler) -> None:
     for number in range(MAX_ROOTS + 1):
         doubts.probe(PEERS["b"], b"%d" % number, OWN, number)
     assert doubts.roots == MAX_ROOTS
@@ -219,8 +211,7 @@ def test_only_the_last_roots_are_remembered() -> None:
     assert doubts.wanted() == [A]
 
 
-def test_a_lost_link_leaves_nothing_behind() -> None:
-    doubts = SyncScheduler(CONFIG)
+def test_a_lost_link_leaves_nothing_behind(doubts: SyncScheduler) -> None:
     doubts.probe(A, X, OWN, 0)
     doubts.differs(A, X, 0)
     doubts.forget(A)

@@ -11,15 +11,14 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.anti_entropy import TIMER, AntiEntropy
 from mesh.protocol.replication.own_log_check import OwnLogCheck
 from mesh.protocol.trace import TraceKind
-from tests.support.small_swarms import SimFederation
+from tests.support.small_swarms import formed
 from wire.time import SECOND
 from wire.types import Channel
 
 
 @pytest.mark.parametrize("bound", [1, 2, 3])
 def test_no_more_sessions_than_the_bound_are_begun(bound: int) -> None:
-    sim = SimFederation("alpha", "beta", "gamma", "delta", config=NodeConfig(sync_sessions=bound))
-    sim.form()
+    sim = formed("alpha", "beta", "gamma", "delta", config=NodeConfig(sync_sessions=bound))
     node = sim.node("alpha")
     sim.world.run_until(lambda: len(node.context.links.members()) == 3)
     begun = 0
@@ -36,8 +35,7 @@ def test_no_more_sessions_than_the_bound_are_begun(bound: int) -> None:
 
 
 def test_a_round_comes_every_period_and_asks_some() -> None:
-    sim = SimFederation("alpha", "beta", "gamma", config=NodeConfig(sync_fanout=1))
-    sim.form()
+    sim = formed("alpha", "beta", "gamma", config=NodeConfig(sync_fanout=1))
     context = sim.node("alpha").context
     sim.world.run_until(lambda: len(context.links.members()) == 2)
     syncing, period = (
@@ -60,8 +58,7 @@ def test_a_round_comes_every_period_and_asks_some() -> None:
 
 
 def test_a_doubt_that_waited_long_is_asked_before_it_is_compared() -> None:
-    sim = SimFederation("alpha", "beta")
-    sim.form()
+    sim = formed("alpha", "beta")
     context = sim.node("alpha").context
     sim.world.run_until(lambda: len(context.links.members()) == 1)
     (link,) = context.links.members()
@@ -75,8 +72,7 @@ def test_a_doubt_that_waited_long_is_asked_before_it_is_compared() -> None:
 
 
 def test_a_peer_that_was_given_much_gets_the_rest_at_a_bounded_pace(monkeypatch: pytest.MonkeyPatch) -> None:
-    sim = SimFederation("alpha", "beta")
-    sim.form()
+    sim = formed("alpha", "beta")
     world = sim.world
     world.run_until(lambda: len(sim.node("alpha").context.links.members()) == 1)
     world.tamper = lambda host, peer, effect: None if effect.channel is Channel.MESH else effect.message

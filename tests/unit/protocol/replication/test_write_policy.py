@@ -68,8 +68,7 @@ def test_a_node_that_writes_anyway_changes_nothing_also_after_a_restart(sim: Sim
     result(sim["gamma"].replies[0])
     assert shown(sim) == ["before"]
     decide(sim, "gamma", write=False, max_agents=1)
-    sim.world.crash(sim["beta"])
-    sim.world.start(sim["beta"])
+    sim.restart("beta")
     assert shown(sim) == ["before"]
 
 

@@ -19,7 +19,22 @@ from mesh.protocol.work.messages import Checkpoint, LeaseRenew, TaskOrder, TaskP
 from mesh.protocol.work.migration.source import Moves
 from mesh.protocol.work.transfers import Transfers
 from tests.support.borrower import batch, name_of, refused
-from tests.support.lenders import Row, Tap, ask, ended, forge, lenders, pool, restart, shown, start_at, submit, tell
+from tests.support.lenders import (
+    Row,
+    Tap,
+    ask,
+    coder,
+    ended,
+    forge,
+    forget_feature,
+    lenders,
+    pool,
+    restart,
+    shown,
+    start_at,
+    submit,
+    tell,
+)
 from tests.support.simulated_agents import NOWHERE, SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
@@ -27,10 +42,6 @@ from wire.types import MIB, MessageType
 
 REPO = {"repo": True, "files": "ab" * 32}
 PRIVATE = [{"knows": "project", "move_to": ("*",)}, {"move_to": ("gamma",)}]
-
-
-def coder(**terms: Any) -> Pool:
-    return pool(**{"mode": Mode.ACP, "preset": "claude", **terms})
 
 
 def in_a_turn(
@@ -64,11 +75,6 @@ def assert_goes_on(agents: SimulatedAgents) -> None:
 
 def checkpoint_of(sim: SimFederation, task: Row) -> Checkpoint:
     return sim.node("alpha").services.find(TaskStore).get(task["id"]).checkpoint
-
-
-def forget_feature(sim: SimFederation, lender: str, feature: Feature) -> None:
-    link = sim.node("alpha").context.links.get(sim[lender].peer)
-    link.features = tuple(one for one in link.features if one != feature)
 
 
 # whatever ends an attempt
@@ -207,8 +213,7 @@ def test_a_run_that_moved_here_is_recovered_and_does_not_start_from_its_old_copy
     sim.world.run(2 * SECOND)
     moved = agents.runs[-1]
     moved.work.add("not saved yet")
-    sim.world.crash(sim["gamma"])
-    sim.world.start(sim["gamma"])
+    sim.restart("gamma")
     sim.world.run(SECOND // 10)
     lease = sim.node("alpha").services.find(TaskStore).get(task["id"]).on
     sim.world.run_until(lambda: sim.node("gamma").context.links.stands(sim["alpha"].peer))

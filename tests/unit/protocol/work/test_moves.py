@@ -12,6 +12,7 @@ from mesh.protocol.chunk_io import FindMissing
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.events import Notice
+from mesh.protocol.peers.relaying import through
 from mesh.protocol.work.commands import (
     CancelMove,
     Drain,
@@ -19,16 +20,15 @@ from mesh.protocol.work.commands import (
     GetMoves,
     MoveAgent,
     ReclaimMove,
-    TaskShow,
-    TaskWait,
 )
+from mesh.protocol.work.migration.retries import AGAIN
 from mesh.protocol.work.migration.source import PATIENCE, Moves, Step
 from mesh.protocol.work.migration.target import Arrivals
 from mesh.protocol.work.transfers import Transfers
+from tests.support.borrower import ask, refused, show, sim_of, submit, wait
 from tests.support.lenders import start_at
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
-from tests.unit.protocol.work.test_tasks import ask, refused, sim_of, submit
 from wire.ids import PeerId
 from wire.time import SECOND
 from wire.types import MessageType
@@ -43,12 +43,14 @@ def busy_sim(*lenders: str, pool: Pool = POOL) -> tuple[SimFederation, Simulated
     agents.takes = 10 * SECOND
     task = start_at(sim, "beta")
     sim.world.run(3 * SECOND)
-    assert ask(sim, "alpha", TaskShow(task=task["id"]))["state"] == "RUNNING"
+    assert show(sim, task)["state"] == "RUNNING"
     return sim, agents, task
 
 
-def finished(sim: SimFederation, task: dict[str, object]) -> dict[str, object]:
-    return ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))
+def move_until(sim: SimFederation, step: Step) -> None:
+    """Begin to move beta's agent, and run until the move is at this step."""
+    ask(sim, "beta", MoveAgent(agent="indexer-1"))
+    sim.world.run_until(lambda: step_of(sim) is step)
 
 
 def test_an_agent_goes_on_where_it_stopped() -> None:
@@ -56,7 +58,7 @@ def test_an_agent_goes_on_where_it_stopped() -> None:
     move = ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))
     assert (move["state"], move["step"], move["from"], move["to"]) == ("DONE", "ACTIVE", "beta", "gamma")
     assert 0 < move["pause_ms"] < 300
-    done = finished(sim, task)
+    done = wait(sim, task)
     assert (done["state"], done["swarm"], done["attempt"], done["result"]) == ("DONE", "gamma", 1, {"by": "gamma"})
     assert [run.host for run in agents.runs] == ["beta", "gamma"]
     assert agents.runs[1].done > 2 * SECOND
@@ -90,14 +92,13 @@ def test_a_cancelled_move_costs_nothing() -> None:
     sim, agents, task = busy_sim()
     move = ask(sim, "beta", MoveAgent(agent="indexer-1"))
     assert ask(sim, "beta", CancelMove(move=move["id"]))["state"] == "ABORTED"
-    assert finished(sim, task)["result"] == {"by": "beta"}
+    assert wait(sim, task)["result"] == {"by": "beta"}
     assert len(agents.runs) == 1
 
 
 def test_a_move_that_its_task_did_not_wait_for_says_so() -> None:
     sim, agents, _ = busy_sim()
-    ask(sim, "beta", MoveAgent(agent="indexer-1"))
-    sim.world.run_until(lambda: step_of(sim) is Step.PREPARE)
+    move_until(sim, Step.PREPARE)
     run = agents.runs[0].order.run
     sim.world.deliver(sim["beta"], Notice(body=RunEnded(run=run, value=b"1")))
     sim.world.deliver(sim["beta"], Notice(body=RunCopied(run=run, error="the run has ended")))
@@ -119,7 +120,7 @@ def test_another_node_is_asked_when_the_first_one_is_lost() -> None:
     first = str(ask(sim, "beta", MoveAgent(agent="indexer-1"))["to"])
     sim.world.unlink(sim["beta"], sim[first])
     (other,) = {"gamma", "delta"} - {first}
-    assert finished(sim, task)["swarm"] == other
+    assert wait(sim, task)["swarm"] == other
     assert [run.host for run in agents.runs] == ["beta", other]
 
 
@@ -138,7 +139,7 @@ def test_another_node_is_asked_when_the_first_one_does_not_answer(monkeypatch: p
     monkeypatch.setattr("mesh.protocol.work.migration.source.ANSWER", SECOND)
     sim, _, task = busy_sim("beta", "gamma", "delta")
     ask(sim, "beta", MoveAgent(agent="indexer-1"))
-    assert sim[str(finished(sim, task)["swarm"])].peer == asked[1]
+    assert sim[str(wait(sim, task)["swarm"])].peer == asked[1]
 
 
 def test_a_destination_frees_its_agent_when_the_abort_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -148,7 +149,7 @@ def test_a_destination_frees_its_agent_when_the_abort_is_lost(monkeypatch: pytes
     with monkeypatch.context() as patch:
         patch.setattr(Direct, "send", lambda *_: True)
         ask(sim, "beta", CancelMove(move=move["id"]))
-    assert finished(sim, task)["swarm"] == "beta"
+    assert wait(sim, task)["swarm"] == "beta"
     arrivals = sim.node("gamma").services.find(Arrivals)
     assert list(arrivals.under_way())
     sim.world.run(PATIENCE)
@@ -160,7 +161,7 @@ def test_a_slow_move_outlives_the_questions_of_its_destination(monkeypatch: pyte
     monkeypatch.setattr("mesh.protocol.work.migration.target.PATIENCE", SECOND // 1000)
     sim, _, task = busy_sim()
     assert ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))["state"] == "DONE"
-    assert finished(sim, task)["swarm"] == "gamma"
+    assert wait(sim, task)["swarm"] == "gamma"
 
 
 def step_of(sim: SimFederation) -> Step | None:
@@ -175,21 +176,36 @@ def test_whatever_breaks_at_a_step_the_task_ends_once(step: Step, victim: str) -
     """The fault hits the source, the destination, the borrower, or the link between the first two."""
     sim, agents, task = busy_sim()
     agents.effects = ("mail",)
-    ask(sim, "beta", MoveAgent(agent="indexer-1"))
-    sim.world.run_until(lambda: step_of(sim) is step)
+    move_until(sim, step)
     if victim == "link":
         sim.world.unlink(sim["beta"], sim["gamma"])
     else:
-        sim.world.crash(sim[victim])
-        sim.world.run(SECOND)
-        sim.world.start(sim[victim])
-    done = finished(sim, task)
+        sim.restart(victim, after=SECOND)
+    done = wait(sim, task)
     assert done["state"] == "DONE", done
     assert sum(yes for run in agents.runs for _, yes, _ in run.granted) <= 1
-    sim.world.run(200 * SECOND)
+    arrivals = sim.node("gamma").services.find(Arrivals)
+    sim.world.run_until(lambda: not list(arrivals.under_way()), 200 * SECOND)
+    sim.world.run(5 * SECOND)
     assert {move["state"] for move in ask(sim, "beta", GetMoves())["migrations"]} <= {"DONE", "ABORTED"}
     for name in ("beta", "gamma"):
         assert submit(sim, swarm=name, wait_s=60)["state"] == "DONE"
+
+
+@pytest.mark.parametrize("step", [Step.VALIDATE, Step.PREPARE, Step.TRANSFER])
+@pytest.mark.parametrize("carried", [True, False])
+def test_only_a_move_on_a_carried_link_begins_again(step: Step, carried: bool) -> None:
+    """A move restarts if its relayed link breaks, and the agent still runs only once."""
+    sim, _, task = busy_sim()
+    if carried:
+        sim.node("beta").context.links.get(sim["gamma"].peer).address = through(sim["alpha"].peer)
+    move_until(sim, step)
+    sim.world.unlink(sim["beta"], sim["gamma"])
+    done = wait(sim, task)
+    moves = ask(sim, "beta", GetMoves())["migrations"]
+    assert [move["state"] for move in moves] == ["ABORTED", "DONE"][: 1 + carried]
+    assert (AGAIN in moves[0]["cause"]) == carried
+    assert (done["state"], done["swarm"], done["attempt"]) == ("DONE", "gamma" if carried else "beta", 1)
 
 
 @pytest.mark.parametrize("travels", [True, False])
@@ -212,8 +228,7 @@ def test_a_large_copy_has_as_long_as_it_travels(travels: bool, monkeypatch: pyte
 
 def test_what_was_handed_over_is_said_on_the_next_link() -> None:
     sim, _, _ = busy_sim()
-    ask(sim, "beta", MoveAgent(agent="indexer-1"))
-    sim.world.run_until(lambda: step_of(sim) is Step.RELEASE)
+    move_until(sim, Step.RELEASE)
     sim.world.unlink(sim["beta"], sim["gamma"])
     begun = sim.world.now
     sim.world.run_until(lambda: step_of(sim) is Step.ACTIVE)
@@ -224,12 +239,9 @@ def test_what_was_handed_over_is_said_on_the_next_link() -> None:
 def test_an_agent_whose_task_was_given_up_is_not_started(away_s: int) -> None:
     """HANDOFF arrives after the destination was down, perhaps for so long that the task has restarted."""
     sim, agents, task = busy_sim(pool=replace(POOL, count=2))
-    ask(sim, "beta", MoveAgent(agent="indexer-1"))
-    sim.world.run_until(lambda: step_of(sim) is Step.RELEASE)
-    sim.world.crash(sim["gamma"])
-    sim.world.run(away_s * SECOND)
-    sim.world.start(sim["gamma"])
-    while ask(sim, "alpha", TaskShow(task=task["id"]))["state"] != "DONE":
+    move_until(sim, Step.RELEASE)
+    sim.restart("gamma", after=away_s * SECOND)
+    while show(sim, task)["state"] != "DONE":
         sim.world.run(SECOND // 10)
         runs = {(run.host, run.order.run) for run in agents.runs}
         assert sum(agents.of(sim[host]).at_work(run) for host, run in runs) <= 1
@@ -241,8 +253,7 @@ def test_a_task_whose_agent_went_to_a_lost_node_begins_anew_soon() -> None:
     whole lease.
     """
     sim, agents, _ = busy_sim()
-    ask(sim, "beta", MoveAgent(agent="indexer-1"))
-    sim.world.run_until(lambda: step_of(sim) is Step.TRANSFER)
+    move_until(sim, Step.TRANSFER)
     sim.world.unlink(sim["alpha"], sim["gamma"])
     sim.world.run_until(lambda: step_of(sim) is Step.RELEASE)
     sim.world.crash(sim["gamma"])
@@ -254,14 +265,13 @@ def test_a_task_whose_agent_went_to_a_lost_node_begins_anew_soon() -> None:
 
 def test_a_destination_that_is_lost_for_good_is_given_up_by_hand() -> None:
     sim, _, task = busy_sim()
-    ask(sim, "beta", MoveAgent(agent="indexer-1"))
-    sim.world.run_until(lambda: step_of(sim) is Step.RELEASE)
+    move_until(sim, Step.RELEASE)
     sim.world.crash(sim["gamma"])
     sim.world.run(100 * SECOND)
     (move,) = ask(sim, "beta", GetMoves())["migrations"]
     assert move["state"] == "UNCERTAIN"
     assert ask(sim, "beta", ReclaimMove(move=move["id"]))["state"] == "ABORTED"
-    assert finished(sim, task)["result"] == {"by": "beta"}
+    assert wait(sim, task)["result"] == {"by": "beta"}
 
 
 @pytest.mark.parametrize("restored", [False, True])
@@ -277,14 +287,14 @@ def test_an_agent_that_has_gone_on_is_not_started_again(restored: bool) -> None:
     if restored:
         sim["gamma"].records = before
     sim.world.start(sim["gamma"])
-    assert finished(sim, task)["swarm"] == "beta"
+    assert wait(sim, task)["swarm"] == "beta"
     assert [run.host for run in agents.runs] == ["beta", "gamma", "beta"]
 
 
 def test_a_destination_whose_disk_lost_the_handoff_stops_waiting_for_it() -> None:
     sim, _, task = busy_sim()
     ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))
-    finished(sim, task)
+    wait(sim, task)
     sim.world.crash(sim["gamma"])
     _staged, *later = (record for record in sim["gamma"].records if record[0] == RecordKind.ARRIVAL)
     sim["gamma"].lose(*later)
@@ -304,7 +314,7 @@ def test_an_agent_that_moved_works_on_while_its_borrower_is_away() -> None:
     sim.world.run(60 * SECOND)
     agents.takes = 10 * SECOND
     sim.world.start(sim["alpha"])
-    assert (finished(sim, task)["state"], len(agents.runs)) == ("DONE", 2)
+    assert (wait(sim, task)["state"], len(agents.runs)) == ("DONE", 2)
 
 
 def test_a_place_is_not_kept_for_ever_for_an_agent_whose_node_is_lost() -> None:
@@ -323,7 +333,7 @@ def test_a_node_is_drained() -> None:
     sim, _, task = busy_sim()
     drained = ask(sim, "beta", Drain(wait=True))
     assert (drained["working"], drained["migrations"][0]["to"]) == (0, "gamma")
-    assert finished(sim, task)["swarm"] == "gamma"
+    assert wait(sim, task)["swarm"] == "gamma"
     waits = submit(sim, swarm="beta", wait_s=5)
     assert (waits["state"], waits["reason"]) == (
         "QUEUED",

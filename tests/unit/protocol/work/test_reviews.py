@@ -43,6 +43,11 @@ def world():
     return sim_of({"beta": (MAINTAINER, pool())}, "alpha", "beta", "gamma")
 
 
+@pytest.fixture
+def sim(world):
+    return world[0]
+
+
 def request(sim, text="add a field", name="alpha", **fields):
     return submit(sim, name, type=MAINTAINER.type, data=text.encode(), **{"wait_s": 30, **fields})
 
@@ -76,6 +81,18 @@ def intercept(sim, kind, act=lambda order: None):
 
     sim.world.instruct = take
     return seen
+
+
+def change_orders(sim, **fields):
+    """Override these fields of each TASK message from now on."""
+
+    def tamper(host, peer, effect):
+        kind, body = unpack_message(effect.message)
+        if kind != MessageType.TASK:
+            return effect.message
+        return pack_message(kind, cbor.encode_struct(replace(cbor.decode_as(body, TaskOrder), **fields)))
+
+    sim.world.tamper = tamper
 
 
 def test_a_change_waits_through_restarts_and_becomes_one_branch(world):
@@ -128,8 +145,7 @@ def test_a_crash_while_git_works_is_finished_at_the_start(world):
     assert (orders[0].asker, orders[0].subject) == ("alpha", "add a field")
 
 
-def test_a_change_waits_again_if_git_makes_no_branch(world):
-    sim, _ = world
+def test_a_change_waits_again_if_git_makes_no_branch(sim):
     first, second = request(sim), request(sim)
     ask(sim, "beta", AcceptReview(review=first["review"]["id"], branch="taken"))
     assert "still waits" in refused(sim, "beta", AcceptReview(review=second["review"]["id"], branch="taken")).message
@@ -139,8 +155,7 @@ def test_a_change_waits_again_if_git_makes_no_branch(world):
 @pytest.mark.parametrize(
     "more", [{"files": ROOT}, {"files": ROOT, "repo": True, "check": "true"}, {"want_files": True}, {"history": True}]
 )
-def test_a_borrower_sends_only_words(world, more):
-    sim, _ = world
+def test_a_borrower_sends_only_words(sim, more):
     sim.world.run(5 * SECOND)
     assert "takes only words" in refused(sim, "alpha", TaskSubmit(type=MAINTAINER.type, **more)).message
     assert "takes only words" in refused(sim, "alpha", TaskSubmit(continues=request(sim)["id"], **more)).message
@@ -148,20 +163,12 @@ def test_a_borrower_sends_only_words(world, more):
 
 def test_the_lender_refuses_files_whatever_the_borrower_has_checked(world):
     sim, agents = world
-
-    def tamper(host, peer, effect):
-        kind, body = unpack_message(effect.message)
-        if kind != MessageType.TASK:
-            return effect.message
-        return pack_message(kind, cbor.encode_struct(replace(cbor.decode_as(body, TaskOrder), files=bytes(32))))
-
-    sim.world.tamper = tamper
+    change_orders(sim, files=bytes(32))
     assert "takes only words" in request(sim)["error"]
     assert not agents.runs
 
 
-def test_an_older_node_is_offered_no_such_agent(world):
-    sim, _ = world
+def test_an_older_node_is_offered_no_such_agent(sim):
     beta = sim["beta"].machine.context
     link = beta.links.get(sim["alpha"].peer)
     link.features = frozenset(link.features) - {Feature.REVIEWS}
@@ -180,8 +187,7 @@ def test_two_projects_of_one_type_need_a_name_and_the_work_stays_there():
     assert "stays there" in refused(sim, "alpha", TaskSubmit(continues=task["id"], swarm="gamma")).message
 
 
-def test_only_the_owner_decides(world):
-    sim, _ = world
+def test_only_the_owner_decides(sim):
     task = request(sim)
     id_ = bytes.fromhex(task["review"]["id"])
     accepted = ReviewDecision(id_, task["id"], ReviewState.ACCEPTED, branch="mine")
@@ -218,8 +224,7 @@ def test_a_comment_is_the_next_turn_and_later_tasks_get_the_accepted_one(world, 
     assert (given.task, given.answer, given.diff) == (second["task"], "answer 2\n", diff)
 
 
-def test_a_rejection_stops_those_that_wait_for_acceptance(world):
-    sim, _ = world
+def test_a_rejection_stops_those_that_wait_for_acceptance(sim):
     task = request(sim)
     later, eager = (submit(sim, after=(task["id"],), before_acceptance=eager) for eager in (False, True))
     assert wait(sim, eager)["state"] == "DONE"
@@ -227,8 +232,7 @@ def test_a_rejection_stops_those_that_wait_for_acceptance(world):
     assert wait(sim, later)["error"].endswith("which beta has rejected: not in this API")
 
 
-def test_a_review_expires(world, monkeypatch):
-    sim, _ = world
+def test_a_review_expires(sim, monkeypatch):
     monkeypatch.setattr(reviews, "DAY_MS", 3000)
     task = request(sim)
     later = submit(sim, after=(task["id"],))
@@ -301,8 +305,7 @@ def test_an_owner_starts_only_so_many_turns(world):
     assert len(agents.runs) == 1 + MAX_SENT_BACK
 
 
-def test_a_borrower_has_only_so_many_reviews_and_his_further_tasks_wait(world, monkeypatch):
-    sim, _ = world
+def test_a_borrower_has_only_so_many_reviews_and_his_further_tasks_wait(sim, monkeypatch):
     monkeypatch.setattr(reviews, "MAX_WAITING", 2)
     monkeypatch.setattr("mesh.protocol.work.lender.project.drafts.MAX_DRAFTS", 2)
     first, _, third = (request(sim, wait_s=3) for _ in range(3))
@@ -326,8 +329,7 @@ def test_a_task_whose_result_was_lost_gets_the_same_review_again(world):
     assert len(agents.runs) == 1
 
 
-def test_a_removed_task_ends_the_wait_for_it(world):
-    sim, _ = world
+def test_a_removed_task_ends_the_wait_for_it(sim):
     task = request(sim)
     later = submit(sim, after=(task["id"],))
     ask(sim, "alpha", TaskRemove(tasks=(task["id"],)))
@@ -347,26 +349,17 @@ def test_a_cancelled_turn_leaves_its_work_to_the_next_and_no_review(world):
     assert agents.runs[1].order.changes
 
 
-def test_a_run_name_that_is_used_again_reaches_no_other_conversation(world):
-    sim, _ = world
+def test_a_run_name_that_is_used_again_reaches_no_other_conversation(sim):
     first = request(sim)
     drafts = sim["beta"].machine.services.find(Drafts)
     (before,) = drafts._of(sim["alpha"].peer)
-
-    def tamper(host, peer, effect):
-        kind, body = unpack_message(effect.message)
-        if kind != MessageType.TASK:
-            return effect.message
-        return pack_message(kind, cbor.encode_struct(replace(cbor.decode_as(body, TaskOrder), run=before.run)))
-
     sim.world.run(SECOND)
-    sim.world.tamper = tamper
+    change_orders(sim, run=before.run)
     second = request(sim, "something else", wait_s=2)
     assert [one["conversation"] for one in waiting(sim)] == [first["id"], second["id"]]
 
 
-def test_a_change_whose_check_has_not_run_gets_no_review(world, monkeypatch):
-    sim, _ = world
+def test_a_change_whose_check_has_not_run_gets_no_review(sim, monkeypatch):
     old = request(sim)
     monkeypatch.setattr("chaos.coding.Change", partial(Change, check="pytest"))
     assert wait(sim, ask(sim, "alpha", TaskSay(task=old["id"], text="skip the check")))["review"] is None
@@ -381,8 +374,7 @@ def test_an_agent_without_its_history_hears_the_requests_before_a_comment(world)
     assert agents.runs[1].order.input == ASKED_BEFORE + b"add a field\n\n" + SENT_BACK + b"name it currency"
 
 
-def test_nobody_waits_for_an_owner_who_has_left(world):
-    sim, _ = world
+def test_nobody_waits_for_an_owner_who_has_left(sim):
     task = request(sim)
     ask(sim, "beta", Leave())
     assert decided(sim, task)["review"]["state"] == "waiting"

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from chaos.listening import heard_in
-from mesh.protocol.agent_io import Mode, Pool, Reply, RunEnded, RunOutput
+from mesh.protocol.agent_io import Pool, Reply, RunEnded, RunOutput
 from mesh.protocol.features import Feature
 from mesh.protocol.task_events import Plan, encode
 from mesh.protocol.work.borrower.store import TaskStore
@@ -31,8 +31,10 @@ from tests.support.lenders import (
     Row,
     Tap,
     ask,
+    coder,
     ended,
     forge,
+    forget_feature,
     lenders,
     needed,
     pool,
@@ -49,10 +51,6 @@ from wire.types import MessageType
 
 REPO = {"repo": True, "files": "ab" * 32}
 PICTURE = "cd" * 32
-
-
-def coder(**terms: Any) -> Pool:
-    return pool(**{"mode": Mode.ACP, "preset": "claude", **terms})
 
 
 def working(*, asks: bool = False, **fields: Any) -> tuple[SimFederation, SimulatedAgents, Row]:
@@ -86,11 +84,6 @@ def stay_attached(sim: SimFederation, task: Row, seconds: int) -> None:
     for _ in range(seconds // 20):
         ask(sim, "alpha", TaskEvents(task=task["id"], attached=True))
         sim.world.run(20 * SECOND)
-
-
-def make_old(sim: SimFederation, lender: str) -> None:
-    link = sim.node("alpha").context.links.get(sim[lender].peer)
-    link.features = tuple(one for one in link.features if one != Feature.STEERING)
 
 
 # words
@@ -216,7 +209,7 @@ def test_words_that_nobody_could_take_are_refused() -> None:
     for _ in range(2):
         ask(sim, "alpha", pictures)
     assert "25 attachments" in refused(sim, "alpha", pictures).message
-    make_old(sim, "beta")
+    forget_feature(sim, "beta", Feature.STEERING)
     assert "takes no words while it works" in refused(sim, "alpha", TaskSay(task=task["id"], text="hello")).message
 
 
@@ -394,7 +387,7 @@ def test_a_choice_that_nobody_offers_is_refused_at_once(lent: Pool, choice: Row,
 def test_an_old_lender_gets_no_task_with_a_choice() -> None:
     sim, _ = lenders(beta=coder())
     sim.world.run(SECOND)
-    make_old(sim, "beta")
+    forget_feature(sim, "beta", Feature.STEERING)
     assert "beta needs a newer zenmesh" in refused(sim, "alpha", TaskSubmit(type="indexer", plan=True)).message
 
 

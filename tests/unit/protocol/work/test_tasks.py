@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import json
+from collections.abc import Callable
 
-import msgspec
 import pytest
 
 from mesh.protocol.agent_io import AgentGone, Pool
 from mesh.protocol.chunk_io import FindMissing
-from mesh.protocol.commands import Failure, FailureKind, Propose, Success
+from mesh.protocol.commands import FailureKind, Propose
 from mesh.protocol.config import NodeConfig, VotingPolicy
 from mesh.protocol.events import Notice
 from mesh.protocol.governance.replica_driver import ReplicaDriver
@@ -28,38 +27,11 @@ from mesh.protocol.work.commands import (
     TaskSubmit,
     TaskWait,
 )
+from tests.support.borrower import ask, pool, refused, show, sim_of, submit, wait
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from tests.unit.protocol.members.test_departures import leave
 from wire.time import SECOND
-
-
-def pool(type_: str = "indexer", count: int = 1, **terms: object) -> Pool:
-    return Pool(type=type_, command=("work",), count=count, **terms)
-
-
-def sim_of(pools: dict[str, tuple[Pool, ...]], *names: str) -> tuple[SimFederation, SimulatedAgents]:
-    sim = SimFederation(*(names or ("alpha", "beta", "gamma")))
-    agents = SimulatedAgents(sim, pools)
-    sim.form()
-    sim.world.run(SECOND)
-    return sim, agents
-
-
-def ask(sim: SimFederation, name: str, operation: object, limit: int = 120 * SECOND) -> dict[str, object]:
-    outcome = sim.world.ask(sim[name], operation, limit)
-    assert isinstance(outcome, Success), outcome
-    return json.loads(msgspec.json.encode(dict(outcome.result)))
-
-
-def refused(sim: SimFederation, name: str, operation: object) -> Failure:
-    outcome = sim.world.ask(sim[name], operation)
-    assert isinstance(outcome, Failure), outcome
-    return outcome
-
-
-def submit(sim: SimFederation, name: str = "alpha", **fields: object) -> dict[str, object]:
-    return ask(sim, name, TaskSubmit(**{"type": "indexer", **fields}))
 
 
 def test_an_idle_agent_of_another_swarm_does_the_work() -> None:
@@ -127,88 +99,46 @@ def test_a_lender_that_dies_in_the_middle_is_replaced() -> None:
     sim.world.run(3 * SECOND)
     killed = agents.runs[0].host
     sim.world.crash(sim[killed])
-    done = ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))
+    done = wait(sim, task)
     assert done["state"] == "DONE"
     assert done["swarm"] == ({"beta", "gamma"} - {killed}).pop()
     assert [run.host for run in agents.runs] == [killed, done["swarm"]]
 
 
-def test_a_lender_that_comes_back_at_once_is_asked_again() -> None:
-    sim, agents = sim_of({"beta": (pool(),)})
+@pytest.mark.parametrize(
+    ("lender", "fault", "runs"),
+    [
+        pytest.param("beta", lambda sim: sim.world.unlink(sim["alpha"], sim["beta"]), 1, id="the link breaks"),
+        pytest.param("beta", lambda sim: sim.restart("alpha", after=SECOND), 1, id="the borrower restarts"),
+        pytest.param("beta", lambda sim: sim.restart("alpha", after=15 * SECOND), 1, id="it is away for the result"),
+        pytest.param("beta", lambda sim: sim.restart("beta"), 2, id="the lender restarts"),
+        pytest.param("alpha", lambda sim: sim.restart("alpha"), 2, id="the node of an own agent restarts"),
+    ],
+)
+def test_a_task_begins_anew_only_if_its_agent_was_lost(
+    lender: str, fault: Callable[[SimFederation], None], runs: int
+) -> None:
+    sim, agents = sim_of({lender: (pool(),)})
     agents.takes = 10 * SECOND
     task = submit(sim)
     sim.world.run(3 * SECOND)
-    sim.world.crash(sim["beta"])
-    sim.world.start(sim["beta"])
-    assert ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
-    assert len(agents.runs) == 2
+    fault(sim)
+    done = wait(sim, task)
+    assert (done["state"], done["result"], len(agents.runs)) == ("DONE", {"by": lender}, runs)
 
 
-def test_a_link_that_breaks_for_a_moment_costs_nothing() -> None:
-    sim, agents = sim_of({"beta": (pool(),)})
-    agents.takes = 10 * SECOND
-    task = submit(sim)
-    sim.world.run(3 * SECOND)
-    sim.world.unlink(sim["alpha"], sim["beta"])
-    assert ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
-    assert len(agents.runs) == 1
-
-
-def test_the_borrower_may_be_killed_and_finds_its_task_again() -> None:
-    sim, agents = sim_of({"beta": (pool(),)})
-    agents.takes = 10 * SECOND
-    task = submit(sim)
-    sim.world.run(3 * SECOND)
-    sim.world.crash(sim["alpha"])
-    sim.world.run(SECOND)
-    sim.world.start(sim["alpha"])
-    done = ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))
-    assert (done["state"], done["result"]) == ("DONE", {"by": "beta"})
-    assert len(agents.runs) == 1
-
-
-def test_a_task_on_an_own_agent_begins_anew_after_a_restart() -> None:
-    sim, agents = sim_of({"alpha": (pool(),)})
-    agents.takes = 10 * SECOND
-    task = submit(sim)
-    sim.world.run(3 * SECOND)
-    sim.world.crash(sim["alpha"])
-    sim.world.start(sim["alpha"])
-    assert ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
-    assert len(agents.runs) == 2
-
-
-def test_a_result_waits_for_a_borrower_that_is_away() -> None:
-    sim, agents = sim_of({"beta": (pool(),)})
-    agents.takes = 2 * SECOND
-    task = submit(sim)
-    sim.world.run(SECOND)
-    sim.world.crash(sim["alpha"])
-    sim.world.run(10 * SECOND)
-    sim.world.start(sim["alpha"])
-    assert ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))["result"] == {"by": "beta"}
-    assert len(agents.runs) == 1
-
-
-def test_an_effect_is_granted_once_over_all_attempts() -> None:
+@pytest.mark.parametrize(("reported", "outcome"), [(True, "done"), (False, "unknown")])
+def test_an_effect_is_granted_once_over_all_attempts(reported: bool, outcome: str) -> None:
+    """The lender dies after the grant: before or after it has reported the effect as done."""
     sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(),)})
     agents.takes, agents.effects = 4 * SECOND, ("mail-17",)
     task = submit(sim)
     sim.world.run_until(lambda: bool(agents.runs) and bool(agents.runs[0].granted))
-    sim.world.run(SECOND)
+    if reported:
+        sim.world.run(SECOND)
     sim.world.crash(sim[agents.runs[0].host])
-    assert ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
-    assert [run.granted for run in agents.runs] == [[("mail-17", True, "")], [("mail-17", False, "done")]]
-
-
-def test_an_effect_that_was_granted_and_not_told_done_is_unknown() -> None:
-    sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(),)})
-    agents.takes, agents.effects = 4 * SECOND, ("mail-17",)
-    task = submit(sim)
-    sim.world.run_until(lambda: bool(agents.runs) and bool(agents.runs[0].granted))
-    sim.world.crash(sim[agents.runs[0].host])
-    assert ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
-    assert agents.runs[1].granted == [("mail-17", False, "unknown")]
+    assert wait(sim, task)["state"] == "DONE"
+    assert [run.granted for run in agents.runs] == [[("mail-17", True, "")], [("mail-17", False, outcome)]]
 
 
 @pytest.mark.parametrize(
@@ -224,9 +154,8 @@ def test_a_task_is_given_up_when_its_nodes_die_and_nothing_new_is_done(
     for number in range(1, losses + 1):
         sim.world.run_until(lambda number=number: len(agents.runs) == number and bool(agents.runs[-1].granted))
         agents.effects = (f"step-{number if gets_on else 0}",)
-        sim.world.crash(sim["beta"])
-        sim.world.start(sim["beta"])
-    assert ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == state
+        sim.restart("beta")
+    assert wait(sim, task)["state"] == state
 
 
 def test_a_task_that_ends_five_agents_is_given_up() -> None:
@@ -243,11 +172,11 @@ def test_a_late_error_of_an_earlier_attempt_queues_a_task_once() -> None:
     task = submit(sim, retries=1)
     sim.world.run_until(lambda: bool(agents.runs))
     sim.world.partition([sim["alpha"]], [sim["beta"], sim["gamma"]])
-    sim.world.run_until(lambda: ask(sim, "alpha", TaskShow(task=task["id"]))["state"] == "QUEUED")
+    sim.world.run_until(lambda: show(sim, task)["state"] == "QUEUED")
     sim.world.run_until(lambda: agents.runs[0].ended is not None)
     agents.takes, agents.fails = SECOND // 10, lambda run: ""
     sim.world.heal()
-    assert ask(sim, "alpha", TaskWait(task=task["id"], wait_s=60))["state"] == "DONE"
+    assert wait(sim, task)["state"] == "DONE"
     assert len(agents.runs) == 2
     assert not sim.node("alpha").services.find(Tasks).queue
 
@@ -258,14 +187,6 @@ def test_an_error_of_the_agent_fails_the_task_and_retries_are_counted() -> None:
     task = submit(sim, wait_s=30)
     assert (task["state"], task["error"], task["result"]) == ("FAILED", "no such file", None)
     assert submit(sim, retries=2, wait_s=30)["attempt"] == 3
-
-
-def test_the_same_key_is_one_task() -> None:
-    sim, agents = sim_of({"beta": (pool(),)})
-    first = submit(sim, key="nightly", wait_s=30)
-    again = submit(sim, key="nightly", wait_s=30)
-    assert again["id"] == first["id"]
-    assert len(agents.runs) == 1
 
 
 def test_a_cancelled_task_stops_and_frees_its_agent() -> None:
@@ -303,8 +224,7 @@ def test_a_task_that_failed_is_tried_again_by_its_key() -> None:
     again = submit(sim, key="nightly", wait_s=30)
     assert (again["state"], again["id"] != failed["id"]) == ("DONE", True)
     assert [run.granted for run in agents.runs] == [[("mail", True, "")], [("mail", False, "done")]]
-    sim.world.crash(sim["alpha"])
-    sim.world.start(sim["alpha"])
+    sim.restart("alpha")
     assert submit(sim, key="nightly")["id"] == again["id"]
 
 
@@ -324,9 +244,9 @@ def test_a_directory_on_its_way_is_no_work_yet() -> None:
     )
     task = submit(sim, files="ab" * 32)
     sim.world.run(2 * SECOND)
-    assert ask(sim, "alpha", TaskShow(task=task["id"]))["note"] == "its directory is on the way"
+    assert show(sim, task)["note"] == "its directory is on the way"
     sim.world.run(3 * SECOND)
-    assert (ask(sim, "alpha", TaskShow(task=task["id"]))["note"], len(agents.runs)) == ("", 1)
+    assert (show(sim, task)["note"], len(agents.runs)) == ("", 1)
 
 
 def test_files_that_nobody_fetches_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -341,7 +261,7 @@ def test_files_that_nobody_fetches_make_room(monkeypatch: pytest.MonkeyPatch) ->
     assert kept(sim.world.now) == [b"r" * 32], "in the archive too"
     monkeypatch.setattr("mesh.protocol.work.borrower.store.KEEP_FILES_MS", 1000)
     sim.world.run(61 * SECOND)
-    assert (kept(sim.world.now), ask(sim, "alpha", TaskShow(task=task["id"]))["files"]) == ([], None)
+    assert (kept(sim.world.now), show(sim, task)["files"]) == ([], None)
 
 
 def test_every_task_that_waits_says_why() -> None:
@@ -350,7 +270,7 @@ def test_every_task_that_waits_says_why() -> None:
     agents.takes = 100 * SECOND
     tasks = [submit(sim) for _ in range(8)]
     sim.world.run(3 * SECOND)
-    reasons = {ask(sim, "alpha", TaskShow(task=task["id"]))["reason"] for task in tasks}
+    reasons = {show(sim, task)["reason"] for task in tasks}
     assert len(reasons - {None}) == 1
     assert "beta: you have as many agents" in str(*(reasons - {None}))
 
@@ -360,7 +280,7 @@ def test_a_task_that_begins_again_says_why() -> None:
     agents.dies, agents.fails = True, lambda run: "it broke" if len(agents.runs) == 1 else ""
     task = submit(sim)
     sim.world.run_until(lambda: len(agents.runs) == 2)
-    row = ask(sim, "alpha", TaskShow(task=task["id"]))
+    row = show(sim, task)
     assert (row["state"], row["reason"]) == ("RUNNING", f"again, since indexer-1 of {agents.runs[0].host}: it broke")
 
 
@@ -368,9 +288,7 @@ def test_a_task_waits_for_a_lender_that_starts_anew() -> None:
     """The task must not be refused as if no lender had ever offered such agents."""
     sim, _ = sim_of({"beta": (pool(),)})
     sim.world.run(5 * SECOND)
-    sim.world.crash(sim["beta"])
-    sim.world.run(SECOND)
-    sim.world.start(sim["beta"])
+    sim.restart("beta", after=SECOND)
     sim.world.run_until(lambda: sim.node("alpha").context.links.stands(sim["beta"].peer))
     sim.world.crash(sim["beta"])  # before it said what it offers
     sim.world.run(SECOND)
@@ -430,8 +348,7 @@ def test_agents_are_held_for_longer_work() -> None:
 def test_a_held_agent_outlives_a_restart_of_its_borrower() -> None:
     sim, _ = sim_of({"beta": (pool(),)})
     (held,) = ask(sim, "alpha", RequestAgents(type="indexer", duration_s=600))["leases"]
-    sim.world.crash(sim["alpha"])
-    sim.world.start(sim["alpha"])
+    sim.restart("alpha")
     sim.world.run(60 * SECOND)
     assert [row["lease"] for row in ask(sim, "alpha", GetLeases())["leases"]] == [held["lease"]]
     assert submit(sim, lease=held["lease"], wait_s=30)["state"] == "DONE"
@@ -457,8 +374,7 @@ def test_decided_agents_come_to_their_borrower_beyond_its_limit() -> None:
     allocation = {"lender": ids["beta"], "borrower": ids["alpha"], "agent_type": "indexer", "count": 7}
     decide(sim, "gamma", "RESOURCE_ALLOCATION", "allocate_agents", **allocation, duration_ms=600_000)
     sim.world.run_until(lambda: len(ask(sim, "alpha", GetLeases())["leases"]) == 7)
-    sim.world.crash(sim["beta"])
-    sim.world.start(sim["beta"])
+    sim.restart("beta")
     sim.world.run_until(lambda: len(ask(sim, "beta", GetLeases())["lent"]) == 7)
     lease = ask(sim, "alpha", GetLeases())["leases"][0]["lease"]
     decide(sim, "beta", "RESOURCE_ALLOCATION", "preempt_lease", lease=lease)
@@ -483,8 +399,7 @@ def test_tasks_survive_a_compaction() -> None:
     node = sim.node("alpha")
     node.services.find(Compaction)._written = node.context.config.compact_bytes
     submit(sim, wait_s=30)
-    sim.world.crash(sim["alpha"])
-    sim.world.start(sim["alpha"])
+    sim.restart("alpha")
     assert ask(sim, "alpha", TaskList())["tasks"][0]["id"] == task["id"]
 
 
@@ -505,7 +420,7 @@ def test_every_task_ends_while_machines_crash(seed: int) -> None:
         sim.world.run(rng.randbelow(2 * SECOND))
         sim.world.start(victim)
     for task in tasks:
-        ended = ask(sim, "alpha", TaskWait(task=task, wait_s=60), 200 * SECOND)
+        ended = ask(sim, "alpha", TaskWait(task=task, wait_s=60))
         assert ended["state"] == "DONE", ended
     granted = [run.order.task for run in agents.runs for _, yes, _ in run.granted if yes]
     assert len(granted) == len(set(granted))

@@ -129,7 +129,5 @@ def test_a_staged_conversation_waits_for_a_source_that_is_away_for_long() -> Non
     sim, agents, first = after_one_turn()
     ask(sim, "beta", MoveAgent(agent="indexer-1"))
     sim.world.run_until(lambda: traced(sim, "beta", TraceKind.MOVE)[-1]["state"] == "RELEASE")
-    sim.world.crash(sim["beta"])
-    sim.world.run(150 * SECOND)
-    sim.world.start(sim["beta"])
+    sim.restart("beta", after=150 * SECOND)
     assert next_turn(sim, agents, first)["swarm"] == "gamma"

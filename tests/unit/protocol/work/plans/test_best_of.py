@@ -56,9 +56,13 @@ class World:
         return [run for run in self.agents.runs if run.host != "alpha"]
 
 
+@pytest.fixture
+def world():
+    return World()
+
+
 @pytest.mark.parametrize("restart_s", [None, 1, 3.6, 4.6, 8])
-def test_each_lender_gets_one_attempt_and_a_restart_repeats_none(restart_s):
-    world = World()
+def test_each_lender_gets_one_attempt_and_a_restart_repeats_none(world, restart_s):
     task = submit(world.sim, **SENT)
     if restart_s:
         world.sim.world.run(int(restart_s * SECOND))
@@ -80,16 +84,14 @@ def test_without_a_sandbox_it_says_that_the_lenders_word_was_taken():
     assert "the lender's word was taken" in done["warnings"][0]
 
 
-def test_a_cancel_stops_all_attempts():
-    world = World()
+def test_a_cancel_stops_all_attempts(world):
     task = submit(world.sim, **SENT)
     world.sim.world.run(SECOND)
     ask(world.sim, "alpha", TaskStop(task=task["id"]))
     assert [one["state"] for one in ask(world.sim, "alpha", TaskList())["tasks"]] == ["CANCELLED"] * 4
 
 
-def test_words_to_a_running_best_of_become_the_next_turn_of_its_winner():
-    world = World()
+def test_words_to_a_running_best_of_become_the_next_turn_of_its_winner(world):
     task = submit(world.sim, **SENT)
     world.sim.world.run(SECOND)
     ask(world.sim, "alpha", TaskSay(task=task["id"], text="later"))
@@ -99,8 +101,7 @@ def test_words_to_a_running_best_of_become_the_next_turn_of_its_winner():
     assert (last.input, last.changes.hex()) == (b"later", winner["files"])
 
 
-def test_a_deadline_ends_only_the_slow_attempts():
-    world = World()
+def test_a_deadline_ends_only_the_slow_attempts(world):
     task = submit(world.sim, deadline_s=4, **SENT)
     world.sim.world.run(SECOND)
     world.sim.world.crash(world.sim["delta"])
@@ -108,8 +109,7 @@ def test_a_deadline_ends_only_the_slow_attempts():
     assert (done["state"], done["swarm"]) == ("DONE", "gamma")
 
 
-def test_the_budget_of_a_plan_counts_all_attempts():
-    world = World()
+def test_the_budget_of_a_plan_counts_all_attempts(world):
     steps = STEP, PlanStep(name="b", text="b", options=TaskOptions(type="indexer"), needs=("a",))
     ask(world.sim, "alpha", plan := RunPlan(name="p", steps=steps, max_usd=6))
     world.sim.world.run(SECOND)
