@@ -13,10 +13,12 @@ that checkers read. Each event of a trace sets some of them and calls the checke
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any, Protocol, cast
+
+import pytest
 
 from chaos.checkers import Checker
 from chaos.host import Host
@@ -155,10 +157,24 @@ class _Links:
 class Rule:
     """One rule of a checker: a valid trace, a violating trace, and the expected messages."""
 
-    checker: type[Checker]
     good: tuple[Happening, ...]
     bad: tuple[Happening, ...]
     said: tuple[str, ...]
+
+    def check(self, checker: type[Checker], harness: Callable[[type[Checker]], CheckerHarness]) -> None:
+        """Assert that the checker is silent on the valid trace, and says what is expected on the other."""
+        assert harness(checker).play(*self.good) == []
+        assert tuple(harness(checker).play(*self.bad)) == self.said
+
+
+def each_rule(tables: Mapping[type[Checker], Mapping[str, Rule]]) -> pytest.MarkDecorator:
+    """Run a test once for each `checker` and each `rule` in its table."""
+    cases = [
+        pytest.param(checker, rule, id=f"{checker.name}: {name}")
+        for checker, rules in tables.items()
+        for name, rule in rules.items()
+    ]
+    return pytest.mark.parametrize(("checker", "rule"), cases)
 
 
 class Happening(Protocol):

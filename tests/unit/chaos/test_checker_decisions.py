@@ -6,9 +6,9 @@ import dataclasses
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-import pytest
 from msgspec.structs import replace
 
+from chaos.checkers import Checker
 from chaos.checkers.certified import Certified
 from chaos.checkers.convicted import Convicted
 from chaos.checkers.decided import Decided
@@ -26,7 +26,7 @@ from mesh.protocol.commands import Failure, FailureKind, MemoryPut, Propose, Suc
 from mesh.protocol.effects import Effect, Reply, Trace
 from mesh.protocol.events import MessageReceived
 from mesh.protocol.trace import TraceKind, TraceRecord
-from tests.support.hand_made import Asks, CheckerHarness, Ends, Happening, Is, Releases, Rule, Steps
+from tests.support.hand_made import Asks, CheckerHarness, Ends, Happening, Is, Releases, Rule, Steps, each_rule
 from tests.support.hand_made_votes import (
     CHAIN,
     FEDERATION,
@@ -60,19 +60,16 @@ def proof(raw: bytes, *signers: str, view: int = 0, epoch: int = CHAIN.epoch) ->
 ASTRAY = cbor.encode_struct(replace(cbor.decode_as(A, Block, 1 << 20), prev_state_hash=bytes(32)))
 DECIDED = {
     "one block at a height": Rule(
-        checker=Decided,
         good=(Holds("s1", A, proof(A)), Holds("s2", A, proof(A, "s2", "s3", "s4"))),
         bad=(Holds("s1", A, proof(A)), Holds("s2", B, proof(B))),
         said=("it holds another block at height 8 than others",),
     ),
     "that may be": Rule(
-        checker=Decided,
         good=(Is("s1", byzantine=True), Holds("s1", ASTRAY, proof(ASTRAY)), Holds("s2", A, proof(A))),
         bad=(Holds("s1", ASTRAY, proof(ASTRAY)),),
         said=("block 8 may not be: a block whose state differs from ours at its height",),
     ),
     "as long as few enough lie": Rule(
-        checker=Decided,
         good=(
             Is("s3", byzantine=True), Is("s4", robbed=True), Holds("s1", A, proof(A)), Holds("s2", B, proof(B)),
         ),
@@ -89,31 +86,26 @@ def news(raw: bytes, *signers: str, phase: Phase = Phase.COMMIT) -> Happening:
 
 CERTIFIED = {
     "a block is certified by a quorum": Rule(
-        checker=Certified,
         good=(Holds("s1", A, proof(A, "s2", "s3", "s4")),),
         bad=(Holds("s1", A, proof(A, "s2", "s3")),),
         said=("block 8 is not certified: its signers weigh 2 of 4, and 3 decide",),
     ),
     "of its epoch": Rule(
-        checker=Certified,
         good=(Holds("s1", A, proof(A, view=3)),),
         bad=(Holds("s1", A, proof(A, epoch=6)),),
         said=("block 8 is not certified: it is of epoch 6, and was to be of 7",),
     ),
     "for that very block": Rule(
-        checker=Certified,
         good=(Holds("s1", B, proof(B)),),
         bad=(Holds("s1", A, proof(B)),),
         said=("block 8 has the certificate of another one",),
     ),
     "by their commits": Rule(
-        checker=Certified,
         good=(news(A, *ALL), news(A, *ALL, phase=Phase.PREPARE)),
         bad=(Holds("s1", A, certificate(core(A), *ALL, phase=Phase.PREPARE)),),
         said=("block 8 is not certified: bad signature on application/zenmesh.commit+cbor;v=1 for this federation",),
     ),
     "also what is handed on": Rule(
-        checker=Certified,
         good=(Is("s1", byzantine=True), news(A, "s1")),
         bad=(news(A, "s1", "s4"),),
         said=("it sends an invalid certificate for height 8: its signers weigh 2 of 4, and 3 decide",),
@@ -150,7 +142,6 @@ HEAVY = block(ASKED, ballot(ASKED, "s1", weight=100), ballot(ASKED, "s2", Choice
 NAME = f"proposal {ID.hex()[:8]}"
 TALLIED = {
     "what most approve is approved": Rule(
-        checker=Tallied,
         good=(Holds("s1", YES, proof(YES), outcome(Status.APPROVED, 3)),),
         bad=(Holds("s1", YES, proof(YES), outcome(Status.REJECTED, 3)),),
         said=(
@@ -159,19 +150,16 @@ TALLIED = {
         ),
     ),
     "what cannot be approved any more is rejected": Rule(
-        checker=Tallied,
         good=(Holds("s1", NO, proof(NO), outcome(Status.REJECTED, 0, 2)),),
         bad=(Holds("s1", NO, proof(NO), still_open()),),
         said=(f"{NAME} is open, and REJECTED by its ballots",),
     ),
     "a ballot weighs what its voter does": Rule(
-        checker=Tallied,
         good=(Holds("s1", HEAVY, proof(HEAVY), still_open()),),
         bad=(Holds("s1", HEAVY, proof(HEAVY), outcome(Status.APPROVED, 100, 1)),),
         said=(f"{NAME} is APPROVED at block 8 (100 for it, 1 against, 0 neither, of 4), and open by its ballots",),
     ),
     "a tally is right to the last weight": Rule(
-        checker=Tallied,
         good=(Is("s1", byzantine=True), Holds("s1", YES, proof(YES), outcome(Status.APPROVED, 4))),
         bad=(Holds("s1", YES, proof(YES), outcome(Status.APPROVED, 4)),),
         said=(
@@ -200,7 +188,6 @@ PARDONED = (
 )
 CONVICTED = {
     "nobody honest is in quarantine": Rule(
-        checker=Convicted,
         good=(
             Is("s2", byzantine=True),
             Holds("s1", A, proof(A), standing_of("s2", MemberState.QUARANTINED)),
@@ -213,25 +200,21 @@ CONVICTED = {
         said=("s2, which is honest, is in quarantine",),
     ),
     "who contradicted itself is": Rule(
-        checker=Convicted,
         good=(Is("s2", byzantine=True), EVIDENCE, Ends("s3", "s4")),
         bad=(Is("s2", byzantine=True), EVIDENCE, Ends("s1", "s3", "s4")),
         said=("s2 contradicted itself before s1, and still has a vote",),
     ),
     "but not for what the queen before it said": Rule(
-        checker=Convicted,
         good=(Is("s2", byzantine=True, home=BEFORE), EVIDENCE, Ends("s1", "s3", "s4")),
         bad=(Is("s2", byzantine=True), EVIDENCE, Ends("s1", "s3", "s4")),
         said=("s2 contradicted itself before s1, and still has a vote",),
     ),
     "evidence is of use once, and what is said after a pardon is new": Rule(
-        checker=Convicted,
         good=(*PARDONED, Ends("s1", "s3", "s4")),
         bad=(*PARDONED, EVIDENCE, Ends("s1", "s3", "s4")),
         said=("s2 contradicted itself before s1, and still has a vote",),
     ),
     "nor is what is seen of who is in quarantine": Rule(
-        checker=Convicted,
         good=(*PARDONED[:-1], EVIDENCE, PARDONED[-1], Ends("s1", "s3", "s4")),
         bad=(*PARDONED[:1], EVIDENCE, PARDONED[-1], Ends("s1", "s3", "s4")),
         said=("s2 contradicted itself before s1, and still has a vote",),
@@ -262,19 +245,16 @@ def answered(outcome: Success | Failure) -> Happening:
 
 ALONE = {
     "yes is said in reach of a quorum": Rule(
-        checker=MinorityRefuses,
         good=(Hears("s1", "s2", 1), Hears("s1", "s3", 2), Asks("s1", 1, PROPOSAL), answered(DONE)),
         bad=(Hears("s1", "s2", 1), Asks("s1", 1, PROPOSAL), answered(DONE)),
         said=("it answers propose with yes, and 2 of 4 weight is in its reach",),
     ),
     "of those who were heard lately": Rule(
-        checker=MinorityRefuses,
         good=(Hears("s1", "s2", 1), Hears("s1", "s3", 5.9), Asks("s1", 1, PROPOSAL), answered(DONE)),
         bad=(Hears("s1", "s2", 1), Hears("s1", "s3", 6.1), Asks("s1", 1, PROPOSAL), answered(DONE)),
         said=("it answers propose with yes, and 2 of 4 weight is in its reach",),
     ),
     "of a moment between question and answer": Rule(
-        checker=MinorityRefuses,
         good=(
             Hears("s1", "s2", 1), Hears("s1", "s3", 1), Asks("s1", 1, PROPOSAL), Hears("s1", "s2", 9), answered(DONE),
         ),
@@ -284,7 +264,6 @@ ALONE = {
         said=("it answers propose with yes, and 2 of 4 weight is in its reach",),
     ),
     "who is alone says no, and writes": Rule(
-        checker=MinorityRefuses,
         good=(
             Asks("s1", 1, PROPOSAL), answered(REFUSED), Asks("s1", 1, MemoryPut(key="k", value=b"1")), answered(DONE),
         ),
@@ -302,34 +281,32 @@ def gives_up(host: str, patience_us: int) -> Happening:
 CHANGE = Keeps("s1", mind("s1").view_change(1, CHAIN.height, CHAIN.head_hash))
 PROMPT = {
     "what was submitted is decided": Rule(
-        checker=Progress,
         good=(Steps("s1", {"submitted": 1}), Ends("s1", "s2")),
         bad=(Steps("s1", {"submitted": 1}), Ends("s1", "s2", "s3")),
         said=("s1 waits for 1 transactions of its own, though a quorum is connected",),
     ),
     "what was proposed is closed": Rule(
-        checker=Progress,
         good=(Is("s4", rotten=True), Steps("s1", {}, still_open()), Ends("s1", "s2", "s4")),
         bad=(Steps("s1", {}, still_open()), Ends("s1", "s2", "s4")),
         said=(f"s1 waits for {NAME} (set_priority), though a quorum is connected",),
     ),
     "a view gets twice as long as the one before it": Rule(
-        checker=Progress,
         good=(CHANGE, gives_up("s1", 2_000_000), CHANGE, gives_up("s1", 4_000_000)),
         bad=(CHANGE, gives_up("s1", 4_000_000)),
         said=("it gives the next view 4 s, though 1 failed since the last decision",),
     ),
 }
 
-TABLES = (DECIDED, CERTIFIED, TALLIED, CONVICTED, ALONE, PROMPT)
-RULES = {f"{rule.checker.name}: {name}": rule for table in TABLES for name, rule in table.items()}
 
-
-@pytest.mark.parametrize("rule", RULES)
-def test_a_trace_that_keeps_the_rule_is_let_be(rule: str) -> None:
-    assert GovernedHarness(RULES[rule].checker).play(*RULES[rule].good) == []
-
-
-@pytest.mark.parametrize("rule", RULES)
-def test_a_trace_that_breaks_it_is_found(rule: str) -> None:
-    assert tuple(GovernedHarness(RULES[rule].checker).play(*RULES[rule].bad)) == RULES[rule].said
+@each_rule(
+    {
+        Decided: DECIDED,
+        Certified: CERTIFIED,
+        Tallied: TALLIED,
+        Convicted: CONVICTED,
+        MinorityRefuses: ALONE,
+        Progress: PROMPT,
+    }
+)
+def test_only_a_trace_that_breaks_the_rule_is_reported(checker: type[Checker], rule: Rule) -> None:
+    rule.check(checker, GovernedHarness)

@@ -9,8 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
 
-import pytest
-
+from chaos.checkers import Checker
 from chaos.checkers.durable_reads import DurableReads
 from mesh.protocol.effects import RecordKind, Subscribe
 from mesh.storage.store import Doubt
@@ -25,6 +24,7 @@ from tests.support.hand_made import (
     Rule,
     Steps,
     batch_of,
+    each_rule,
     served,
 )
 
@@ -69,55 +69,46 @@ def cut_away(name: str) -> tuple[str, ...]:
 
 RULES = {
     "the journal that a process begins with is on the platter": Rule(
-        checker=DurableReads,
         good=(Writes("journal-2.log", True), STARTS),
         bad=(Writes("journal-2.log", False), STARTS),
         said=cut_away("journal-2.log"),
     ),
     "snapshots are, and caches need not be": Rule(
-        checker=DurableReads,
         good=(Writes("book.cache", False), Writes("in-use", False), STARTS),
         bad=(Writes("chain.snap", False), STARTS),
         said=cut_away("chain.snap"),
     ),
     "a doubt is settled in the step that signs, or before": Rule(
-        checker=DurableReads,
         good=(doubts(), STARTS, *signs(FOURTH, doubts(Doubt.NONE))),
         bad=(doubts(), STARTS, *signs(FOURTH)),
         said=may_be(4),
     ),
     "who ended in order knows what was signed": Rule(
-        checker=DurableReads,
         good=(Steps("s1", {"store": SimpleNamespace(doubt=Doubt.DAMAGE)}), STARTS, *signs(FOURTH)),
         bad=(doubts(Doubt.DAMAGE), STARTS, *signs(FOURTH)),
         said=may_be(4),
     ),
     "what was signed before may be fetched again": Rule(
-        checker=DurableReads,
         good=(*signs(FOURTH), Restarts("s1"), doubts(), STARTS, *signs(THIRD), *signs(FOURTH)),
         bad=(*signs(FOURTH), Restarts("s1"), doubts(), STARTS, *signs(THIRD), *signs(FIFTH)),
         said=may_be(5),
     ),
     "that very one, not another of its number": Rule(
-        checker=DurableReads,
         good=(*signs(THIRD), *signs(FOURTH), Restarts("s1"), doubts(), STARTS, *signs(THIRD), *signs(FOURTH)),
         bad=(*signs(THIRD), *signs(FOURTH), Restarts("s1"), doubts(), STARTS, *signs(batch_of("s1", 3, hlc=99))),
         said=may_be(3),
     ),
     "and what lay on the disk": Rule(
-        checker=DurableReads,
         good=(Steps("s1", {"beyond": 4}), doubts(), STARTS, *signs(FOURTH)),
         bad=(Steps("s1", {"beyond": 3}), doubts(), STARTS, *signs(FOURTH)),
         said=may_be(4),
     ),
     "be it in the log itself": Rule(
-        checker=DurableReads,
         good=(Holds("s1", served(FOURTH)), doubts(), STARTS, *signs(FOURTH)),
         bad=(Holds("s1", served(THIRD)), doubts(), STARTS, *signs(FOURTH)),
         said=may_be(4),
     ),
     "others' batches are not one's own, nor are blocks batches": Rule(
-        checker=DurableReads,
         good=(
             doubts(),
             STARTS,
@@ -129,7 +120,6 @@ RULES = {
         said=may_be(5),
     ),
     "a process that died in the step has said nothing": Rule(
-        checker=DurableReads,
         good=(
             doubts(),
             STARTS,
@@ -143,7 +133,6 @@ RULES = {
         said=may_be(5),
     ),
     "of who lies or was robbed nothing is expected": Rule(
-        checker=DurableReads,
         good=(Is("s1", robbed=True), doubts(), STARTS, *signs(FOURTH)),
         bad=(Is("s1", rotten=True), doubts(), STARTS, *signs(FOURTH)),
         said=may_be(4),
@@ -151,11 +140,6 @@ RULES = {
 }
 
 
-@pytest.mark.parametrize("rule", RULES)
-def test_a_trace_that_keeps_the_rule_is_left_alone(rule: str) -> None:
-    assert CheckerHarness(RULES[rule].checker).play(*RULES[rule].good) == []
-
-
-@pytest.mark.parametrize("rule", RULES)
-def test_a_trace_that_breaks_the_rule_is_found(rule: str) -> None:
-    assert tuple(CheckerHarness(RULES[rule].checker).play(*RULES[rule].bad)) == RULES[rule].said
+@each_rule({DurableReads: RULES})
+def test_only_a_trace_that_breaks_the_rule_is_reported(checker: type[Checker], rule: Rule) -> None:
+    rule.check(checker, CheckerHarness)

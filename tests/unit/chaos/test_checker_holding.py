@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-import pytest
-
+from chaos.checkers import Checker
 from chaos.checkers.durable_acks import DurableAcks
 from crdt.batch import parse
 from mesh.protocol.effects import Effect, RecordKind, SaveFile, Send, Subscribe
@@ -20,6 +19,7 @@ from tests.support.hand_made import (
     Restarts,
     Rule,
     batch_of,
+    each_rule,
     served,
 )
 from wire import cbor
@@ -81,7 +81,6 @@ WORDS: dict[str, Callable[[bytes], Happening]] = {"HELD": held, "HELLO": lambda 
 RULES = {
     **{
         f"what {word} says is written first": Rule(
-            checker=DurableAcks,
             good=(STARTS, Persists("s1", THIRD), Persists("s1", FOURTH), says(FOURTH), says(THIRD)),
             bad=(STARTS, Persists("s1", THIRD), says(FOURTH), Persists("s1", FOURTH)),
             said=too_much(4, 3),
@@ -89,43 +88,36 @@ RULES = {
         for word, says in WORDS.items()
     },
     "or was found at the start": Rule(
-        checker=DurableAcks,
         good=(Holds("s1", served(FOURTH)), STARTS, held(FOURTH)),
         bad=(STARTS, Holds("s1", served(FOURTH)), held(FOURTH)),
         said=too_much(4, 0),
     ),
     "or came as a snapshot": Rule(
-        checker=DurableAcks,
         good=(STARTS, saved(FOURTH), saved(THIRD), held(FOURTH)),
         bad=(STARTS, saved(FOURTH, "chain"), saved(None), held(FOURTH)),
         said=too_much(4, 0),
     ),
     "it is that very batch": Rule(
-        checker=DurableAcks,
         good=(STARTS, Persists("s1", FOURTH), held(FOURTH)),
         bad=(STARTS, Persists("s1", OTHER_FOURTH), held(FOURTH)),
         said=("it says that it holds another batch 4 of s2 than it wrote",),
     ),
     "a start holds what it found, not what was there before": Rule(
-        checker=DurableAcks,
         good=(STARTS, Persists("s1", FOURTH), Restarts("s1"), Holds("s1", served(FOURTH)), STARTS, held(FOURTH)),
         bad=(STARTS, Persists("s1", FOURTH), Restarts("s1"), STARTS, held(FOURTH)),
         said=too_much(4, 0),
     ),
     "what one holds the other need not, and each log is another": Rule(
-        checker=DurableAcks,
         good=(STARTS, Persists("s1", FIFTH), Persists("s1", batch_of("s3", 3)), held(FIFTH, batch_of("s3", 3))),
         bad=(STARTS, Persists("s3", FIFTH), Persists("s1", batch_of("s3", 9)), held(FIFTH)),
         said=too_much(5, 0),
     ),
     "records of other kinds are no batches, and other messages no such words": Rule(
-        checker=DurableAcks,
         good=(STARTS, Persists("s1", b"no batch", RecordKind.BLOCK), sent(MessageType.BATCH, FOURTH), hello(None)),
         bad=(STARTS, Persists("s1", b"no batch", RecordKind.FORK), held(FOURTH)),
         said=too_much(4, 0),
     ),
     "nothing is held of a log that is cut before its first batch": Rule(
-        checker=DurableAcks,
         good=(STARTS, hello(HeldRow(swarm=HOMES["s2"].swarm, term=1, seq=0, head=ZERO_DIGEST))),
         bad=(STARTS, hello(HeldRow(swarm=HOMES["s2"].swarm, term=1, seq=1, head=ZERO_DIGEST))),
         said=too_much(1, 0),
@@ -133,11 +125,6 @@ RULES = {
 }
 
 
-@pytest.mark.parametrize("rule", RULES)
-def test_a_word_that_holds_is_left_alone(rule: str) -> None:
-    assert CheckerHarness(RULES[rule].checker).play(*RULES[rule].good) == []
-
-
-@pytest.mark.parametrize("rule", RULES)
-def test_a_word_that_a_power_cut_would_break_is_found(rule: str) -> None:
-    assert tuple(CheckerHarness(RULES[rule].checker).play(*RULES[rule].bad)) == RULES[rule].said
+@each_rule({DurableAcks: RULES})
+def test_only_a_trace_that_breaks_the_rule_is_reported(checker: type[Checker], rule: Rule) -> None:
+    rule.check(checker, CheckerHarness)

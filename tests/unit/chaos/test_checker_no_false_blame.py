@@ -6,12 +6,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from types import SimpleNamespace
 
-import pytest
-
+from chaos.checkers import Checker
 from chaos.checkers.no_false_blame import NoFalseBlame
 from chaos.links import Conditions, Connection
 from mesh.protocol.effects import Disconnect, Effect, Penalize, Publish
-from tests.support.hand_made import HOMES, CheckerHarness, Is, Releases, Rule
+from tests.support.hand_made import HOMES, CheckerHarness, Is, Releases, Rule, each_rule
 from wire.errors import Offence
 from wire.ids import PeerId
 from wire.time import SECOND
@@ -51,38 +50,32 @@ class Linked:
 
 RULES = {
     "nobody charges the honest": Rule(
-        checker=NoFalseBlame,
         good=(Is("s2", byzantine=True), Releases("s1", charged("s2")), Releases("s1", GOSSIP)),
         bad=(Releases("s1", charged("s2")),),
         said=("it charges s2, which is honest, with signature: for no reason",),
     ),
     "a liar may say what it likes": Rule(
-        checker=NoFalseBlame,
         good=(Is("s1", byzantine=True), Releases("s1", charged("s2"))),
         bad=(Is("s1", byzantine=True), Releases("s3", charged("s2"))),
         said=("it charges s2, which is honest, with signature: for no reason",),
     ),
     "who forgot what it signed contradicts itself": Rule(
-        checker=NoFalseBlame,
         good=(Is("s2", robbed=True), Releases("s1", charged("s2", Offence.FORK))),
         bad=(Is("s2", rotten=True), Releases("s1", charged("s2", Offence.FORK))),
         said=("it charges s2, which is honest, with fork: for no reason",),
     ),
     "clocks may differ": Rule(
-        checker=NoFalseBlame,
         good=(Releases("s1", charged("s2", Offence.FUTURE_CLOCK)),),
         bad=(Releases("s1", charged("s2", Offence.REPLAY)),),
         said=("it charges s2, which is honest, with replay: for no reason",),
     ),
     "nobody closes a link to the honest": Rule(
-        checker=NoFalseBlame,
         good=(Is("s2", byzantine=True), Releases("s1", closed("s2")), Releases("s1", closed("somebody"))),
         bad=(Releases("s1", closed("s2")), Is("s1", byzantine=True), Releases("s1", closed("s3"))),
         said=("it closes its link to s2, which is honest: not-a-member",),
     ),
     **{
         f"but for what is nobody's fault: {reason}": Rule(
-            checker=NoFalseBlame,
             good=(Releases("s1", closed("s2", reason)),),
             bad=(Releases("s1", closed("s2", f"banned: {reason}")),),
             said=(f"it closes its link to s2, which is honest: banned: {reason}",),
@@ -91,7 +84,6 @@ RULES = {
     },
     **{
         f"unless nothing kept the answer away while the node waited: {reason}": Rule(
-            checker=NoFalseBlame,
             good=(Linked(disturbed=3 * SECOND, hello=hello), Releases("s1", closed("s2", reason))),
             bad=(Linked(disturbed=SECOND, hello=hello), Releases("s1", closed("s2", reason))),
             said=(f"it closes its link to s2, which is honest: {reason}",),
@@ -99,13 +91,11 @@ RULES = {
         for reason, hello in (("no answer to 6 probes", True), ("no HELLO in time", False))
     },
     "or after it forgot who is a member": Rule(
-        checker=NoFalseBlame,
         good=(Is("s1", rotten=True), Releases("s1", closed("s2"))),
         bad=(Is("s2", rotten=True), Releases("s1", closed("s2"))),
         said=("it closes its link to s2, which is honest: not-a-member",),
     ),
     "strangers have no honour": Rule(
-        checker=NoFalseBlame,
         good=(Releases("s1", Penalize(peer="somebody", offence=Offence.DECODE, detail="garbage")),),
         bad=(Releases("s1", charged("s3", Offence.DECODE)),),
         said=("it charges s3, which is honest, with decode: for no reason",),
@@ -113,11 +103,6 @@ RULES = {
 }
 
 
-@pytest.mark.parametrize("rule", RULES)
-def test_an_honest_host_is_not_blamed(rule: str) -> None:
-    assert CheckerHarness(RULES[rule].checker).play(*RULES[rule].good) == []
-
-
-@pytest.mark.parametrize("rule", RULES)
-def test_convicting_an_honest_host_is_detected(rule: str) -> None:
-    assert tuple(CheckerHarness(RULES[rule].checker).play(*RULES[rule].bad)) == RULES[rule].said
+@each_rule({NoFalseBlame: RULES})
+def test_only_a_trace_that_breaks_the_rule_is_reported(checker: type[Checker], rule: Rule) -> None:
+    rule.check(checker, CheckerHarness)

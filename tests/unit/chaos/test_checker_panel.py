@@ -96,9 +96,13 @@ CALLS: dict[str, tuple[Callable[[Panelled], None], str, tuple[Any, ...]]] = {
 }
 
 
+@pytest.fixture
+def panelled() -> Panelled:
+    return Panelled()
+
+
 @pytest.mark.parametrize("what", CALLS)
-def test_a_checker_is_asked_and_its_first_word_ends_the_run(what: str) -> None:
-    panelled = Panelled()
+def test_a_checker_is_asked_and_its_first_word_ends_the_run(panelled: Panelled, what: str) -> None:
     call, host, about = CALLS[what]
     panelled.listening.says[what] = "it is broken"
     with pytest.raises(Broken) as broken:
@@ -110,8 +114,7 @@ def test_a_checker_is_asked_and_its_first_word_ends_the_run(what: str) -> None:
 
 
 @pytest.mark.parametrize("what", CALLS)
-def test_nothing_happens_while_nobody_speaks(what: str) -> None:
-    panelled = Panelled()
+def test_nothing_happens_while_nobody_speaks(panelled: Panelled, what: str) -> None:
     call, _, about = CALLS[what]
     panelled.harness.actors["s1"].root = sha256(b"news")
     call(panelled)
@@ -119,14 +122,12 @@ def test_nothing_happens_while_nobody_speaks(what: str) -> None:
     assert [record for record in panelled.world.trace.records if record.kind is Kind.VIOLATION] == []
 
 
-def test_an_invariant_of_a_node_s_own_is_one_of_ours() -> None:
-    panelled = Panelled()
+def test_an_invariant_of_a_node_s_own_is_one_of_ours(panelled: Panelled) -> None:
     with pytest.raises(Broken, match=r"own-invariants: a book is torn \(at 1\.500000 s, s1\)"):
         panelled.panel.fallen(panelled.world, panelled.process, "a book is torn")
 
 
-def test_a_change_is_told_by_the_rows_that_changed() -> None:
-    panelled = Panelled()
+def test_a_change_is_told_by_the_rows_that_changed(panelled: Panelled) -> None:
     second, third, later = row("s2", 4), row("s3", 7), row("s3", 8, "next")
     panelled.holds(second, third)
     panelled.holds(second, third)
@@ -135,8 +136,7 @@ def test_a_change_is_told_by_the_rows_that_changed() -> None:
     assert panelled.changes() == [[second, third], [later], []]
 
 
-def test_every_process_has_changes_of_its_own() -> None:
-    panelled = Panelled()
+def test_every_process_has_changes_of_its_own(panelled: Panelled) -> None:
     panelled.holds(row("s2", 4))
     panelled.harness.boot(panelled.world.hosts["s1"])
     panelled.process = panelled.harness.process("s1")

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from chaos.checkers.base import Checker
 from chaos.checkers.bounds import CAPS, Bounds
 from chaos.checkers.convergence import Convergence
@@ -36,6 +34,7 @@ from tests.support.hand_made import (
     Rule,
     Steps,
     batch_of,
+    each_rule,
     row,
     served,
 )
@@ -68,25 +67,21 @@ SAYINGS = {
 }
 DURABLE_FIRST = {
     "a batch is durable before it is sent": Rule(
-        checker=DurableFirst,
         good=(Persists("s1", FOURTH), Releases("s1", sent(MessageType.BATCH, FOURTH))),
         bad=(Releases("s1", sent(MessageType.BATCH, FOURTH)), Persists("s1", FOURTH)),
         said=("batch 4 leaves before it is durable",),
     ),
     "or lay on the disk, be it behind a gap": Rule(
-        checker=DurableFirst,
         good=(Steps("s1", {"beyond": 4}), Releases("s1", sent(MessageType.BATCH, FOURTH))),
         bad=(Steps("s1", {"beyond": 3}), Releases("s1", sent(MessageType.BATCH, FOURTH))),
         said=("batch 4 leaves before it is durable",),
     ),
     "and before it is published": Rule(
-        checker=DurableFirst,
         good=(Persists("s1", FOURTH), Persists("s1", FIFTH), Releases("s1", published(FOURTH))),
         bad=(Persists("s1", FOURTH), Releases("s1", published(FIFTH)), Persists("s1", FIFTH)),
         said=("batch 5 leaves before it is durable",),
     ),
     "durable is what is on one's own disk": Rule(
-        checker=DurableFirst,
         good=(Persists("s1", FOURTH), Releases("s1", published(FOURTH))),
         bad=(
             Persists("s2", FOURTH),
@@ -97,20 +92,17 @@ DURABLE_FIRST = {
         said=("batch 4 leaves before it is durable",),
     ),
     "what was durable still is after a restart": Rule(
-        checker=DurableFirst,
         good=(Persists("s1", FOURTH), Restarts("s1"), Releases("s1", published(FOURTH))),
         bad=(Persists("s1", FOURTH), Restarts("s1"), Releases("s1", published(FIFTH))),
         said=("batch 5 leaves before it is durable",),
     ),
     "what a process found on its disk is durable": Rule(
-        checker=DurableFirst,
         good=(Holds("s1", served(FOURTH)), Releases("s1", published(FOURTH))),
         bad=(Releases("s1", published(THIRD)), Holds("s1", served(FOURTH)), Releases("s1", published(FOURTH))),
         said=("batch 3 leaves before it is durable", "batch 4 leaves before it is durable"),
     ),
     **{
         f"{kind.name} says nothing too early": Rule(
-            checker=DurableFirst,
             good=(Persists("s1", FOURTH), Releases("s1", sent(kind, payload))),
             bad=(Persists("s1", THIRD), Releases("s1", sent(kind, payload))),
             said=("batch 4 leaves before it is durable",),
@@ -118,7 +110,6 @@ DURABLE_FIRST = {
         for kind, payload in SAYINGS.items()
     },
     "what others wrote may be passed on": Rule(
-        checker=DurableFirst,
         good=(
             Releases("s1", published(batch_of("s2", 4))),
             Releases("s1", sent(MessageType.PING, b"")),
@@ -147,19 +138,16 @@ EVERYONE = Ends("s1", "s2", "s3")
 MISSES = tuple(f"{host} does not read what was acknowledged: s1's 'plan'" for host in ("s1", "s2", "s3"))
 ACKNOWLEDGED = {
     "a write that was acknowledged is read by everyone": Rule(
-        checker=Acknowledged,
         good=(Asks("s1", 1, put(b"1")), told(1), *ALL_READ, EVERYONE),
         bad=(Asks("s1", 1, put(b"1")), told(1), *ALL_READ[:2], EVERYONE),
         said=MISSES[2:],
     ),
     "with the value that was written": Rule(
-        checker=Acknowledged,
         good=(Asks("s1", 1, put(b"0")), told(1), Asks("s1", 2, put(b"1")), told(2), *ALL_READ, EVERYONE),
         bad=(Asks("s1", 1, put(b"1")), told(1), Asks("s1", 2, put(b"0")), told(2), *ALL_READ, EVERYONE),
         said=MISSES,
     ),
     "what was removed is gone": Rule(
-        checker=Acknowledged,
         good=(Asks("s1", 1, put(b"1")), told(1), Asks("s1", 2, MemoryRemove(key="plan")), told(2), EVERYONE),
         bad=(
             Asks("s1", 1, put(b"1")),
@@ -172,31 +160,26 @@ ACKNOWLEDGED = {
         said=MISSES[:1],
     ),
     "what was refused need not be there": Rule(
-        checker=Acknowledged,
         good=(Asks("s1", 1, put(b"1")), told(1, REFUSED), EVERYONE),
         bad=(Asks("s1", 1, put(b"1")), told(1), Asks("s1", 2, put(b"2")), told(2, REFUSED), EVERYONE),
         said=MISSES,
     ),
     "a write without an answer may be read or not": Rule(
-        checker=Acknowledged,
         good=(Asks("s1", 1, put(b"1")), told(1), Asks("s1", 2, put(b"2")), Restarts("s1"), EVERYONE),
         bad=(Asks("s1", 1, put(b"2")), Asks("s1", 2, put(b"1")), told(2), EVERYONE),
         said=MISSES,
     ),
     "an answer to another process is another's": Rule(
-        checker=Acknowledged,
         good=(Asks("s1", 1, put(b"1")), Restarts("s1"), told(1), EVERYONE),
         bad=(Restarts("s1"), Asks("s1", 1, put(b"1")), told(1), EVERYONE),
         said=MISSES,
     ),
     "to read is to promise nothing": Rule(
-        checker=Acknowledged,
         good=(Asks("s1", 1, MemoryGet(key="plan")), told(1), Releases("s1", published(FOURTH)), EVERYONE),
         bad=(Asks("s1", 1, MemoryGet(key="plan")), told(1), Asks("s1", 2, put(b"1")), told(2), EVERYONE),
         said=MISSES,
     ),
     "nothing is owed by who lied, lost its disk, or was not healed": Rule(
-        checker=Acknowledged,
         good=(
             Asks("s1", 1, put(b"1")),
             told(1),
@@ -235,7 +218,6 @@ def filled(book: str, count: int) -> Happening:
 
 BOUNDS = {
     f"{book} are counted": Rule(
-        checker=Bounds,
         good=(filled(book, cap),),
         bad=(filled(book, cap + 1),),
         said=(f"{cap + 1} {book}, at most {cap}",),
@@ -256,13 +238,11 @@ def differ(*groups: tuple[str, bytes, bytes]) -> str:
 EMPTY = (bytes(32), sha256(b"genesis"))
 CONVERGENCE = {
     "the core comes to hold one state": Rule(
-        checker=Convergence,
         good=(EVERYONE,),
         bad=(Steps("s2", {"root": MORE}), EVERYONE),
         said=(differ(("s1 s3", *EMPTY), ("s2", MORE, EMPTY[1])),),
     ),
     "and one chain": Rule(
-        checker=Convergence,
         good=(
             Steps("s1", chain={"head_hash": GROWN}),
             Steps("s2", chain={"head_hash": GROWN}),
@@ -273,25 +253,21 @@ CONVERGENCE = {
         said=(differ(("s1 s2", EMPTY[0], GROWN), ("s3", *EMPTY)),),
     ),
     "all of it runs": Rule(
-        checker=Convergence,
         good=(Falls("s3"), Ends("s1", "s2")),
         bad=(Falls("s3"), EVERYONE),
         said=("s3 is down although it has no fault",),
     ),
     "all of it is operational": Rule(
-        checker=Convergence,
         good=(Steps("s3", {"lifecycle": Lifecycle.SYNCING}), Ends("s1", "s2")),
         bad=(Steps("s3", {"lifecycle": Lifecycle.SYNCING}), EVERYONE),
         said=("s3 is SYNCING: it waits; it may sign",),
     ),
     "all of it is linked": Rule(
-        checker=Convergence,
         good=(Steps("s3", {"missed": ("s2",)}), Ends("s1", "s3")),
         bad=(Steps("s3", {"missed": ("s2",)}), EVERYONE),
         said=("s3 has no link to s2",),
     ),
     "but for who has to fear that it forgot what it signed": Rule(
-        checker=Convergence,
         good=(
             Steps("s2", {"lifecycle": Lifecycle.SYNCING}),
             Steps("s3", {"lifecycle": Lifecycle.SYNCING}),
@@ -307,28 +283,16 @@ CONVERGENCE = {
         said=("s2 is SYNCING: it waits; it asks what it wrote",),
     ),
     "nothing is expected of who is known to have forked": Rule(
-        checker=Convergence,
         good=(Holds("s1", row("s3", 4, flag=Flag.FORKED)), Steps("s3", {"root": MORE}), EVERYONE),
         bad=(Holds("s1", row("s3", 4)), Steps("s3", {"root": MORE}), EVERYONE),
         said=(differ(("s1 s2", *EMPTY), ("s3", MORE, EMPTY[1])),),
     ),
 }
 
-RULES = {
-    f"{rule.checker.name}: {name}": rule
-    for rules in (DURABLE_FIRST, ACKNOWLEDGED, BOUNDS, CONVERGENCE)
-    for name, rule in rules.items()
-}
 
-
-@pytest.mark.parametrize("name", RULES)
-def test_a_checker_is_silent_while_the_rule_is_kept(name: str) -> None:
-    assert CheckerHarness(RULES[name].checker).play(*RULES[name].good) == []
-
-
-@pytest.mark.parametrize("name", RULES)
-def test_a_checker_speaks_when_the_rule_is_broken(name: str) -> None:
-    assert tuple(CheckerHarness(RULES[name].checker).play(*RULES[name].bad)) == RULES[name].said
+@each_rule({DurableFirst: DURABLE_FIRST, Acknowledged: ACKNOWLEDGED, Bounds: BOUNDS, Convergence: CONVERGENCE})
+def test_only_a_trace_that_breaks_the_rule_is_reported(checker: type[Checker], rule: Rule) -> None:
+    rule.check(checker, CheckerHarness)
 
 
 def test_every_book_with_a_cap_is_filled() -> None:

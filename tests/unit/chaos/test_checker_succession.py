@@ -57,8 +57,12 @@ class Palace(CheckerHarness):
         return self.play(Steps("s1", {}))
 
 
-def test_a_queen_is_followed_in_time() -> None:
-    palace = Palace()
+@pytest.fixture
+def palace() -> Palace:
+    return Palace()
+
+
+def test_a_queen_is_followed_in_time(palace: Palace) -> None:
     assert palace.after(0) == palace.after(LAN.fenced / SECOND) == []
     palace.stands(MemberState.TAKING_OVER, "s2b")
     assert palace.after((LAN.active - LAN.fenced) / SECOND) == []
@@ -66,14 +70,12 @@ def test_a_queen_is_followed_in_time() -> None:
     assert palace.after(100) == []
 
 
-def test_nobody_takes_over() -> None:
-    palace = Palace()
+def test_nobody_takes_over(palace: Palace) -> None:
     palace.after(0)
     assert palace.after(13) == [NOBODY]
 
 
-def test_her_successor_is_stuck() -> None:
-    palace = Palace()
+def test_her_successor_is_stuck(palace: Palace) -> None:
     palace.after(0)
     palace.stands(MemberState.TAKING_OVER, "s2b")
     assert palace.after(20) == []
@@ -81,23 +83,20 @@ def test_her_successor_is_stuck() -> None:
 
 
 @pytest.mark.parametrize("state", [MemberState.SUSPENDED, MemberState.TAKING_OVER])
-def test_a_queen_that_was_suspended_or_took_over_is_followed_as_well(state: MemberState) -> None:
-    palace = Palace()
+def test_a_queen_that_was_suspended_or_took_over_is_followed_as_well(palace: Palace, state: MemberState) -> None:
     palace.stands(state)
     palace.after(0)
     assert palace.after(13) == [NOBODY]
 
 
 @pytest.mark.parametrize("state", [MemberState.QUARANTINED, MemberState.EXPELLED, MemberState.LEFT])
-def test_nobody_follows_who_has_no_vote_any_more(state: MemberState) -> None:
-    palace = Palace()
+def test_nobody_follows_who_has_no_vote_any_more(palace: Palace, state: MemberState) -> None:
     palace.stands(state)
     palace.after(0)
     assert palace.after(100) == []
 
 
-def test_a_queen_is_not_gone_as_long_as_a_twin_answers_for_her() -> None:
-    palace = Palace()
+def test_a_queen_is_not_gone_as_long_as_a_twin_answers_for_her(palace: Palace) -> None:
     twin = palace.world.settle_in(palace.queen.home, "s2'")
     twin.process = palace.world.hosts["s1"].process
     palace.after(0)
@@ -107,8 +106,7 @@ def test_a_queen_is_not_gone_as_long_as_a_twin_answers_for_her() -> None:
     assert palace.after(13) == [NOBODY]
 
 
-def test_time_runs_from_when_they_are_connected() -> None:
-    palace = Palace()
+def test_time_runs_from_when_they_are_connected(palace: Palace) -> None:
     palace.after(0)
     palace.cut = True
     assert palace.after(100) == []
@@ -117,8 +115,7 @@ def test_time_runs_from_when_they_are_connected() -> None:
     assert palace.after(1) == [NOBODY]
 
 
-def test_and_in_service_and_in_one_time() -> None:
-    palace = Palace()
+def test_and_in_service_and_in_one_time(palace: Palace) -> None:
     palace.actors["s3"].lifecycle = Lifecycle.SYNCING
     palace.after(0)
     assert palace.after(100) == []
@@ -136,22 +133,19 @@ def test_and_in_service_and_in_one_time() -> None:
     [Is("s3", robbed=True), Is("s3", rotten=True), Is("s2b", byzantine=True), Is("s2b", rotten=True)],
     ids=["no quorum", "no sound quorum", "no honest backup", "no sound backup"],
 )
-def test_where_it_cannot_be_nobody_waits(plight: Is) -> None:
-    palace = Palace()
+def test_where_it_cannot_be_nobody_waits(palace: Palace, plight: Is) -> None:
     palace.play(plight)
     assert awaited(palace.world, palace.world.core) == []
 
 
-def test_a_queen_that_is_healed_or_merely_silent_is_not_awaited() -> None:
-    palace = Palace()
+def test_a_queen_that_is_healed_or_merely_silent_is_not_awaited(palace: Palace) -> None:
     assert [one.name for one in awaited(palace.world, palace.world.core)] == ["s2"]
     assert awaited(palace.world, [*palace.world.core, palace.queen]) == []
     palace.boot(palace.queen)
     assert awaited(palace.world, palace.world.core) == []
 
 
-def test_views_that_failed_before_may_take_longer() -> None:
-    palace = Palace()
+def test_views_that_failed_before_may_take_longer(palace: Palace) -> None:
     change = mind("s1").view_change(1, palace.chain.height, palace.chain.head_hash)
     palace.play(Keeps("s1", change), Keeps("s1", change))
     palace.after(0)

@@ -129,9 +129,8 @@ def test_a_kind_names_hosts_that_exist_in_a_federation_of_any_size(kind: str) ->
         for seed in range(20):
             actions: list[AnyAction] = KINDS[kind](Rng(seed), hosts, 1_000)
             assert actions
-            assert {host.rstrip("'") for action in actions for host in hosts_of(action)} <= set(
-                hosts
-            )  # a twin counts as its original host
+            named = {host.rstrip("'") for action in actions for host in hosts_of(action)}  # twins count as originals
+            assert named <= set(hosts)
             assert min(action.at_ms for action in actions) >= 1_000
 
 
@@ -403,6 +402,7 @@ GARBAGE: dict[str, tuple[str, str]] = {
     "an action without a time": (ONE % '{"do": "start", "host": "s1"}', "at_ms"),
     "an action with a field too many": (ONE % '{"do": "start", "at_ms": 1, "host": "s1", "other": "s2"}', "other"),
     "a host that is none": (ONE % '{"do": "start", "at_ms": 1, "host": "s4"}', "no host is called 's4'"),
+    "a time before the start": (ONE % '{"do": "start", "at_ms": -1, "host": "s1"}', "at_ms"),
     "a rate above one": (ONE % '{"do": "lie", "at_ms": 1, "host": "s1", "rate": 2, "for_ms": 1}', "rate"),
     "an action that nobody can decide": (
         ONE % '{"do": "propose", "at_ms": 1, "host": "s1", "action": "dance"}',

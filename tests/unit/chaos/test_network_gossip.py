@@ -46,8 +46,12 @@ def soon(world: World) -> None:
     world.run(world.now + HEARTBEAT // 20)
 
 
-def test_a_message_reaches_who_is_not_linked_by_a_relay() -> None:
-    world = chain()
+@pytest.fixture
+def world() -> World:
+    return chain()
+
+
+def test_a_message_reaches_who_is_not_linked_by_a_relay(world: World) -> None:
     publish(world, "s1", b"news")
     soon(world)
     assert [gossip_of(world, name) for name in CHAIN] == [[], [b"news"], [b"news"]]
@@ -62,16 +66,14 @@ def test_everyone_hears_it_once_however_many_pass_it_on() -> None:
     assert [gossip_of(world, name) for name in world.hosts] == [[], *[[b"news"]] * 4]
 
 
-def test_a_relay_that_finds_it_not_authentic_stops_it() -> None:
-    world = chain()
+def test_a_relay_that_finds_it_not_authentic_stops_it(world: World) -> None:
     recorder(world, "s2").refuses = (b"news",)
     publish(world, "s1", b"news")
     world.run(world.now + 10 * SECOND)
     assert [gossip_of(world, name) for name in CHAIN] == [[], [], []]
 
 
-def test_a_relay_blames_who_handed_it_garbage() -> None:
-    world = chain()
+def test_a_relay_blames_who_handed_it_garbage(world: World) -> None:
     recorder(world, "s3").hates = (b"garbage",)
     publish(world, "s1", b"garbage")
     soon(world)
@@ -80,8 +82,7 @@ def test_a_relay_blames_who_handed_it_garbage() -> None:
     assert "garbage" in offence.detail
 
 
-def test_a_relay_that_is_cut_off_is_missed_and_tells_it_later() -> None:
-    world = chain()
+def test_a_relay_that_is_cut_off_is_missed_and_tells_it_later(world: World) -> None:
     perform(world, Cut(at_ms=0, sources=("s2",), targets=("s3",), for_ms=1_500))
     publish(world, "s1", b"news")
     soon(world)
@@ -91,8 +92,7 @@ def test_a_relay_that_is_cut_off_is_missed_and_tells_it_later() -> None:
     assert gossip_of(world, "s3") == []  # it is in the mesh, which gets each message only once
 
 
-def test_gossip_waits_where_a_way_is_clogged_and_is_not_lost() -> None:
-    world = chain()
+def test_gossip_waits_where_a_way_is_clogged_and_is_not_lost(world: World) -> None:
     perform(world, Clog(at_ms=0, sources=("s2",), targets=("s3",), for_ms=WINDOW * HEARTBEAT // 1_000 + 2_000))
     publish(world, "s1", b"one")
     publish(world, "s1", b"two")
@@ -119,8 +119,7 @@ def test_a_host_that_is_outside_the_mesh_is_told_by_heartbeats() -> None:
 
 
 @pytest.mark.parametrize("dead", ["down", "paused", "not trusted", "left"])
-def test_a_host_that_takes_no_part_relays_nothing(dead: str) -> None:
-    world = chain()
+def test_a_host_that_takes_no_part_relays_nothing(world: World, dead: str) -> None:
     middle = world.hosts["s2"]
     match dead:
         case "down":
@@ -136,8 +135,7 @@ def test_a_host_that_takes_no_part_relays_nothing(dead: str) -> None:
     assert gossip_of(world, "s3") == []
 
 
-def test_a_host_that_does_not_take_part_publishes_nothing() -> None:
-    world = chain()
+def test_a_host_that_does_not_take_part_publishes_nothing(world: World) -> None:
     world.gossip.gone(world.hosts["s1"])
     publish(world, "s1", b"news")
     soon(world)
@@ -153,8 +151,7 @@ def test_a_lossy_way_loses_hops_and_a_corrupt_one_all() -> None:
         assert gossip_of(world, "s2") == []
 
 
-def test_a_duplicate_is_noticed_and_arrives_at_nobody() -> None:
-    world = chain()
+def test_a_duplicate_is_noticed_and_arrives_at_nobody(world: World) -> None:
     world.links.conditions(world.hosts["s1"], world.hosts["s2"]).duplicate = 1.0
     publish(world, "s1", b"news")
     world.run(world.now + SECOND // 2)
@@ -163,8 +160,7 @@ def test_a_duplicate_is_noticed_and_arrives_at_nobody() -> None:
     assert len(arrived) == 1
 
 
-def test_on_a_way_that_reorders_one_overtakes_the_other() -> None:
-    world = chain()
+def test_on_a_way_that_reorders_one_overtakes_the_other(world: World) -> None:
     messages = [b"%d" % number for number in range(20)]
     publish(world, "s1", *messages)
     world.run(world.now + SECOND // 2)

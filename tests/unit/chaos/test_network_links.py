@@ -22,8 +22,9 @@ def way(world: World, source: str = "s1", target: str = "s2") -> Conditions:
     return world.links.conditions(world.hosts[source], world.hosts[target])
 
 
-def pair(seed: int = 1) -> World:
-    world = quiet(3, seed)
+def pair() -> World:
+    """Three hosts, of which s1 and s2 are linked."""
+    world = quiet(3)
     meet(world, "s1", "s2")
     return world
 
@@ -39,8 +40,12 @@ def delays(world: World, count: int = 200) -> list[int]:
     return [came - went for went, came in zip(sent, arrivals(world, "s2"), strict=True)]
 
 
-def test_a_delay_lies_between_its_least_and_its_jitter() -> None:
-    world = pair()
+@pytest.fixture
+def world() -> World:
+    return pair()
+
+
+def test_a_delay_lies_between_its_least_and_its_jitter(world: World) -> None:
     way(world).delay, way(world).jitter = 10_000, 5_000
     found = delays(world)
     assert min(found) >= 10_000
@@ -48,14 +53,12 @@ def test_a_delay_lies_between_its_least_and_its_jitter() -> None:
     assert min(found) < 10_500 < 14_500 < max(found)
 
 
-def test_without_jitter_all_take_the_same_time() -> None:
-    world = pair()
+def test_without_jitter_all_take_the_same_time(world: World) -> None:
     way(world).delay, way(world).jitter = 700, 0
     assert set(delays(world, 10)) == {700}
 
 
-def test_the_way_back_is_another_way() -> None:
-    world = pair()
+def test_the_way_back_is_another_way(world: World) -> None:
     way(world).delay, way(world).jitter = 400_000, 0
     assert way(world, "s2", "s1").delay != 400_000
     say(world, "s1", "s2", b"there")
@@ -64,8 +67,7 @@ def test_the_way_back_is_another_way() -> None:
     assert (heard(world, "s1"), heard(world, "s2")) == ([b"back"], [])
 
 
-def test_bandwidth_lets_one_message_wait_for_the_other() -> None:
-    world = pair()
+def test_bandwidth_lets_one_message_wait_for_the_other(world: World) -> None:
     way(world).delay, way(world).jitter, way(world).bytes_per_s = 0, 0, 1_000
     began = world.now
     say(world, "s1", "s2", bytes(100), bytes(50))
@@ -75,8 +77,7 @@ def test_bandwidth_lets_one_message_wait_for_the_other() -> None:
     assert [at - began for at in arrivals(world, "s2")] == [100_000, 150_000, 2_010_000]
 
 
-def test_a_stream_keeps_its_order_and_lanes_do_not_wait_for_each_other() -> None:
-    world = pair()
+def test_a_stream_keeps_its_order_and_lanes_do_not_wait_for_each_other(world: World) -> None:
     way(world).jitter = 300_000
     say(world, "s1", "s2", *MANY)
     world.run(world.now + SECOND)
@@ -89,8 +90,7 @@ def test_a_stream_keeps_its_order_and_lanes_do_not_wait_for_each_other() -> None
     assert sorted(mixed) == sorted(MANY[:100])
 
 
-def test_a_lossy_lane_loses_about_so_many() -> None:
-    world = pair()
+def test_a_lossy_lane_loses_about_so_many(world: World) -> None:
     way(world).loss = 0.3
     say(world, "s1", "s2", *MANY)
     world.run(world.now + SECOND)
@@ -120,8 +120,7 @@ def test_what_cannot_be_lost_breaks_the_connection(channel: Channel, loss: float
 # cuts
 
 
-def test_what_is_sent_into_a_cut_waits_until_it_heals() -> None:
-    world = pair()
+def test_what_is_sent_into_a_cut_waits_until_it_heals(world: World) -> None:
     perform(world, Cut(at_ms=0, sources=("s1",), targets=("s2",), for_ms=3_000))
     say(world, "s1", "s2", b"one", b"two")
     say(world, "s2", "s1", b"three")
@@ -131,8 +130,7 @@ def test_what_is_sent_into_a_cut_waits_until_it_heals() -> None:
     assert (heard(world, "s1"), heard(world, "s2")) == ([b"three"], [b"one", b"two"])
 
 
-def test_a_cut_of_one_way_leaves_the_other_open() -> None:
-    world = pair()
+def test_a_cut_of_one_way_leaves_the_other_open(world: World) -> None:
     perform(world, Cut(at_ms=0, sources=("s1",), targets=("s2",), for_ms=3_000, both=False))
     say(world, "s1", "s2", b"there")
     say(world, "s2", "s1", b"back")
@@ -150,8 +148,7 @@ def test_groups_are_whole_within_and_a_bridge_reaches_both() -> None:
     assert [heard(world, name) for name in EVERYONE] == [[], [b"s1>s2", b"s3>s2"], [b"s2>s3"]]
 
 
-def test_two_cuts_over_one_way_both_have_to_heal() -> None:
-    world = pair()
+def test_two_cuts_over_one_way_both_have_to_heal(world: World) -> None:
     perform(world, Cut(at_ms=0, sources=("s1",), targets=("s2",), for_ms=1_000))
     perform(world, Cut(at_ms=0, sources=("s1",), targets=("s2", "s3"), for_ms=5_000))
     say(world, "s1", "s2", b"x")
@@ -161,8 +158,7 @@ def test_two_cuts_over_one_way_both_have_to_heal() -> None:
     assert heard(world, "s2") == [b"x"]
 
 
-def test_flapping_lets_through_what_waits_each_time_it_is_open() -> None:
-    world = pair()
+def test_flapping_lets_through_what_waits_each_time_it_is_open(world: World) -> None:
     for number in range(3):
         world.later(
             600_000 * number,
@@ -176,9 +172,8 @@ def test_flapping_lets_through_what_waits_each_time_it_is_open() -> None:
 
 
 @pytest.mark.parametrize("channel", [Channel.MESH, Channel.SYNC], ids=["one that drops", "one that drops nothing"])
-def test_a_lane_into_a_cut_is_full_some_time(channel: Channel) -> None:
+def test_a_lane_into_a_cut_is_full_some_time(world: World, channel: Channel) -> None:
     """When a partition fills a lane's queue, the mesh lane drops new messages. Other lanes close the link."""
-    world = pair()
     perform(world, Cut(at_ms=0, sources=("s1",), targets=("s2",), for_ms=3_000))
     say(world, "s1", "s2", *[b"x"] * (MAX_WAITING + 1), channel=channel)
     world.run(world.now + SECOND)
@@ -188,8 +183,7 @@ def test_a_lane_into_a_cut_is_full_some_time(channel: Channel) -> None:
     assert len(heard(world, "s2")) == (MAX_WAITING if kept else 0)
 
 
-def test_a_clogged_way_holds_everything_and_lets_it_go_at_once_in_order() -> None:
-    world = pair()
+def test_a_clogged_way_holds_everything_and_lets_it_go_at_once_in_order(world: World) -> None:
     perform(world, Clog(at_ms=0, sources=("s1",), targets=("s2",), for_ms=3_000))
     began = world.now
     for number in range(5):
@@ -209,8 +203,7 @@ def test_a_clogged_way_holds_everything_and_lets_it_go_at_once_in_order() -> Non
 @pytest.mark.parametrize(
     ("clog", "cut"), [(1_000, 5_000), (5_000, 1_000)], ids=["the cut is longer", "the clog is longer"]
 )
-def test_what_is_clogged_and_cut_is_open_when_both_are_over(clog: int, cut: int) -> None:
-    world = pair()
+def test_what_is_clogged_and_cut_is_open_when_both_are_over(world: World, clog: int, cut: int) -> None:
     perform(world, Clog(at_ms=0, sources=("s1",), targets=("s2",), for_ms=clog))
     perform(world, Clog(at_ms=0, sources=("s1",), targets=("s2",), for_ms=clog))
     perform(world, Cut(at_ms=0, sources=("s1",), targets=("s2",), for_ms=cut))
@@ -221,8 +214,7 @@ def test_what_is_clogged_and_cut_is_open_when_both_are_over(clog: int, cut: int)
     assert heard(world, "s2") == [b"x"]
 
 
-def test_what_is_healed_for_good_is_clogged_no_more() -> None:
-    world = pair()
+def test_what_is_healed_for_good_is_clogged_no_more(world: World) -> None:
     perform(world, Clog(at_ms=0, sources=("s1",), targets=("s2",), for_ms=90_000))
     say(world, "s1", "s2", b"waits")
     heal(world, [world.hosts["s1"], world.hosts["s2"]])
@@ -235,8 +227,7 @@ def test_what_is_healed_for_good_is_clogged_no_more() -> None:
 # the actions
 
 
-def test_a_bad_way_is_bad_in_both_directions_and_then_good_again() -> None:
-    world = pair()
+def test_a_bad_way_is_bad_in_both_directions_and_then_good_again(world: World) -> None:
     good = way(world, "s2", "s3").delay
     perform(world, Link(at_ms=0, sources=("s1",), targets=("s2",), for_ms=1_000, delay_ms=30, loss=0.5, reorder=0.25))
     for one, other in (("s1", "s2"), ("s2", "s1")):
@@ -247,8 +238,7 @@ def test_a_bad_way_is_bad_in_both_directions_and_then_good_again() -> None:
     assert (way(world).delay, way(world).loss, way(world).reorder) == (good, 0.0, 0.0)
 
 
-def test_what_is_healed_for_good_is_cut_and_worsened_no_more() -> None:
-    world = pair()
+def test_what_is_healed_for_good_is_cut_and_worsened_no_more(world: World) -> None:
     perform(world, Cut(at_ms=0, sources=("s1",), targets=("s2", "s3"), for_ms=90_000))
     perform(world, Link(at_ms=0, sources=("s1",), targets=("s2",), for_ms=90_000, loss=1.0))
     say(world, "s1", "s2", b"waits")
@@ -263,8 +253,7 @@ def test_what_is_healed_for_good_is_cut_and_worsened_no_more() -> None:
     assert way(world).open
 
 
-def test_a_hangup_breaks_the_connection_and_leaves_the_way_open() -> None:
-    world = pair()
+def test_a_hangup_breaks_the_connection_and_leaves_the_way_open(world: World) -> None:
     perform(world, Hangup(at_ms=0, host="s1", other="s2"))
     world.run(world.now + SECOND)
     assert (losses(world, "s1"), losses(world, "s2")) == (["the connection broke"], ["the other side closed"])
@@ -320,8 +309,7 @@ def test_a_process_that_dies_is_missed_unless_the_power_is_cut() -> None:
         assert losses(world, "s2") == missed
 
 
-def test_sending_on_a_half_open_link_reveals_that_it_is_closed() -> None:
-    world = pair()
+def test_sending_on_a_half_open_link_reveals_that_it_is_closed(world: World) -> None:
     world.links.gone(world.hosts["s1"], silently=True)
     awake(world, world.hosts["s1"])
     say(world, "s2", "s1", b"are you there?")
@@ -330,8 +318,7 @@ def test_sending_on_a_half_open_link_reveals_that_it_is_closed() -> None:
     assert heard(world, "s1") == []
 
 
-def test_a_half_open_link_gives_way_to_a_new_connection() -> None:
-    world = pair()
+def test_a_half_open_link_gives_way_to_a_new_connection(world: World) -> None:
     world.links.gone(world.hosts["s1"], silently=True)
     awake(world, world.hosts["s1"])
     assert dialled(world) == ["PeerUp"]
@@ -341,8 +328,7 @@ def test_a_half_open_link_gives_way_to_a_new_connection() -> None:
 # addresses that change, and carriers
 
 
-def test_what_is_sent_to_an_old_address_is_lost_and_nobody_says_so() -> None:
-    world = pair()
+def test_what_is_sent_to_an_old_address_is_lost_and_nobody_says_so(world: World) -> None:
     old = world.hosts["s2"].address
     perform(world, Roam(at_ms=0, host="s2"))
     say(world, "s1", "s2", b"lost")
@@ -356,8 +342,7 @@ def test_what_is_sent_to_an_old_address_is_lost_and_nobody_says_so() -> None:
     assert (world.at_address(old), world.at_address(new)) == (None, world.hosts["s2"])
 
 
-def test_a_dead_link_gives_way_to_a_new_connection() -> None:
-    world = pair()
+def test_a_dead_link_gives_way_to_a_new_connection(world: World) -> None:
     perform(world, Roam(at_ms=0, host="s1"))
     world.run(world.now + 2 * SECOND)
     recorder(world, "s1").told.clear()
