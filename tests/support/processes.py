@@ -67,6 +67,11 @@ class Ran:
     def json(self) -> Any:
         return json.loads(self.out)
 
+    def error(self, code: int) -> str:
+        """Assert that the command ended with this exit code, and return its standard error."""
+        assert self.code == code, self
+        return self.err
+
 
 def zenmesh(
     *arguments: str,

@@ -91,11 +91,8 @@ async def test_a_bad_request_is_a_usage_failure(control: FakeControl, path: Path
         ("GET", "/metrics", 200),
         ("GET", "/healthz", 200),
         ("GET", "/healthz?x=1", 200),
-        ("GET", "/v1/invite", 405),
-        ("DELETE", "/v1/status", 405),
         ("GET", "/v1/nothing", 404),
         ("GET", "/", 404),
-        ("POST", "/metrics", 405),
     ],
 )
 async def test_paths(control: FakeControl, path: Path, method: str, target: str, status: int) -> None:

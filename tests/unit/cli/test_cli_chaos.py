@@ -150,26 +150,12 @@ def test_a_replay_that_breaks_an_invariant_ends_with_the_command_that_does_it_ag
     assert typed(last) == ran
 
 
-@pytest.mark.parametrize(
-    ("change", "said"),
-    [
-        ({"settle_s": -1}, "not be negative"),
-        ({"swarm": 3}, "unknown field `swarm`"),
-        ({"actions": [{"do": "explode", "at_ms": 1}]}, "explode"),
-        ({"actions": [{"do": "start", "at_ms": 1, "host": "s4"}]}, "s4"),
-        ({"actions": [{"do": "start", "at_ms": -1, "host": "s1"}]}, "at_ms"),
-        ({"actions": [{"do": "lie", "at_ms": 1, "host": "s1", "rate": 1.5, "for_ms": 1}]}, "rate"),
-        ({"swarms": 5_000}, "5000"),
-        ({"format": 2}, "format"),
-    ],
-    ids=str,
-)
-def test_a_file_that_is_no_scenario_says_where(hasty: Path, change: dict[str, Any], said: str) -> None:
-    hasty.write_text(json.dumps(HASTY | change))
-    ran = chaos("replay", str(hasty))
-    assert ran.code == FailureKind.USAGE
-    assert ran.err.startswith(f"zenmesh: {hasty}: not a scenario: ")
-    assert said in ran.err
+def test_a_file_that_is_no_scenario_says_where(hasty: Path) -> None:
+    """tests/unit/chaos/test_generator.py has the other mistakes that a file can hold."""
+    hasty.write_text(json.dumps(HASTY | {"swarm": 3}))
+    error = chaos("replay", str(hasty)).error(FailureKind.USAGE)
+    assert error.startswith(f"zenmesh: {hasty}: not a scenario: ")
+    assert "unknown field `swarm`" in error
 
 
 @pytest.mark.parametrize("name", ["run", "replay"])
@@ -213,9 +199,7 @@ def test_minimize_overwrites_nothing(hasty: Path) -> None:
 
 def test_what_holds_cannot_be_minimized(hasty: Path) -> None:
     hasty.write_text(json.dumps(HASTY | {"settle_s": 60}))
-    ran = chaos("minimize", str(hasty))
-    assert ran.code == FailureKind.USAGE
-    assert "does not fail" in ran.err
+    assert "does not fail" in chaos("minimize", str(hasty)).error(FailureKind.USAGE)
     assert list(hasty.parent.iterdir()) == [hasty]
 
 

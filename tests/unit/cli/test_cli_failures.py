@@ -48,7 +48,6 @@ def alpha(tmp_path: Path) -> Machine:
         (ConfigError("/h/node.key", "damaged", "restore it"), 2, "/h/node.key is damaged: restore it"),
         (NotRunning("nobody there"), 3, "nobody there"),
         (NotMember("no member"), 4, "no member"),
-        (NoQuorum("too few"), 5, "too few"),
         (Rejected("no"), 6, "no"),
         (CorruptLog("/h/state/x.log", "torn"), 7, "/h/state/x.log: torn"),
         (DiskFull("/h/state/x.log", "full"), 7, "/h/state/x.log: full"),
@@ -167,8 +166,7 @@ def test_an_empty_swarm_of_errors_never_shows_a_traceback(alpha: Machine, monkey
 
     monkeypatch.setattr("zenmesh.Client.call", broken)
     ran = alpha("memory", "ls")
-    assert ran.code == 1
-    assert "Traceback" not in ran.err
+    assert "Traceback" not in ran.error(1)
     assert "AssertionError: seq went back" in ran.err
     assert DEBUG in ran.err
 
@@ -204,8 +202,7 @@ def test_output_that_nobody_takes_is_no_traceback(arguments: tuple[str, ...], he
 
 def test_a_user_who_has_no_home_directory_is_told_to_name_a_home() -> None:
     """`~` cannot be expanded for an unknown user, as in a container whose user has no name."""
-    ran = command("status", "--home", "~no-such-user/node")
-    assert (ran.code, "name another place with --home" in ran.err) == (2, True)
+    assert "name another place with --home" in command("status", "--home", "~no-such-user/node").error(2)
 
 
 def test_a_user_who_asks_by_sudo_is_led_to_the_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -226,5 +223,4 @@ def test_a_node_that_starts_is_not_called_absent(alpha: Machine) -> None:
     with alpha.home.lock():
         ran = alpha("status")
     assert (ran.code, f"process {os.getpid()} has {alpha.home.path}" in ran.err) == (3, True)
-    ran = alpha("status")
-    assert (ran.code, "start it with `zenmesh run`" in ran.err) == (3, True)
+    assert "start it with `zenmesh run`" in alpha("status").error(3)

@@ -23,7 +23,7 @@ from consensus.governance.proposals import Choice
 from mesh.protocol.commands import FailureKind
 from tests.support.commands import Machine, serving_sim
 from tests.support.governed import sim_of, swarm_hex
-from tests.support.small_swarms import CREATORS_RULE, SimFederation
+from tests.support.small_swarms import CREATORS_RULE, SimFederation, formed
 from wire.errors import NoQuorum, NotRunning
 from zenmesh import Client
 from zenmesh.errors import StorageError
@@ -138,8 +138,7 @@ def test_operators_vote_on_what_is_open(sim: SimFederation, alpha: Machine, beta
     assert f"{proposal}  set_weight" in alpha("proposals").out
     assert alpha.json("proposals")["proposals"][-1]["ballots"] == {"beta": "APPROVE"}
     assert alpha("vote", proposal, "Reject").out == f"REJECT: the vote on {proposal} is cast.\n"
-    again = alpha("vote", proposal, "approve")
-    assert (again.code, "has voted REJECT on it already: a vote is final" in again.err) == (6, True)
+    assert "has voted REJECT on it already: a vote is final" in alpha("vote", proposal, "approve").error(6)
 
 
 def test_decisions_are_listed_from_a_height_on(alpha: Machine, beta: Machine) -> None:
@@ -249,11 +248,9 @@ def test_one_alone_is_refused_with_five_and_told_what_would_fix_it(tmp_path: Pat
 
 
 def test_where_the_creator_governs_nothing_is_proposed(tmp_path: Path) -> None:
-    sim = SimFederation("alpha", "beta", config=CREATORS_RULE)
-    sim.form()
+    sim = formed("alpha", "beta", config=CREATORS_RULE)
     with serving_sim(sim, tmp_path, "beta") as (beta,):
-        ran = beta(*PRIORITY)
-        assert (ran.code, "the creator still governs; this node holds the handover back" in ran.err) == (6, True)
+        assert "the creator still governs; this node holds the handover back" in beta(*PRIORITY).error(6)
         assert "governed by its creator" in beta("members").out
         shown = beta("status").out
         assert "governed by its creator alone; this node holds the handover back: once all nodes are up" in shown
@@ -367,8 +364,7 @@ def test_the_root_key_renews_a_certificate(sim: SimFederation, alpha: Machine, t
 
 def test_another_swarms_root_key_renews_nothing(sim: SimFederation, alpha: Machine, tmp_path: Path) -> None:
     write_key(tmp_path, ROOT, sim.swarms["beta"].root)
-    ran = alpha("renew", "--root-key", str(tmp_path / ROOT.file))
-    assert (ran.code, "not the root key of alpha" in ran.err) == (2, True)
+    assert "not the root key of alpha" in alpha("renew", "--root-key", str(tmp_path / ROOT.file)).error(2)
 
 
 def test_members_shows_what_soon_ends(capsys: pytest.CaptureFixture[str], alpha: Machine) -> None:

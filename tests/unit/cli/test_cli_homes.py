@@ -62,9 +62,7 @@ def test_the_home_comes_from_the_environment(tmp_path: Path, monkeypatch: pytest
     ids=["name", "project", "profile", "listen", "missing"],
 )
 def test_init_refuses_and_writes_nothing(tmp_path: Path, arguments: tuple[str, ...], says: str) -> None:
-    ran = Machine(Home(tmp_path / "new"))("init", *arguments)
-    assert ran.code == 2
-    assert says in ran.err
+    assert says in Machine(Home(tmp_path / "new"))("init", *arguments).error(2)
     assert not (tmp_path / "new").exists()
 
 
@@ -96,9 +94,7 @@ def test_a_federation_keeps_the_pace_of_its_creator(tmp_path: Path) -> None:
 def test_one_home_one_federation(alpha: Machine) -> None:
     alpha.json("federation", "create", "--name", "acme")
     before = alpha.home.genesis()
-    ran = alpha("federation", "create", "--name", "other")
-    assert ran.code == 6
-    assert "'acme' already" in ran.err
+    assert "'acme' already" in alpha("federation", "create", "--name", "other").error(6)
     assert alpha.home.genesis() == before
 
 
@@ -111,9 +107,7 @@ def test_create_gives_up_a_join_that_waits(alpha: Machine) -> None:
 def test_create_needs_a_name_and_the_root_key(alpha: Machine) -> None:
     assert "federation = 'Ac me': a name has" in alpha("federation", "create", "--name", "Ac me").err
     (alpha.home.keys / ROOT.file).rename(alpha.home.path.parent / "root.key")
-    ran = alpha("federation", "create", "--name", "acme")
-    assert ran.code == 2
-    assert "root.key is missing: this needs the root key" in ran.err
+    assert "root.key is missing: this needs the root key" in alpha("federation", "create", "--name", "acme").error(2)
 
 
 def test_genesis_is_handed_out_without_a_node(alpha: Machine, tmp_path: Path) -> None:
@@ -136,9 +130,7 @@ def test_genesis_overwrites_nothing(alpha: Machine, tmp_path: Path) -> None:
 
 
 def test_without_a_federation_there_is_no_genesis(alpha: Machine) -> None:
-    ran = alpha("federation", "genesis")
-    assert ran.code == 4
-    assert "belongs to no federation" in ran.err
+    assert "belongs to no federation" in alpha("federation", "genesis").error(4)
 
 
 # archives
@@ -192,8 +184,7 @@ def test_nothing_shows_a_secret(alpha: Machine, tmp_path: Path) -> None:
 )
 def test_a_directory_that_is_no_home_is_named(tmp_path: Path, arguments: tuple[str, ...]) -> None:
     ran = Machine(Home(tmp_path))(*arguments)
-    assert ran.code == 2
-    assert "not a zenmesh home" in ran.err
+    assert "not a zenmesh home" in ran.error(2)
     assert "zenmesh up" in ran.err
 
 
@@ -203,6 +194,4 @@ def test_a_directory_that_is_no_home_is_named(tmp_path: Path, arguments: tuple[s
     ids=" ".join,
 )
 def test_a_node_that_does_not_run_is_exit_3(alpha: Machine, arguments: tuple[str, ...]) -> None:
-    ran = alpha(*arguments)
-    assert ran.code == 3
-    assert "start it with `zenmesh run`" in ran.err
+    assert "start it with `zenmesh run`" in alpha(*arguments).error(3)

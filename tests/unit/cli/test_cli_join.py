@@ -15,7 +15,7 @@ from consensus.tickets import parse_ticket
 from mesh.protocol.commands import Failure, FailureKind, GetStatus, Join, Success
 from tests.support.commands import Machine, machine, serving_sim
 from tests.support.fakecontrol import FakeControl, serving_in_thread
-from tests.support.small_swarms import SimFederation
+from tests.support.small_swarms import SimFederation, formed
 from tests.support.small_world import WALL_START_MS
 from wire.errors import ConfigError
 from wire.ids import peer_id_of
@@ -34,8 +34,7 @@ def wall(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 @pytest.fixture(scope="module")
 def ticket() -> str:
-    sim = SimFederation("alpha")
-    sim.form()
+    sim = formed("alpha")
     return sim.ticket("alpha")
 
 
@@ -61,8 +60,7 @@ def test_a_copied_home_joins_nothing_under_the_keys_of_the_other(
     assert (ran.code, "make its home with `zenmesh init`" in ran.err) == (2, True)
     inviter = parse_ticket(ticket).addresses[0].rpartition("/p2p/")[2]
     monkeypatch.setattr("bootstrap.identity.founding.peer_id_of", lambda _: inviter)
-    ran = beta("join", ticket)
-    assert (ran.code, "is a copy of the home that it would join" in ran.err) == (2, True)
+    assert "is a copy of the home that it would join" in beta("join", ticket).error(2)
     assert beta.home.pending_join() is None
 
 
@@ -93,8 +91,7 @@ def test_a_ticket_with_line_breaks_is_kept_as_one_line(
 
 def test_nothing_on_standard_input_is_no_ticket(beta: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"")))
-    ran = beta("join", "-")
-    assert (ran.code, "this is not a ticket" in ran.err) == (2, True)
+    assert "this is not a ticket" in beta("join", "-").error(2)
 
 
 def test_a_later_join_replaces_an_earlier_one(beta: Machine, ticket: str) -> None:
@@ -119,33 +116,25 @@ def test_a_later_join_replaces_an_earlier_one(beta: Machine, ticket: str) -> Non
     ids=["none", "two", "ticket and lan", "not a ticket", "cut", "host:port", "no peer", "udp", "federation"],
 )
 def test_what_cannot_be_asked_is_refused(beta: Machine, arguments: tuple[str, ...], says: str) -> None:
-    ran = beta("join", *arguments)
-    assert ran.code == 2
-    assert says in ran.err
+    assert says in beta("join", *arguments).error(2)
     assert beta.home.pending_join() is None
 
 
 def test_an_expired_ticket_is_rejected_at_once(beta: Machine, ticket: str, wall: list[int]) -> None:
     wall[0] += 25 * 3600 * 1000
-    ran = beta("join", ticket)
-    assert ran.code == 6
-    assert "expired" in ran.err
+    assert "expired" in beta("join", ticket).error(6)
     assert beta.home.pending_join() is None
 
 
 def test_a_member_joins_nothing_else(beta: Machine, ticket: str) -> None:
     beta.json("federation", "create", "--name", "acme")
-    ran = beta("join", ticket)
-    assert ran.code == 6
-    assert "'acme' already" in ran.err
+    assert "'acme' already" in beta("join", ticket).error(6)
 
 
 @pytest.mark.parametrize("way", ["ticket", "lan"])
 def test_joining_needs_the_root_key(beta: Machine, ticket: str, way: str) -> None:
     (beta.home.keys / ROOT.file).unlink()
-    ran = beta("join", ticket if way == "ticket" else "--lan")
-    assert ran.code == 2
-    assert "root.key is missing" in ran.err
+    assert "root.key is missing" in beta("join", ticket if way == "ticket" else "--lan").error(2)
 
 
 def test_once_the_certificate_is_made_the_root_key_may_lie_elsewhere(beta: Machine, ticket: str) -> None:
@@ -206,25 +195,24 @@ def test_a_join_that_waits_says_for_what(asking: tuple[Machine, SimFederation]) 
     assert "this federation admits by vote of its members; they vote on it now" in beta("status").out
 
 
+def answering(state: str, reason: str) -> FakeControl:
+    """A fake node that takes a join, and then shows it in this state."""
+    status = {"role": "applicant", "pending_join": {"state": state, "reason": reason}}
+    return FakeControl({Join: Success(result={"state": "asking", "reason": ""}), GetStatus: Success(result=status)})
+
+
 def test_a_join_that_waits_is_asked_about_once(beta: Machine, ticket: str) -> None:
-    pending = {"role": "applicant", "pending_join": {"state": "pending", "reason": "the creator is away"}}
-    control = FakeControl(
-        {Join: Success(result={"state": "asking", "reason": ""}), GetStatus: Success(result=pending)}
-    )
+    control = answering("pending", "the creator is away")
     with serving_in_thread(control, beta.home.path / "control.sock"):
         assert beta.json("join", ticket)["reason"] == "the creator is away"
     assert control.asked == [Join(ticket=ticket), GetStatus()]
 
 
 def test_a_refusal_is_exit_6(beta: Machine, ticket: str) -> None:
-    refused = {"role": "applicant", "pending_join": {"state": "rejected", "reason": "the name 'beta' is taken"}}
-    control = FakeControl(
-        {Join: Success(result={"state": "asking", "reason": ""}), GetStatus: Success(result=refused)}
-    )
+    control = answering("rejected", "the name 'beta' is taken")
     with serving_in_thread(control, beta.home.path / "control.sock"):
         ran = beta("join", ticket)
-    assert ran.code == 6
-    assert "the federation refused: the name 'beta' is taken" in ran.err
+    assert "the federation refused: the name 'beta' is taken" in ran.error(6)
     assert control.asked[0] == Join(ticket=ticket)
 
 

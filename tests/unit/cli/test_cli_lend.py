@@ -143,8 +143,7 @@ def test_other_spellings_of_toml_can_be_edited(home, pools):
 )
 def test_a_mistake_is_named_and_changes_nothing(home, line, said):
     before = home.config_file.read_bytes()
-    ran = command("lend", *line.split())
-    assert (ran.code, said in ran.err) == (2, True), ran
+    assert said in command("lend", *line.split()).error(2)
     assert home.config_file.read_bytes() == before
 
 
@@ -227,8 +226,7 @@ def test_a_new_pool_has_ten_dollars_until_the_lender_names_a_limit(home):
     ran = command("lend", "a", "--model-url", URL, "--model", "mine", "--", "cat")
     assert "$10.00 a day for each borrower; 2,000,000 tokens of models without a price" in ran.out
     assert ("no price is known for mine" in ran.err, quota_of(home)) == (True, (10, 2_000_000, 0))
-    refused = command("lend", "a", "--usd-per-day", "3")
-    assert (refused.code, "--price mine=INPUT,OUTPUT" in refused.err) == (2, True)
+    assert "--price mine=INPUT,OUTPUT" in command("lend", "a", "--usd-per-day", "3").error(2)
     lend("a", "--usd-per-day", "3", "--price", "mine=1,2")
     assert quota_of(home) == (3, 0, 0)
     moved = command("lend", "a", "--model-url", "http://127.0.0.1:2")  # the price applied to the previous server

@@ -30,11 +30,13 @@ for line in json.loads(sys.argv[1]):
 
 
 @pytest.mark.parametrize("path", COMMANDS)
-def test_every_command_has_help(path: str) -> None:
+def test_every_command_has_help_json_and_a_schema(path: str) -> None:
     ran = command(*path.split(), "--help")
     assert ran.code == 0
     assert f"zenmesh {path}" in ran.out
     assert (COMMANDS[path].__doc__ or "").split(".")[0].split(":")[0].split(";")[0] in " ".join(ran.out.split())
+    assert "--json" in ran.out
+    assert schema(path.replace(" ", "-"))["title"].startswith(f"zenmesh {path}")
 
 
 @pytest.mark.parametrize("path", ["", *GROUPS])
@@ -59,12 +61,6 @@ def test_arguments_are_shown_by_their_names() -> None:
     assert "\n  ID      The proposal's id, or its first digits.\n" in told["vote"]
     assert "Usage: zenmesh memory ls [OPTIONS] [PREFIX]\n" in told["memory ls"]
     assert "Usage: zenmesh takeover submit [OPTIONS] SIGNED…\n" in told["takeover submit"]
-
-
-@pytest.mark.parametrize("path", COMMANDS)
-def test_every_command_has_json_and_a_schema(path: str) -> None:
-    assert "--json" in command(*path.split(), "--help").out
-    assert schema(path.replace(" ", "-"))["title"].startswith(f"zenmesh {path}")
 
 
 def test_every_schema_is_of_a_command() -> None:
@@ -126,33 +122,26 @@ def test_no_command_but_run_imports_libp2p(tmp_path: Path) -> None:
     assert [(line, modules) for line, modules in seen if modules] == []
 
 
+def imported_by(*arguments: str) -> set[str]:
+    """Run a command in a new interpreter, and return the names of all modules that it loaded."""
+    watch = "import sys; from bootstrap.cli.main import main; main(sys.argv[1:]); print(*sys.modules)"
+    done = subprocess.run([sys.executable, "-c", watch, *arguments], capture_output=True, text=True, timeout=60)
+    return set(done.stdout.split())
+
+
 @pytest.mark.parametrize("line", ["version", "status", "peers", "memory get k", "members", "proposals"])
 def test_a_short_command_imports_little(tmp_path: Path, line: str) -> None:
-    watch = "import sys; from bootstrap.cli.main import main; main(sys.argv[1:]); print(*sys.modules)"
     home = machine(tmp_path, "alpha").home.path
-    done = subprocess.run(
-        [sys.executable, "-c", watch, *line.split(), *([] if line == "version" else ["--home", str(home)])],
-        capture_output=True,
-        text=True,
-        timeout=60,
-    )
-    assert "pydantic" not in done.stdout.split()
-    ours = {name for name in done.stdout.split() if name.partition(".")[0] in {"bootstrap", "consensus", "mesh"}}
-    assert "bootstrap.cli.main" in ours
-    assert not ours & {
-        "bootstrap.home.home",
-        "bootstrap.home.config",
-        "bootstrap.cli.chaos.scenarios",
-        "consensus",
-        "mesh.storage.store",
-    }
+    modules = imported_by(*line.split(), *([] if line == "version" else ["--home", str(home)]))
+    assert "bootstrap.cli.main" in modules
+    assert not modules & {"pydantic", "consensus", "mesh.storage.store", "bootstrap.cli.chaos.scenarios"}
+    assert not modules & {"bootstrap.home.home", "bootstrap.home.config"}
 
 
 def test_submitting_a_task_loads_no_pydantic(tmp_path: Path) -> None:
-    watch = "import sys; from bootstrap.cli.main import main; main(sys.argv[1:]); print(*sys.modules)"
-    line = ["task", "submit", "--type=coder", "--text=work", "--repo=.", "--exclude=a", "--apply", "--home"]
-    done = subprocess.run([sys.executable, "-c", watch, *line, tmp_path], capture_output=True, text=True, timeout=60)
-    assert {"bootstrap.cli.work.tasks", "pydantic"}.intersection(done.stdout.split()) == {"bootstrap.cli.work.tasks"}
+    line = "task submit --type=coder --text=work --repo=. --exclude=a --apply"
+    modules = imported_by(*line.split(), "--home", str(tmp_path))
+    assert modules & {"bootstrap.cli.work.tasks", "pydantic"} == {"bootstrap.cli.work.tasks"}
 
 
 def test_the_version_is_that_of_the_package() -> None:
@@ -207,9 +196,7 @@ def test_a_home_of_any_length_is_served(tmp_path: Path) -> None:
     """A Unix socket's path is short; the home's may be long."""
     deep = tmp_path.joinpath(*["d" * 40] * 4)
     deep.mkdir(parents=True)
-    ran = machine(deep, "alpha")("status")
-    assert ran.code == 3
-    assert "zenmesh run" in ran.err
+    assert "zenmesh run" in machine(deep, "alpha")("status").error(3)
 
 
 @pytest.mark.parametrize("encoding", ["ascii", "utf-8", "latin-1"])

@@ -38,10 +38,15 @@ def alpha(tmp_path: Path) -> Machine:
     return made
 
 
-def order_term(home: Home) -> None:
-    """Order the prepared term on the chain on disk, as the node does at its start."""
+def member_of(home: Home) -> Member:
     member = load_membership(home, lambda: NOW_MS)
     assert isinstance(member, Member)
+    return member
+
+
+def order_term(home: Home) -> None:
+    """Order the prepared term on the chain on disk, as the node does at its start."""
+    member = member_of(home)
     me = member.identity
     chain = Chain(member.genesis)
     store, found = Store.open(home.state, expected=True)
@@ -57,12 +62,17 @@ def order_term(home: Home) -> None:
 
 def term_of(home: Home) -> int:
     """The home's current term."""
-    member = load_membership(home, lambda: NOW_MS)
-    assert isinstance(member, Member)
-    return member.identity.term
+    return member_of(home).identity.term
 
 
-def test_the_next_term_has_its_own_key(alpha: Machine) -> None:
+def restored_from(original: Machine) -> Machine:
+    """Export a home with its root key, and restore it beside the original."""
+    directory = original.home.path.parent
+    export_home(original.home, directory / "a.tar", with_root_key=True)
+    return Machine(restore_home(directory / "a.tar", directory / "back"))
+
+
+def test_the_next_term_has_its_own_key_and_certificate(alpha: Machine) -> None:
     old = read_key(alpha.home.keys, queen(1)).public
     assert alpha.json("recover", "--new-term") | {"home": ""} == {
         "home": "",
@@ -75,6 +85,8 @@ def test_the_next_term_has_its_own_key(alpha: Machine) -> None:
     assert term_of(alpha.home) == 2
     assert read_key(alpha.home.keys, queen(2)).public != old
     assert read_key(alpha.home.keys, queen(1)).public == old
+    certificate = parse_member_cert(alpha.home.certificate() or b"", member_of(alpha.home).genesis.federation_id)
+    assert (certificate.term, certificate.name) == (2, "alpha")
 
 
 def test_asked_twice_the_second_time_changes_nothing(alpha: Machine) -> None:
@@ -101,12 +113,9 @@ def test_reading_the_chain_keeps_the_clean_marker(alpha: Machine) -> None:
     assert found.clean
 
 
-def test_a_restored_home_begins_a_new_term_and_says_so_first(alpha: Machine, tmp_path: Path) -> None:
-    export_home(alpha.home, tmp_path / "a.tar", with_root_key=True)
-    restored = Machine(restore_home(tmp_path / "a.tar", tmp_path / "back"))
-    ran = zenmesh("run", "--home", str(restored.home.path), check=False)
-    assert ran.code == 2
-    assert "recover --new-term" in ran.err
+def test_a_restored_home_begins_a_new_term_and_says_so_first(alpha: Machine) -> None:
+    restored = restored_from(alpha)
+    assert "recover --new-term" in zenmesh("run", "--home", str(restored.home.path), check=False).error(2)
     assert restored.json("recover", "--new-term")["term"] == 2
     assert not restored.home.restored
     assert term_of(restored.home) == 2
@@ -125,18 +134,16 @@ def test_a_new_term_keeps_the_backups_but_none_of_an_archive(alpha: Machine, tmp
     assert parse_member_cert(home.certificate(), federation).body.backups == (() if restored else (spare,))
 
 
-def test_a_restored_home_reuses_no_key(alpha: Machine, tmp_path: Path) -> None:
+def test_a_restored_home_reuses_no_key(alpha: Machine) -> None:
     """The original home may already have used the term that is prepared in the archive."""
     alpha.json("recover", "--new-term")
-    export_home(alpha.home, tmp_path / "a.tar", with_root_key=True)
-    restored = Machine(restore_home(tmp_path / "a.tar", tmp_path / "back"))
+    restored = restored_from(alpha)
     assert restored.json("recover", "--new-term")["term"] == 3
 
 
-def test_a_restored_home_reuses_no_key_of_an_interrupted_try(alpha: Machine, tmp_path: Path) -> None:
+def test_a_restored_home_reuses_no_key_of_an_interrupted_try(alpha: Machine) -> None:
     write_key(alpha.home.keys, queen(2), SigningKey(b"q" * 32))
-    export_home(alpha.home, tmp_path / "a.tar", with_root_key=True)
-    restored = Machine(restore_home(tmp_path / "a.tar", tmp_path / "back"))
+    restored = restored_from(alpha)
     assert restored.json("recover", "--new-term")["term"] == 3
 
 
@@ -172,16 +179,14 @@ def test_before_the_queens_govern_the_only_member_begins_its_term_alone_too(alph
     assert "knows no other member that votes" in said
     begun = alpha.json("recover", "--new-term", "--alone")
     assert (begun["term"], begun["waiting"], begun["ordered"]) == (2, True, True)
-    member = load_membership(alpha.home, lambda: NOW_MS)
-    assert isinstance(member, Member)
+    member = member_of(alpha.home)
     chain = chain_on_disk(alpha.home, member.genesis)
     assert chain.queen_key(member.identity.swarm, 2) == member.identity.queen_key.public
     assert alpha.json("recover", "--new-term", "--alone")["term"] == 3
 
 
 def test_a_node_that_knows_another_member_begins_no_term_alone(alpha: Machine, tmp_path: Path) -> None:
-    member = load_membership(alpha.home, lambda: NOW_MS)
-    assert isinstance(member, Member)
+    member = member_of(alpha.home)
     beta = certify(machine(tmp_path, "beta").home, member.genesis.federation_id, NOW_MS)
     chain = Chain(member.genesis)
     admitted = join_tx(None, beta, None, approved=True)
@@ -189,9 +194,7 @@ def test_a_node_that_knows_another_member_begins_no_term_alone(alpha: Machine, t
     store, _ = Store.open(alpha.home.state, expected=True)
     store.append([Record(RecordKind.BLOCK, cbor.encode_struct(BlockRecord(block=block, certificate=proof)))])
     store.close(b"")
-    ran = alpha("recover", "--new-term", "--alone")
-    assert ran.code == 6
-    assert "beta can confirm the new term" in ran.err
+    assert "beta can confirm the new term" in alpha("recover", "--new-term", "--alone").error(6)
     assert queen_terms(alpha.home.keys) == [1]
     assert alpha.json("recover", "--new-term")["confirmable"]
 
@@ -201,9 +204,7 @@ def test_a_home_without_a_past_knows_no_term_that_is_over(alpha: Machine, tmp_pa
     made = machine(tmp_path, "anew")
     (made.home.keys / ROOT.file).write_bytes((alpha.home.keys / ROOT.file).read_bytes())
     made.home.genesis_file.write_bytes(alpha.home.genesis_file.read_bytes())
-    ran = made("recover", "--new-term")
-    assert ran.code == 2
-    assert "then `zenmesh join`" in ran.err
+    assert "then `zenmesh join`" in made("recover", "--new-term").error(2)
     assert queen_terms(made.home.keys) == [1]
 
 
@@ -216,39 +217,24 @@ def test_a_new_term_keeps_the_name_whatever_the_configuration_says(alpha: Machin
 def test_the_root_key_may_come_from_elsewhere(alpha: Machine, tmp_path: Path) -> None:
     stick = tmp_path / "stick.key"
     (alpha.home.keys / ROOT.file).rename(stick)
-    ran = alpha("recover", "--new-term")
-    assert ran.code == 2
-    assert "--root-key FILE" in ran.err
+    assert "--root-key FILE" in alpha("recover", "--new-term").error(2)
     assert alpha.json("recover", "--new-term", "--root-key", str(stick))["term"] == 2
     assert not (alpha.home.keys / ROOT.file).exists()
 
 
 def test_the_root_key_of_another_swarm_is_refused(alpha: Machine, tmp_path: Path) -> None:
     other = machine(tmp_path, "beta").home.keys / ROOT.file
-    ran = alpha("recover", "--new-term", "--root-key", str(other))
-    assert ran.code == 2
-    assert "bring the root key of 'alpha'" in ran.err
+    assert "bring the root key of 'alpha'" in alpha("recover", "--new-term", "--root-key", str(other)).error(2)
     assert queen_terms(alpha.home.keys) == [1]
 
 
-def test_the_certificate_is_for_this_federation(alpha: Machine) -> None:
-    alpha.json("recover", "--new-term")
-    member = load_membership(alpha.home, lambda: NOW_MS)
-    assert isinstance(member, Member)
-    certificate = parse_member_cert(alpha.home.certificate() or b"", member.genesis.federation_id)
-    assert (certificate.term, certificate.name) == (2, "alpha")
-
-
 def test_without_a_federation_there_is_nothing_to_recover(tmp_path: Path) -> None:
-    ran = machine(tmp_path, "alpha")("recover", "--new-term")
-    assert ran.code == 4
-    assert "nothing to recover" in ran.err
+    assert "nothing to recover" in machine(tmp_path, "alpha")("recover", "--new-term").error(4)
 
 
 def test_a_restored_home_without_a_federation_starts_afresh(tmp_path: Path) -> None:
     alpha = machine(tmp_path, "alpha")
-    export_home(alpha.home, tmp_path / "a.tar", with_root_key=True)
-    restored = Machine(restore_home(tmp_path / "a.tar", tmp_path / "back"))
+    restored = restored_from(alpha)
     assert restored("federation", "create", "--name", "acme").code == 2
     assert restored.json("recover", "--new-term")["term"] == 2
     assert not restored.home.restored
@@ -259,21 +245,17 @@ def test_a_restored_home_asks_with_a_certificate_of_its_new_term(tmp_path: Path)
     alpha = machine(tmp_path, "alpha")
     alpha.json("join", "--lan", "--federation", "ab" * 32)
     assert alpha.home.certificate() is not None
-    export_home(alpha.home, tmp_path / "a.tar", with_root_key=True)
-    restored = Machine(restore_home(tmp_path / "a.tar", tmp_path / "back"))
+    restored = restored_from(alpha)
     restored.json("recover", "--new-term")
     assert restored.home.certificate() is None
 
 
 def test_recovering_is_never_done_by_accident(alpha: Machine) -> None:
-    ran = alpha("recover")
-    assert ran.code == 2
-    assert "--new-term" in ran.err
+    assert "--new-term" in alpha("recover").error(2)
     assert queen_terms(alpha.home.keys) == [1]
 
 
 def test_a_running_node_is_left_alone(alpha: Machine) -> None:
     with alpha.home.lock():
         ran = alpha("recover", "--new-term")
-    assert ran.code == 8
-    assert "stop that one first" in ran.err
+    assert "stop that one first" in ran.error(8)

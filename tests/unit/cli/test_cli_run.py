@@ -7,7 +7,7 @@ import json
 import os
 import signal
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -24,6 +24,8 @@ from mesh.runtime.loop import Halted
 from tests.support.commands import Machine, command, conforms, machine
 from wire.errors import ConfigError, CorruptLog
 
+Ending = Callable[..., int]
+
 
 class Executed(BaseException):
     """Raised in place of `execv`, with the arguments of the call."""
@@ -34,7 +36,7 @@ def alpha(tmp_path: Path) -> Machine:
     return machine(tmp_path, "alpha")
 
 
-@pytest.fixture
+@pytest.fixture(autouse=True)
 def execv(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(path: str, arguments: list[str]) -> None:
         raise Executed(path, arguments)
@@ -61,6 +63,21 @@ def order_of(alpha: Machine, *arguments: str) -> str:
     return str(words[-1])
 
 
+@pytest.fixture
+def ends_with(alpha: Machine, runs: list[Any], monkeypatch: pytest.MonkeyPatch) -> Ending:
+    """Return a function that runs a node whose daemon raises an error. It returns the exit code."""
+
+    def run(error: BaseException, *arguments: str) -> int:
+        def fail(*_: object) -> None:
+            raise error
+
+        order = order_of(alpha, *arguments)
+        monkeypatch.setattr("bootstrap.daemon.daemon.run_daemon", fail)
+        return node_process.main(order)
+
+    return run
+
+
 LISTEN = ("/ip4/127.0.0.1/tcp/4001", "/ip6/::1/tcp/4001")
 
 OPTIONS: list[tuple[tuple[str, ...], RunOptions]] = [
@@ -77,18 +94,14 @@ OPTIONS: list[tuple[tuple[str, ...], RunOptions]] = [
 
 @pytest.mark.parametrize(("arguments", "options"), OPTIONS, ids=[" ".join(a)[:24] or "none" for a, _ in OPTIONS])
 def test_options_reach_the_node(
-    alpha: Machine,
-    execv: None,
-    runs: list[tuple[Home, RunOptions]],
-    arguments: tuple[str, ...],
-    options: RunOptions,
+    alpha: Machine, runs: list[tuple[Home, RunOptions]], arguments: tuple[str, ...], options: RunOptions
 ) -> None:
     assert node_process.main(order_of(alpha, *arguments)) == 0
     assert runs == [(alpha.home, options)]
 
 
 def test_on_a_terminal_the_log_is_quiet(
-    alpha: Machine, execv: None, runs: list[tuple[Home, RunOptions]], monkeypatch: pytest.MonkeyPatch
+    alpha: Machine, runs: list[tuple[Home, RunOptions]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     order = order_of(alpha)
     monkeypatch.setattr("bootstrap.cli.node.start_screen.on_terminal", lambda: True)
@@ -96,17 +109,15 @@ def test_on_a_terminal_the_log_is_quiet(
     assert runs == [(alpha.home, replace(RunOptions(), quiet=True))]
 
 
-def test_a_home_is_checked_before_anything_is_replaced(tmp_path: Path, execv: None) -> None:
-    ran = command("run", "--home", str(tmp_path))
-    assert ran.code == 2
-    assert "not a zenmesh home" in ran.err
+def test_a_home_is_checked_before_anything_is_replaced(tmp_path: Path) -> None:
+    assert "not a zenmesh home" in command("run", "--home", str(tmp_path)).error(2)
 
 
 @pytest.mark.parametrize(
     ("start", "safe"), [("", False), (os.getcwd(), False), (os.path.dirname(sys.executable), True)]
 )
 def test_modules_come_from_where_they_came_from(
-    alpha: Machine, execv: None, monkeypatch: pytest.MonkeyPatch, start: str, safe: bool
+    alpha: Machine, monkeypatch: pytest.MonkeyPatch, start: str, safe: bool
 ) -> None:
     """An installed script never imports from the working directory; `python -m` does."""
     monkeypatch.setattr(sys, "path", [start, *sys.path])
@@ -126,22 +137,9 @@ ENDS: list[tuple[BaseException, int, str]] = [
 @pytest.mark.parametrize(("error", "code", "says"), ENDS, ids=[type(error).__name__ for error, _, _ in ENDS])
 @pytest.mark.parametrize("as_json", [False, True], ids=["text", "json"])
 def test_every_end_has_an_exit_code_and_a_sentence(
-    alpha: Machine,
-    execv: None,
-    runs: list[Any],
-    monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
-    error: BaseException,
-    code: int,
-    says: str,
-    as_json: bool,
+    ends_with: Ending, capsys: pytest.CaptureFixture[str], error: BaseException, code: int, says: str, as_json: bool
 ) -> None:
-    def fail(*_: object) -> None:
-        raise error
-
-    order = order_of(alpha, *(["--json"] if as_json else []))
-    monkeypatch.setattr("bootstrap.daemon.daemon.run_daemon", fail)
-    assert node_process.main(order) == code
+    assert ends_with(error, *(["--json"] if as_json else [])) == code
     told = capsys.readouterr()
     assert says in (told.out if as_json else told.err)
     if as_json:
@@ -149,18 +147,9 @@ def test_every_end_has_an_exit_code_and_a_sentence(
 
 
 def test_a_mistake_of_ours_is_kept_and_not_shown(
-    alpha: Machine,
-    execv: None,
-    runs: list[Any],
-    monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
+    alpha: Machine, ends_with: Ending, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    def fail(*_: object) -> None:
-        raise ExceptionGroup("tasks", [KeyError("seq")])
-
-    order = order_of(alpha)
-    monkeypatch.setattr("bootstrap.daemon.daemon.run_daemon", fail)
-    assert node_process.main(order) == 1
+    assert ends_with(ExceptionGroup("tasks", [KeyError("seq")])) == 1
     crash = alpha.home.path / "crash.txt"
     assert "KeyError: 'seq'" in crash.read_text()
     told = capsys.readouterr().err
@@ -169,27 +158,16 @@ def test_a_mistake_of_ours_is_kept_and_not_shown(
 
 
 def test_a_mistake_of_ours_that_cannot_be_kept_is_shown(
-    alpha: Machine,
-    execv: None,
-    runs: list[Any],
-    monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
+    alpha: Machine, ends_with: Ending, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    def fail(*_: object) -> None:
-        raise KeyError("seq")
-
-    order = order_of(alpha, "--json")
-    monkeypatch.setattr("bootstrap.daemon.daemon.run_daemon", fail)
     (alpha.home.path / "crash.txt").mkdir()
-    assert node_process.main(order) == 1
+    assert ends_with(KeyError("seq"), "--json") == 1
     told = capsys.readouterr()
     assert "Traceback" in told.err
     assert "crash.txt cannot be written: Is a directory" in json.loads(told.out)["error"]["message"]
 
 
-def test_a_terminal_without_unicode_gets_the_story(
-    alpha: Machine, execv: None, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_terminal_without_unicode_gets_the_story(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     """The node prints from its own thread, which an encoding error would end."""
     order = order_of(alpha)
     written = io.BytesIO()
@@ -200,19 +178,12 @@ def test_a_terminal_without_unicode_gets_the_story(
     assert b"(3729\\u2026)" in written.getvalue()
 
 
-def test_ctrl_c_before_the_node_listens(
-    alpha: Machine, execv: None, runs: list[Any], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def interrupted(*_: object) -> None:
-        raise KeyboardInterrupt
-
-    order = order_of(alpha)
-    monkeypatch.setattr("bootstrap.daemon.daemon.run_daemon", interrupted)
-    assert node_process.main(order) == 130
+def test_ctrl_c_before_the_node_listens(ends_with: Ending) -> None:
+    assert ends_with(KeyboardInterrupt()) == 130
 
 
 def test_ctrl_c_while_the_node_opens_its_network(
-    alpha: Machine, execv: None, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+    alpha: Machine, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     @asynccontextmanager
     async def opening(*_: object) -> AsyncIterator[None]:
@@ -232,7 +203,7 @@ def test_ctrl_c_while_the_node_opens_its_network(
     assert "Traceback" not in capfd.readouterr().err
 
 
-def test_an_order_is_plain_text(alpha: Machine, execv: None) -> None:
+def test_an_order_is_plain_text(alpha: Machine) -> None:
     """The options go in a command-line argument that every local user can read, so they must hold no secret."""
     order = Order(home=str(alpha.home.path), options=RunOptions(), log_format=None, as_json=False)
     with pytest.raises(Executed) as caught:

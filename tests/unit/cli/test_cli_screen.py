@@ -44,53 +44,37 @@ def terminal(out: io.StringIO) -> Console:
     return Console(file=out, force_terminal=True, width=100, highlight=False, markup=False)
 
 
-def linked(swarm: str, peer: str) -> dict[str, Any]:
-    return {"swarm": swarm, "peer_id": peer, "state": "established"}
-
-
 ADDRESS = f"/ip4/192.0.2.1/tcp/4150/p2p/{PEER}"
 ACME = {"federation_name": "acme", "federation_id": "ab" * 32, "members": [{"swarm": "alpha"}, {"swarm": "beta"}]}
 READY = {"lifecycle": "OPERATIONAL", "lifecycle_reason": "in step"}
 SYNCING = {"lifecycle": "SYNCING", "lifecycle_reason": "fetching"}
+
+BETA = {"swarm": "beta", "peer_id": "p1", "state": "established"}
+
+
+def member(**changes: Any) -> dict[str, Any]:
+    """The status of an operational member that is linked to beta."""
+    return status(**{"addresses": [ADDRESS], **ACME, **READY, "peers": [BETA], **changes})
+
 
 STEPS: list[tuple[dict[str, Any], list[str]]] = [
     (status(), [f"swarm alpha (project demo), node {PEER}", "INIT: asking to be admitted"]),
     (status(), []),
     (status(addresses=[ADDRESS]), [f"listening at {ADDRESS}"]),
     (
-        status(addresses=[ADDRESS], **ACME, **SYNCING, peers=[linked("beta", "p1")]),
+        member(**SYNCING),
         ["federation acme (abababababababab…), members: alpha, beta", "linked to beta", "SYNCING: fetching"],
     ),
-    (
-        status(
-            addresses=[ADDRESS], **ACME, **SYNCING, peers=[linked("beta", "p1")], sync={"received": 1, "expected": 3}
-        ),
-        ["SYNCING: fetching (33 %)"],
-    ),
-    (
-        status(
-            addresses=[ADDRESS], **ACME, **SYNCING, peers=[linked("beta", "p1")], sync={"received": 4, "expected": 9}
-        ),
-        [],
-    ),
-    (status(addresses=[ADDRESS], **ACME, **READY, peers=[linked("beta", "p1")]), ["OPERATIONAL: in step"]),
-    (status(addresses=[ADDRESS], **ACME, **READY), ["lost beta: trying to reach it"]),
-    (
-        status(addresses=[ADDRESS], **ACME, **READY, peers=[{**linked("beta", "p1"), "state": "waiting"}]),
-        [],
-    ),
-    (status(addresses=[ADDRESS], **ACME, **READY, peers=[linked("beta", "p1")]), ["linked to beta"]),
-    *(
-        (
-            status(addresses=[ADDRESS], **ACME, **READY, peers=[linked("beta", "p1")], consensus=consensus),
-            [f"open for votes: {told} proposal(s), see `zenmesh proposals`"] if told else [],
-        )
-        for consensus, told in [(None, 0), ({"open_proposals": 2}, 2), ({"open_proposals": 1}, 0)]
-    ),
-    (
-        status(addresses=[ADDRESS], **ACME, **READY, peers=[linked("beta", "p1")], consensus={"open_proposals": 2}),
-        ["open for votes: 2 proposal(s), see `zenmesh proposals`"],
-    ),
+    (member(**SYNCING, sync={"received": 1, "expected": 3}), ["SYNCING: fetching (33 %)"]),
+    (member(**SYNCING, sync={"received": 4, "expected": 9}), []),
+    (member(), ["OPERATIONAL: in step"]),
+    (member(peers=[]), ["lost beta: trying to reach it"]),
+    (member(peers=[{**BETA, "state": "waiting"}]), []),
+    (member(), ["linked to beta"]),
+    (member(consensus=None), []),
+    (member(consensus={"open_proposals": 2}), ["open for votes: 2 proposal(s), see `zenmesh proposals`"]),
+    (member(consensus={"open_proposals": 1}), []),
+    (member(consensus={"open_proposals": 2}), ["open for votes: 2 proposal(s), see `zenmesh proposals`"]),
 ]
 
 

@@ -70,8 +70,7 @@ def test_a_unit_of_the_user_is_not_replaced_or_removed(tmp_path):
 
 
 def test_a_path_cannot_add_lines_to_the_unit(tmp_path):
-    ran = command("service", "status", "--home", str(tmp_path / "a\nExecStartPre=false"))
-    assert (ran.code, "printable" in ran.err) == (2, True)
+    assert "printable" in command("service", "status", "--home", str(tmp_path / "a\nExecStartPre=false")).error(2)
 
 
 def test_without_systemd_up_makes_nothing(tmp_path):

@@ -69,8 +69,7 @@ def test_the_members_take_over_by_files(machines: list[Machine], roots: Mapping[
     done = gamma.json("takeover", "submit", *files)
     assert (done["voters"], done["signed_by"]) == (sorted(OTHERS), sorted(OTHERS))
     assert beta.json("status")["consensus"]["governed_by"] == "queens"
-    again = beta("takeover", "submit", *files)
-    assert (again.code, "govern already" in again.err) == (FailureKind.REJECTED, True)
+    assert "govern already" in beta("takeover", "submit", *files).error(FailureKind.REJECTED)
 
 
 def test_what_is_signed_is_said_before_and_after(
@@ -114,8 +113,7 @@ def test_unreachable_members_are_asked_first(sim: SimFederation, machines: list[
 def test_the_root_key_of_the_home_will_do(machines: list[Machine], tmp_path: Path) -> None:
     """`sign` uses the home's root key by default. Here that key belongs to no member, so it is refused."""
     ran = machines[0]("takeover", "sign", requested(machines[0], tmp_path))
-    assert ran.code == FailureKind.USAGE
-    assert "this is not the root key of a member of meadow: nothing was signed" in ran.err
+    assert "this is not the root key of a member of meadow: nothing was signed" in ran.error(FailureKind.USAGE)
 
 
 def test_files_that_do_not_fit_are_refused(
@@ -130,8 +128,7 @@ def test_files_that_do_not_fit_are_refused(
     sim.world.stop(sim["delta"])
     (tmp_path / "later").mkdir()
     other = signed(requested(machines[0], tmp_path / "later"), roots["gamma"], str(tmp_path / "two"))
-    ran = machines[0]("takeover", "submit", one, other)
-    assert (ran.code, "are signed for two requests" in ran.err) == (2, True)
+    assert "are signed for two requests" in machines[0]("takeover", "submit", one, other).error(2)
 
 
 @pytest.mark.parametrize(
@@ -152,7 +149,4 @@ def test_a_file_that_another_program_wrote_is_refused(
     signed(requested(machines[0], tmp_path), roots["beta"], str(file))
     checksummed_file.write(file, SIGNED, {**checksummed_file.read(file, SIGNED, ""), **changes})
     ran = machines[0]("takeover", "submit", str(file))
-    assert (ran.code, "it is not a complete signed takeover; take a file that" in ran.err) == (
-        FailureKind.USAGE,
-        True,
-    )
+    assert "it is not a complete signed takeover; take a file that" in ran.error(FailureKind.USAGE)

@@ -90,5 +90,4 @@ def test_what_is_no_text_is_told_so(monkeypatch: pytest.MonkeyPatch, tmp_path: P
         typed_text("-")
     file = tmp_path / "mine.json"
     file.write_bytes(b"\xff\xff\xff")
-    ran = command("chaos", "replay", str(file))
-    assert (ran.code, "is not text" in ran.err) == (2, True)
+    assert "is not text" in command("chaos", "replay", str(file)).error(2)

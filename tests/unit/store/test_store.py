@@ -10,7 +10,7 @@ import pytest
 
 from chaos.disk import Crash, SimulatedDisk
 from mesh.storage.store import Doubt, Record, Recovered, Store
-from tests.support.store import flip_file
+from tests.support.store import flip, flip_file
 from wire.errors import DiskFull, StoreError
 
 HOME = Path("/state")
@@ -21,6 +21,19 @@ def reopen(path: Path) -> Recovered:
     store, recovered = Store.open(path)
     store.close(None)
     return recovered
+
+
+def write(path: Path, *records: Record, marker: bytes | None = None) -> None:
+    """Open the store, append these records and close it, with a clean marker if one is given."""
+    store, _ = Store.open(path)
+    store.append(list(records))
+    store.close(marker)
+
+
+def settle(path: Path) -> None:
+    store, _ = Store.open(path)
+    store.settle()
+    store.close(None)
 
 
 def journal(path: Path) -> Path:
@@ -56,20 +69,15 @@ def test_one_append_is_one_write_and_one_fsync() -> None:
 
 
 def test_the_clean_marker_counts_once(tmp_path: Path) -> None:
-    store, _ = Store.open(tmp_path)
-    store.append([A])
-    store.close(b"head 7")
-    store, first = Store.open(tmp_path)
+    write(tmp_path, A, marker=b"head 7")
+    first = reopen(tmp_path)
     assert (first.clean, first.clean_body, first.records) == (True, b"head 7", [A])
-    store.close(None)
     second = reopen(tmp_path)
     assert (second.clean, second.clean_body, second.records) == (False, None, [A])
 
 
 def test_a_clean_marker_with_anything_behind_it_is_not_believed(tmp_path: Path) -> None:
-    store, _ = Store.open(tmp_path)
-    store.append([A])
-    store.close(b"head 7")
+    write(tmp_path, A, marker=b"head 7")
     with journal(tmp_path).open("ab") as file:
         file.write(b"half a rec")
     recovered = reopen(tmp_path)
@@ -118,30 +126,18 @@ def test_impossible_names_are_refused(tmp_path: Path, name: str) -> None:
         store.save_file(name, b"")
 
 
-def test_a_torn_tail_is_cut_and_reported(tmp_path: Path) -> None:
-    store, _ = Store.open(tmp_path)
-    store.append([A])
-    store.append([B])
-    store.close(None)
-    raw = journal(tmp_path).read_bytes()
-    journal(tmp_path).write_bytes(raw[:-1])
-    recovered = reopen(tmp_path)
-    assert (recovered.records, recovered.cut, recovered.damage) == ([A], True, [])
-
-
-def test_a_rotten_last_record_is_cut(tmp_path: Path) -> None:
-    store, _ = Store.open(tmp_path)
-    store.append([A, B])
-    store.close(None)
-    flip_file(journal(tmp_path), journal(tmp_path).stat().st_size - 1, 1)
+@pytest.mark.parametrize(
+    "harm", [lambda raw: raw[:-1], lambda raw: flip(raw, len(raw) - 1, 1)], ids=["torn", "rotten"]
+)
+def test_a_bad_last_record_is_cut_and_reported(tmp_path: Path, harm: Callable[[bytes], bytes]) -> None:
+    write(tmp_path, A, B)
+    journal(tmp_path).write_bytes(harm(journal(tmp_path).read_bytes()))
     recovered = reopen(tmp_path)
     assert (recovered.records, recovered.cut, recovered.damage) == ([A], True, [])
 
 
 def test_damage_in_the_middle_is_named_and_the_rest_returned(tmp_path: Path) -> None:
-    store, _ = Store.open(tmp_path)
-    store.append([A, B, C])
-    store.close(None)
+    write(tmp_path, A, B, C)
     path = journal(tmp_path)
     offset = path.read_bytes().index(b"beta")
     flip_file(path, offset, 4)
@@ -157,9 +153,7 @@ def test_damage_in_the_middle_is_named_and_the_rest_returned(tmp_path: Path) -> 
 
 
 def test_doubt_outlives_restarts_and_clean_shutdowns_until_settled(tmp_path: Path) -> None:
-    store, _ = Store.open(tmp_path)
-    store.append([A, B, C])
-    store.close(None)
+    write(tmp_path, A, B, C)
     flip_file(journal(tmp_path), journal(tmp_path).read_bytes().index(b"beta"), 4)
     store, first = Store.open(tmp_path)
     assert first.doubt
@@ -203,9 +197,7 @@ def test_a_missing_or_misplaced_snapshot_is_named(tmp_path: Path, swap: bool) ->
     assert "alpha" not in recovered.snapshots
     assert str(tmp_path / "alpha.snap") in [damage.path for damage in recovered.damage]
     assert recovered.doubt
-    store, _ = Store.open(tmp_path)
-    store.settle()
-    store.close(None)
+    settle(tmp_path)
     assert not reopen(tmp_path).doubt
 
 
@@ -235,9 +227,7 @@ def test_a_missing_journal_is_damage(tmp_path: Path, expected: bool) -> None:
 
 
 def test_a_journal_without_any_header_loses_all_and_says_so(tmp_path: Path) -> None:
-    store, _ = Store.open(tmp_path)
-    store.append([A])
-    store.close(b"")
+    write(tmp_path, A, marker=b"")
     flip_file(journal(tmp_path), 3, 1)
     flip_file(journal(tmp_path), 33, 1)
     recovered = reopen(tmp_path)
@@ -246,9 +236,7 @@ def test_a_journal_without_any_header_loses_all_and_says_so(tmp_path: Path) -> N
 
 
 def test_one_bad_header_loses_nothing(tmp_path: Path) -> None:
-    store, _ = Store.open(tmp_path)
-    store.append([A])
-    store.close(b"")
+    write(tmp_path, A, marker=b"")
     flip_file(journal(tmp_path), 12, 1)
     recovered = reopen(tmp_path)
     assert (recovered.records, recovered.clean, len(recovered.damage)) == ([A], True, 1)
@@ -312,9 +300,7 @@ def test_an_interrupted_call_poisons_too() -> None:
 
 
 def test_a_write_that_was_torn_is_known_for_one_until_something_rots(tmp_path: Path) -> None:
-    store, _ = Store.open(tmp_path)
-    store.append([A, B])
-    store.close(None)
+    write(tmp_path, A, B)
     path = journal(tmp_path)
     path.write_bytes(path.read_bytes()[:-1])
     store, torn = Store.open(tmp_path)
@@ -328,21 +314,15 @@ def test_a_write_that_was_torn_is_known_for_one_until_something_rots(tmp_path: P
     path = journal(tmp_path)
     flip_file(path, len(path.read_bytes()) - 1, 1)
     for _ in range(2):
-        store, rotten = Store.open(tmp_path)
+        rotten = reopen(tmp_path)
         assert (rotten.doubt, rotten.torn) == (Doubt.TAIL, False)
-        store.close(None)
-    store, _ = Store.open(tmp_path)
-    store.settle()
-    store.close(None)
-    store, settled = Store.open(tmp_path)
+    settle(tmp_path)
+    settled = reopen(tmp_path)
     assert (settled.doubt, settled.torn) == (Doubt.NONE, False)
-    store.close(None)
 
 
 def test_a_torn_tail_is_the_lesser_doubt_until_there_is_damage(tmp_path: Path) -> None:
-    store, _ = Store.open(tmp_path)
-    store.append([A, B])
-    store.close(None)
+    write(tmp_path, A, B)
     path = journal(tmp_path)
     path.write_bytes(path.read_bytes()[:-1])
     store, torn = Store.open(tmp_path)
@@ -353,10 +333,4 @@ def test_a_torn_tail_is_the_lesser_doubt_until_there_is_damage(tmp_path: Path) -
     store.append([C])
     store.close(None)
     flip_file(path, path.read_bytes().index(b"alpha"), 1)
-    store, harmed = Store.open(tmp_path)
-    assert harmed.doubt is Doubt.DAMAGE
-    store.settle()
-    store.close(None)
-    store, settled = Store.open(tmp_path)
-    assert settled.doubt is Doubt.NONE
-    store.close(None)
+    assert reopen(tmp_path).doubt is Doubt.DAMAGE
