@@ -518,11 +518,14 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
     },
     "mesh.protocol.replication.anti_entropy": {"AntiEntropy.doubts": attrgetter("scheduler")},
     "mesh.protocol.work.borrower.borrowing": {
+        "Borrowing.loan": attrgetter("find"),
         "Borrowing.loans_of": attrgetter("leases_of"),
         **{f"Borrowing.{name}": attrgetter(f"requests.{name}") for name in ("asked_for", "look_again", "wait")},
     },
     "mesh.protocol.work.borrower.task": {"Task.stay_of": attrgetter("attempt_of")},
     "mesh.protocol.work.lender.availability": {"Availability.troubled": attrgetter("pause_after_error")},
+    "mesh.protocol.work.lender.lending": {"Lending.loans": attrgetter("lease_rows")},
+    "mesh.protocol.work.lender.roster": {"Roster.loans": attrgetter("leases")},
     "mesh.protocol.work.usage": {
         "Ledger.spent_today": lambda ledger: lambda *given, **named: ledger.usage_today(*given, **named).total
     },

@@ -123,7 +123,7 @@ def test_submit_by_keyboard_watch_and_cancel(scene: Scene) -> None:
     page.get_by_role("button", name="Submit").press("Enter")
     expect(page.get_by_role("log")).to_contain_text("working on stay, grüße")
     scene.open("")
-    expect(page.locator(".loan")).to_have_text("bob lends 1 agent to alice")
+    expect(page.locator(".lease")).to_have_text("bob lends 1 agent to alice")
     page.go_back()
     scene.press("Cancel task")
     expect(page.locator(".heading .badge")).to_have_text("cancelled")

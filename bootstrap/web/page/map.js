@@ -1,4 +1,4 @@
-// The map: swarms with their health and load, the links between them, and arrows for loans and moves.
+// The map: swarms with their health and load, the links between them, and arrows for leases and moves.
 
 import { svg } from "./dom.js";
 import { plural, shorten, sum } from "./format.js";
@@ -8,8 +8,8 @@ const HEIGHT = 420;
 const MAX_IN_RING = 12; // more swarms fill a disc around this one, without names and without the links of others
 const GOLDEN_ANGLE = Math.PI * (3 - Math.sqrt(5));
 
-/** Draws the map. The first of `swarms` is this node's. Loans and moves name their swarms in `from` and `to`. */
-export function map(swarms, loans, moves) {
+/** Draws the map. The first of `swarms` is this node's. Leases and moves name their swarms in `from` and `to`. */
+export function map(swarms, leases, moves) {
     const width = innerWidth < 600 ? 400 : 760;
     const dense = swarms.length > MAX_IN_RING;
     const places = swarms.map((swarm, index) => ({
@@ -29,7 +29,7 @@ export function map(swarms, loans, moves) {
             {},
             (dense ? places.slice(0, 1) : places).map((a, index) => places.slice(index + 1).map((b) => link(a, b))),
         ),
-        svg("g", {}, arrows("loan", loans, places), arrows("move", moves, places)),
+        svg("g", {}, arrows("lease", leases, places), arrows("move", moves, places)),
         svg(
             "g",
             {},
@@ -83,12 +83,12 @@ function arrows(kind, flows, places) {
         if (!a || !b || a === b) return null;
         if (kind === "move") return arrow("move warn", a, b, 0.26, `An agent moves from ${a.name} to ${b.name}`);
         return arrow(
-            "loan busy",
+            "lease busy",
             a,
             b,
             0.13,
             `${a.name} lends ${plural(
-                sum(same, (loan) => loan.count),
+                sum(same, (lease) => lease.count),
                 "agent",
             )} to ${b.name}`,
         );

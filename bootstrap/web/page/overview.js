@@ -33,7 +33,7 @@ export async function overview({ status, memo }) {
         status.warnings.map((warning) => notice("warn", "Warning.", warning)),
         tasks.length + (pools.runs?.length ?? 0) === 0 && firstSteps(swarms),
         figures(swarms, federation.totals),
-        h("div.split", {}, map(swarms, loans(swarms, borrowed, lent), moves), newest(tasks)),
+        h("div.split", {}, map(swarms, leaseFlows(swarms, borrowed, lent), moves), newest(tasks)),
         card("Swarms", null, swarmTable(swarms)),
     ];
 }
@@ -69,7 +69,7 @@ function describe(member, report, status, pools) {
     };
 }
 
-function loans([own, ...others], borrowed, lent) {
+function leaseFlows([own, ...others], borrowed, lent) {
     const reported = (swarm) =>
         Object.entries(swarm.report?.lent ?? {}).map(([to, count]) => ({ from: swarm.name, to, count }));
     return [

@@ -62,4 +62,4 @@ class WorkStatus(Service):
         return Success(result=result)
 
     def _leases(self, operation: GetLeases, now: Instant, out: Outbox) -> Outcome:
-        return Success(result={"leases": self._reservations.rows(), "lent": self._lending.loans(now)})
+        return Success(result={"leases": self._reservations.rows(), "lent": self._lending.lease_rows(now)})

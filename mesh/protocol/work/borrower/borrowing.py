@@ -84,24 +84,24 @@ class Borrowing(Service):
         self._leases.pop(held.lease.id, None)
         if held.ends_ms:
             started = self._context.started
-            loan = BorrowedLease(held.lease, PeerId(held.lender), held.type, started, started, started, held=held)
-            self._leases[held.lease.id] = loan
+            borrowed = BorrowedLease(held.lease, PeerId(held.lender), held.type, started, started, started, held=held)
+            self._leases[held.lease.id] = borrowed
         return True
 
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:
-        held = (loan.held for loan in self._leases.values())
+        held = (borrowed.held for borrowed in self._leases.values())
         return [(RecordKind.LEASE, cbor.encode_struct(one)) for one in held if one is not None]
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        for loan in list(self._leases.values()):
-            loan.step(BorrowedState.IDLE, out)
-            self._renew(loan, now, out)
+        for borrowed in list(self._leases.values()):
+            borrowed.step(BorrowedState.IDLE, out)
+            self._renew(borrowed, now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         """Ask the lender about all runs, since the broken link may have lost messages."""
         self._context.timers.cancel(("lender", link.peer))
-        for loan in self.leases_of(link.peer):
-            self._renew(loan, now, out)
+        for borrowed in self.leases_of(link.peer):
+            self._renew(borrowed, now, out)
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
         """Give the lender some time to reconnect before its runs count as lost."""
@@ -115,14 +115,14 @@ class Borrowing(Service):
             if self.just_woke(then):  # its network may not be up yet
                 self._await_link(peer, then)
                 return
-            for loan in self.leases_of(peer):
-                if loan.run and loan.lease.id in self._leases:
-                    self._lose(loan, "its node cannot be reached", then, out)
+            for borrowed in self.leases_of(peer):
+                if borrowed.run and borrowed.lease.id in self._leases:
+                    self._lose(borrowed, "its node cannot be reached", then, out)
 
         self._context.timers.set(("lender", peer), now + self._context.config.profile.contact_window, gone)
 
     def leases_of(self, peer: PeerId) -> list[BorrowedLease]:
-        return [loan for loan in self._leases.values() if loan.lender == peer]
+        return [borrowed for borrowed in self._leases.values() if borrowed.lender == peer]
 
     def offers(self, want: Requirements) -> list[tuple[PeerId, Offer]]:
         return self._offers.matching(want)
@@ -139,23 +139,23 @@ class Borrowing(Service):
 
     def held(self) -> list[BorrowedLease]:
         """Return the leases that are kept even while they are idle."""
-        return [loan for loan in self._leases.values() if loan.held is not None]
+        return [borrowed for borrowed in self._leases.values() if borrowed.held is not None]
 
     def find_held(self, beginning: str) -> BorrowedLease | None:
         """Return the only held lease whose id has this prefix."""
-        found = [loan for loan in self.held() if loan.lease.id.hex().startswith(beginning)]
+        found = [borrowed for borrowed in self.held() if borrowed.lease.id.hex().startswith(beginning)]
         return found[0] if len(found) == 1 else None
 
-    def loan(self, lease: bytes | None) -> BorrowedLease | None:
+    def find(self, lease: bytes | None) -> BorrowedLease | None:
         return None if lease is None else self._leases.get(lease)
 
     # methods that `Tasks` calls
 
     def idle(self, want: Requirements) -> BorrowedLease | None:
         """Return a matching lease whose agent is idle: a held lease, or the spare lease."""
-        held = (loan for loan in self._leases.values() if loan.held is not None and not loan.run)
+        held = (borrowed for borrowed in self._leases.values() if borrowed.held is not None and not borrowed.run)
         spare = [self._spare] if self._spare and not self._offers.has_better(want, self._spare.lender) else []
-        return next((loan for loan in (*held, *spare) if self.fits(loan, want)), None)
+        return next((borrowed for borrowed in (*held, *spare) if self.fits(borrowed, want)), None)
 
     def fits(self, loan: BorrowedLease, want: Requirements, *, asked: bool = False) -> bool:
         """Return True if the lease may run a task with these requirements. `asked`: it was granted for this task."""
@@ -191,30 +191,30 @@ class Borrowing(Service):
 
     def adopt(self, lease: bytes, lender: PeerId, type_: str, run: str, now: Instant, out: Outbox) -> None:
         """Track a run at `lender`, and ask for its state. Used after a restart, a broken link or a move."""
-        loan = self._leases.get(lease)
-        if loan is None:
+        borrowed = self._leases.get(lease)
+        if borrowed is None:
             unknown = Lease(id=lease, agent="-", epoch=0, counter=0, cost_milli=0, duration_s=1)
-            loan = self._leases[lease] = BorrowedLease(unknown, lender, type_, now, now, now)
-            loan.step(BorrowedState.IDLE, out)
-        if run not in loan.runs:
-            self.start(loan, run, out)
-        if loan.ahead and loan.lender != lender:  # a lease moves with one run, or its id was used again
-            loan.drop(run)
-            self._lose(loan, "its lease belongs to another task", now, out)
+            borrowed = self._leases[lease] = BorrowedLease(unknown, lender, type_, now, now, now)
+            borrowed.step(BorrowedState.IDLE, out)
+        if run not in borrowed.runs:
+            self.start(borrowed, run, out)
+        if borrowed.ahead and borrowed.lender != lender:  # a lease moves with one run, or its id was used again
+            borrowed.drop(run)
+            self._lose(borrowed, "its lease belongs to another task", now, out)
             self.adopt(lease, lender, type_, run, now, out)
             return
-        if loan.lender != lender:
-            self._relocate(loan, lender, now, out)
-        loan.adopted, loan.renewed = True, now
-        self._renew(loan, now, out, only=run)
+        if borrowed.lender != lender:
+            self._relocate(borrowed, lender, now, out)
+        borrowed.adopted, borrowed.renewed = True, now
+        self._renew(borrowed, now, out, only=run)
 
-    def _relocate(self, loan: BorrowedLease, lender: PeerId, now: Instant, out: Outbox) -> None:
-        loan.lender = lender
-        if (offer := self._offers.of(lender, loan.type)) is not None:
-            loan.lease = msgspec.structs.replace(loan.lease, cost_milli=offer.cost_milli)
-        if loan.held is not None:
-            loan.held = msgspec.structs.replace(loan.held, lease=loan.lease, lender=lender)
-            out.persist(RecordKind.LEASE, cbor.encode_struct(loan.held))
+    def _relocate(self, borrowed: BorrowedLease, lender: PeerId, now: Instant, out: Outbox) -> None:
+        borrowed.lender = lender
+        if (offer := self._offers.of(lender, borrowed.type)) is not None:
+            borrowed.lease = msgspec.structs.replace(borrowed.lease, cost_milli=offer.cost_milli)
+        if borrowed.held is not None:
+            borrowed.held = msgspec.structs.replace(borrowed.held, lease=borrowed.lease, lender=lender)
+            out.persist(RecordKind.LEASE, cbor.encode_struct(borrowed.held))
         if not self._direct.reaches(lender):
             self._await_link(lender, now)
 
@@ -240,8 +240,8 @@ class Borrowing(Service):
         if self._spare is not None:
             self.release(self._spare, now, out)
 
-    def _unspare(self, loan: BorrowedLease) -> None:
-        if self._spare is loan:
+    def _unspare(self, borrowed: BorrowedLease) -> None:
+        if self._spare is borrowed:
             self._spare = None
             self._context.timers.cancel("spare lease")
 
@@ -255,16 +255,16 @@ class Borrowing(Service):
     # acquiring a lease
 
     def _on_grant(self, peer: PeerId, grant: LeaseGrant, now: Instant, out: Outbox) -> None:
-        request, loans = self.requests.granted(grant), []
+        request, leases = self.requests.granted(grant), []
         for lease in grant.leases[: request.count]:
             if lease.id in self._leases:
                 continue
-            loan = BorrowedLease(lease, peer, request.want.type, request.sent, request.sent, now)
-            self._leases[lease.id], loan.in_series = loan, request.sent < self._series_until
-            loan.step(BorrowedState.IDLE, out, swarm=self._context.name_of_peer(peer), agent=lease.agent)
-            self._plan_renewal(loan, now)
-            loans.append(loan)
-        out.notify(Granted(request, loans))
+            borrowed = BorrowedLease(lease, peer, request.want.type, request.sent, request.sent, now)
+            self._leases[lease.id], borrowed.in_series = borrowed, request.sent < self._series_until
+            borrowed.step(BorrowedState.IDLE, out, swarm=self._context.name_of_peer(peer), agent=lease.agent)
+            self._plan_renewal(borrowed, now)
+            leases.append(borrowed)
+        out.notify(Granted(request, leases))
         if self.requests.were_at_limit:
             out.notify(AgentsMayBeFree())
 
@@ -278,58 +278,60 @@ class Borrowing(Service):
 
     def just_woke(self, now: Instant) -> bool:
         """Return True if this node was suspended within the last lease period, as an overdue renewal shows."""
-        if any(now - loan.asked > SLEPT for loan in self._leases.values()):
+        if any(now - borrowed.asked > SLEPT for borrowed in self._leases.values()):
             self._woke = now
-            for loan in self._leases.values():
-                loan.renewed = loan.asked = now
+            for borrowed in self._leases.values():
+                borrowed.renewed = borrowed.asked = now
         return self._woke is not None and now - self._woke < LEASE_LOST
 
-    def confirm(self, loan: BorrowedLease, now: Instant, out: Outbox) -> None:
+    def confirm(self, borrowed: BorrowedLease, now: Instant, out: Outbox) -> None:
         """Ask the lender at once whether the lease is still valid."""
-        self._direct.send(loan.lender, MessageType.LEASE_RENEW, LeaseRenew(loan.lease.id, loan.run), now, out)
+        self._direct.send(
+            borrowed.lender, MessageType.LEASE_RENEW, LeaseRenew(borrowed.lease.id, borrowed.run), now, out
+        )
 
-    def _plan_renewal(self, loan: BorrowedLease, now: Instant) -> None:
-        at = max(now + 1, min(now + RENEW_EVERY, loan.renewed + LEASE_LOST))
-        self._context.timers.set(("renew", loan.lease.id), at, lambda then, out: self._renew(loan, then, out))
+    def _plan_renewal(self, borrowed: BorrowedLease, now: Instant) -> None:
+        at = max(now + 1, min(now + RENEW_EVERY, borrowed.renewed + LEASE_LOST))
+        self._context.timers.set(("renew", borrowed.lease.id), at, lambda then, out: self._renew(borrowed, then, out))
 
-    def _renew(self, loan: BorrowedLease, now: Instant, out: Outbox, only: str = "") -> None:
-        if loan.lease.id not in self._leases:
+    def _renew(self, borrowed: BorrowedLease, now: Instant, out: Outbox, only: str = "") -> None:
+        if borrowed.lease.id not in self._leases:
             return
-        if not self.just_woke(now) and now - loan.renewed >= LEASE_LOST:
-            self._lose(loan, "its node was silent for too long", now, out)
+        if not self.just_woke(now) and now - borrowed.renewed >= LEASE_LOST:
+            self._lose(borrowed, "its node was silent for too long", now, out)
             return
-        loan.asked = now
-        for run in [only] if only else [loan.run, *loan.ahead]:
-            self._direct.send(loan.lender, MessageType.LEASE_RENEW, LeaseRenew(loan.lease.id, run), now, out)
-        self._plan_renewal(loan, now)
+        borrowed.asked = now
+        for run in [only] if only else [borrowed.run, *borrowed.ahead]:
+            self._direct.send(borrowed.lender, MessageType.LEASE_RENEW, LeaseRenew(borrowed.lease.id, run), now, out)
+        self._plan_renewal(borrowed, now)
 
     def _on_lease_state(self, peer: PeerId, state: LeaseState, now: Instant, out: Outbox) -> None:
-        loan = self._leases[state.lease]
-        if state.moved_to not in ("", peer) and not state.alive and loan.run:
-            if not loan.ahead:  # with several runs, only TASK_MOVED shows which one moved
-                out.notify(LeaseMoved(loan, PeerId(state.moved_to)))
+        borrowed = self._leases[state.lease]
+        if state.moved_to not in ("", peer) and not state.alive and borrowed.run:
+            if not borrowed.ahead:  # with several runs, only TASK_MOVED shows which one moved
+                out.notify(LeaseMoved(borrowed, PeerId(state.moved_to)))
         elif state.alive:
-            loan.renewed = max(loan.renewed, loan.asked)
+            borrowed.renewed = max(borrowed.renewed, borrowed.asked)
         else:
-            self._lose(loan, state.reason, now, out)
+            self._lose(borrowed, state.reason, now, out)
 
-    def _lose(self, loan: BorrowedLease, why: str, now: Instant, out: Outbox) -> None:
-        self._forget(loan, why, out)
-        out.notify(LeaseLost(loan, why))
+    def _lose(self, borrowed: BorrowedLease, why: str, now: Instant, out: Outbox) -> None:
+        self._forget(borrowed, why, out)
+        out.notify(LeaseLost(borrowed, why))
 
-    def _forget(self, loan: BorrowedLease, why: str, out: Outbox) -> None:
-        loan.step(BorrowedState.ENDED, out, why=why)
-        self._leases.pop(loan.lease.id, None)
-        self._unspare(loan)
-        self._context.timers.cancel(("renew", loan.lease.id))
-        if loan.held is not None:
-            out.persist(RecordKind.LEASE, cbor.encode_struct(msgspec.structs.replace(loan.held, ends_ms=0)))
-            loan.held = None
+    def _forget(self, borrowed: BorrowedLease, why: str, out: Outbox) -> None:
+        borrowed.step(BorrowedState.ENDED, out, why=why)
+        self._leases.pop(borrowed.lease.id, None)
+        self._unspare(borrowed)
+        self._context.timers.cancel(("renew", borrowed.lease.id))
+        if borrowed.held is not None:
+            out.persist(RecordKind.LEASE, cbor.encode_struct(msgspec.structs.replace(borrowed.held, ends_ms=0)))
+            borrowed.held = None
 
-    def hold(self, loan: BorrowedLease, now: Instant, out: Outbox, decision: ProposalId | None = None) -> None:
+    def hold(self, borrowed: BorrowedLease, now: Instant, out: Outbox, decision: ProposalId | None = None) -> None:
         """Keep a lease that the user requested, also across a restart of this node."""
-        ends_ms = self._context.wall_ms(now) + loan.lease.duration_s * 1000
-        loan.held = HeldLease(
-            lease=loan.lease, lender=loan.lender, type=loan.type, ends_ms=ends_ms, decision=decision
+        ends_ms = self._context.wall_ms(now) + borrowed.lease.duration_s * 1000
+        borrowed.held = HeldLease(
+            lease=borrowed.lease, lender=borrowed.lender, type=borrowed.type, ends_ms=ends_ms, decision=decision
         )
-        out.persist(RecordKind.LEASE, cbor.encode_struct(loan.held))
+        out.persist(RecordKind.LEASE, cbor.encode_struct(borrowed.held))

@@ -63,8 +63,10 @@ class Deadlocks:
         runs = {parent.run for parent in blocked.values()}
         pools = [(peer, offer) for peer, offer in self._offers.matching(group.want) if offer.total]
         for peer, offer in pools:
-            loans = self._tasks.borrowing.leases_of(peer)
-            at_limit = self._offers.denies(peer, task.type) and loans and all(loan.run in runs for loan in loans)
+            leases = self._tasks.borrowing.leases_of(peer)
+            at_limit = (
+                self._offers.denies(peer, task.type) and leases and all(borrowed.run in runs for borrowed in leases)
+            )
             if held[peer, task.type] < offer.total and not at_limit:
                 return False
         return bool(pools)

@@ -14,7 +14,7 @@ class Granted(Struct, frozen=True):
     """A lender gave these agents. The service that asked uses, holds or releases each of them at once."""
 
     request: Request
-    loans: list[BorrowedLease]
+    leases: list[BorrowedLease]
 
 
 class Declined(Struct, frozen=True):
@@ -60,14 +60,14 @@ class TaskReviewed(Struct, frozen=True):
 class LeaseLost(Struct, frozen=True):
     """A lease has ended unexpectedly, and its runs are lost."""
 
-    loan: BorrowedLease
+    lease: BorrowedLease
     why: str
 
 
 class LeaseMoved(Struct, frozen=True):
     """The lender says that the run goes on at another node. `Borrowing.adopt` follows it there."""
 
-    loan: BorrowedLease
+    lease: BorrowedLease
     to: PeerId
 
 

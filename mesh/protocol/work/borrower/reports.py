@@ -244,7 +244,7 @@ class Reports(Service):
 
     def _check_lease(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
         """Give up the attempt if its lease has ended, because `Tasks` ignores a lost lease during a fetch."""
-        if task.state is TaskState.RUNNING and self._tasks.borrowing.loan(task.on) is None:
+        if task.state is TaskState.RUNNING and self._tasks.borrowing.find(task.on) is None:
             self._tasks.give_up(task, why, now, out)
 
     def _turn_away_result(self, peer: PeerId, result: TaskResult, now: Instant, out: Outbox) -> None:

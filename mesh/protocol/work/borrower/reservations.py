@@ -67,13 +67,13 @@ class Reservations(Service):
         request = notice.request
         if request.for_task:
             return
-        for loan in notice.loans:
-            self._borrowing.hold(loan, now, out, request.decision)
+        for borrowed in notice.leases:
+            self._borrowing.hold(borrowed, now, out, request.decision)
         if request.command is None:
             out.notify(AgentsMayBeFree())
         else:
             order = self._orders.pop(request.command)
-            order.got += notice.loans
+            order.got += notice.leases
             self._ask_next(order, now, out)
 
     def _declined(self, notice: Declined, now: Instant, out: Outbox) -> None:
@@ -100,7 +100,9 @@ class Reservations(Service):
         for proposal, (details, ends_ms) in self._given.items():
             lender = context.chain.member(SwarmId(bytes.fromhex(details.lender)))
             left_ms = ends_ms - context.chain_ms(now)
-            held = sum(1 for loan in self._borrowing.held() if loan.held and loan.held.decision == proposal)
+            held = sum(
+                1 for borrowed in self._borrowing.held() if borrowed.held and borrowed.held.decision == proposal
+            )
             asked = self._requests.asks_by(proposal)
             offered = lender is not None and self._offers.of(lender.peer, details.agent_type) is not None
             if lender is not None and offered and left_ms >= 1000 and held < details.count and not asked:
@@ -113,17 +115,17 @@ class Reservations(Service):
 
     def rows(self) -> list[dict[str, object]]:
         """Return the held leases as rows for display."""
-        return [self._row(loan) for loan in self._borrowing.held()]
+        return [self._row(borrowed) for borrowed in self._borrowing.held()]
 
-    def _row(self, loan: BorrowedLease) -> dict[str, object]:
+    def _row(self, borrowed: BorrowedLease) -> dict[str, object]:
         return {
-            "lease": loan.lease.id.hex(),
-            "type": loan.type,
-            "swarm": self._context.name_of_peer(loan.lender),
-            "agent": loan.lease.agent,
-            "task": task_of(loan.run) or None,
-            "cost": loan.lease.cost_milli / 1000,
-            "ends_ms": None if loan.held is None else loan.held.ends_ms,
+            "lease": borrowed.lease.id.hex(),
+            "type": borrowed.type,
+            "swarm": self._context.name_of_peer(borrowed.lender),
+            "agent": borrowed.lease.agent,
+            "task": task_of(borrowed.run) or None,
+            "cost": borrowed.lease.cost_milli / 1000,
+            "ends_ms": None if borrowed.held is None else borrowed.held.ends_ms,
         }
 
     def _request_agents(self, request_id: int, operation: RequestAgents, now: Instant, out: Outbox) -> None:
@@ -149,7 +151,7 @@ class Reservations(Service):
                 Request(peer, order.want, now, missing, order.request_id), wanted.duration_s, now, out
             )
             return
-        outcome: Outcome = Success(result={"leases": [self._row(loan) for loan in order.got]})
+        outcome: Outcome = Success(result={"leases": [self._row(borrowed) for borrowed in order.got]})
         if not order.got:
             why = "; ".join(order.refusals) or self._borrowing.why_waiting(order.want)
             message = f"no agent of type {wanted.type} is available: {why}"
@@ -158,16 +160,16 @@ class Reservations(Service):
         out.notify(AgentsMayBeFree())
 
     def _release_agent(self, request_id: int, operation: ReleaseAgent, now: Instant, out: Outbox) -> None:
-        loan = self._borrowing.find_held(operation.lease)
+        borrowed = self._borrowing.find_held(operation.lease)
         outcome: Outcome
-        if loan is None:
+        if borrowed is None:
             message = f"no lease {operation.lease} is held here: see `zenmesh leases`"
             outcome = Failure(kind=FailureKind.USAGE, message=message)
-        elif loan.run:
-            task = loan.run[:8]
+        elif borrowed.run:
+            task = borrowed.run[:8]
             message = f"task {task} runs on it: wait for it, or `zenmesh task cancel {task}`"
             outcome = Failure(kind=FailureKind.REJECTED, message=message, retry_after_s=1.0)
         else:
-            outcome = Success(result=self._row(loan))
-            self._borrowing.release(loan, now, out)
+            outcome = Success(result=self._row(borrowed))
+            self._borrowing.release(borrowed, now, out)
         out.reply(request_id, outcome)

@@ -114,8 +114,8 @@ class Tasks(Service):
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         """Resume the abandoned runs at a lender that has reconnected, before their tasks restart elsewhere."""
         for task in list(self._cut_off.values()):
-            loan = self.borrowing.loan(task.on)
-            if loan is not None and loan.lender != task.lender:
+            borrowed = self.borrowing.find(task.on)
+            if borrowed is not None and borrowed.lender != task.lender:
                 continue  # it was sent ahead, and the lease has moved with another run
             if task.lender == link.peer:
                 self._resume(task, now, out)
@@ -225,8 +225,8 @@ class Tasks(Service):
         for group in self.queue.groups():
             while (task := next((task for task in group.tasks if task.id not in asked), None)) is not None:
                 want = group.want._replace(name=task.id)
-                if (loan := self.borrowing.idle(want)) is not None:
-                    self._run(task, loan, now, out)
+                if (borrowed := self.borrowing.idle(want)) is not None:
+                    self._run(task, borrowed, now, out)
                 elif self.borrowing.ask(want, now, out):
                     asked.add(task.id)
                 else:
@@ -281,8 +281,8 @@ class Tasks(Service):
         if not (keeper and task.has_history):
             return ""
         if task.lease is not None:
-            loan = self.borrowing.loan(task.lease)
-            return "" if loan is None or loan.lender == keeper else "is not the lender of its lease"
+            borrowed = self.borrowing.find(task.lease)
+            return "" if borrowed is None or borrowed.lender == keeper else "is not the lender of its lease"
         swarm = self._context.swarm_of(keeper)
         if swarm is None or not task.admits(swarm):
             return "has left the federation" if swarm is None else "is not named by --to"
@@ -304,7 +304,7 @@ class Tasks(Service):
 
     def _why_impossible(self, group: Group) -> str:
         context, task = self._context, group.tasks[0]
-        if task.lease is not None and self.borrowing.loan(task.lease) is None:
+        if task.lease is not None and self.borrowing.find(task.lease) is None:
             return "the lease that it was for has ended"
         if task.swarms and not self._allowed_names(task):
             return "the swarms that --to named have left the federation"
@@ -350,13 +350,13 @@ class Tasks(Service):
             AgentsMayBeFree: lambda notice, now, out: self.may_begin(now, out),
             Granted: self._on_granted,
             Declined: self._on_declined,
-            LeaseLost: lambda notice, now, out: self.lost(notice.loan, notice.why, now, out),
-            LeaseMoved: lambda notice, now, out: self.moved(notice.loan, notice.to, now, out),
+            LeaseLost: lambda notice, now, out: self.lost(notice.lease, notice.why, now, out),
+            LeaseMoved: lambda notice, now, out: self.moved(notice.lease, notice.to, now, out),
         }
 
     def _on_granted(self, notice: Granted, now: Instant, out: Outbox) -> None:
-        for loan in notice.loans if notice.request.for_task else ():
-            self.granted(loan, notice.request.want, now, out)
+        for borrowed in notice.leases if notice.request.for_task else ():
+            self.granted(borrowed, notice.request.want, now, out)
 
     def _on_declined(self, notice: Declined, now: Instant, out: Outbox) -> None:
         if notice.request.for_task:
@@ -367,11 +367,11 @@ class Tasks(Service):
         if not self._run_next(loan, self._store.active(want.name), now, out) and loan.held is None:
             self.borrowing.release(loan, now, out)
 
-    def _run_next(self, loan: BorrowedLease, first: Task | None, now: Instant, out: Outbox) -> bool:
+    def _run_next(self, borrowed: BorrowedLease, first: Task | None, now: Instant, out: Outbox) -> bool:
         for task in (*filter(None, [first]), *(group.tasks[0] for group in self.queue.groups())):
             group = self.queue.group_of(task)
-            if group is not None and self.borrowing.fits(loan, group.want, asked=task is first):
-                return self._run(task, loan, now, out)
+            if group is not None and self.borrowing.fits(borrowed, group.want, asked=task is first):
+                return self._run(task, borrowed, now, out)
         return False
 
     def declined(self, want: Requirements, refusal: LeaseRefusal | None, now: Instant, out: Outbox) -> None:
@@ -421,31 +421,31 @@ class Tasks(Service):
         self._cut_off.pop(task.id, None)
         task.state, task.not_before_ms = TASKS.step(task.id, task.state, state, out, **fields), 0
 
-    def _run(self, task: Task, loan: BorrowedLease, now: Instant, out: Outbox) -> bool:
+    def _run(self, task: Task, borrowed: BorrowedLease, now: Instant, out: Outbox) -> bool:
         """Start a run on a lease. If its agent is busy and the task may not wait there, only return False."""
         context = self._context
-        swarm, wall_ms = context.name_of_peer(loan.lender), context.wall_ms(now)
-        works_on = self._offers.works_on(loan.lender, task.type)
-        if works_on and not loan.run:
-            task.works_on, task.swarms = True, (context.swarm_of(loan.lender) or bytes(16),)
+        swarm, wall_ms = context.name_of_peer(borrowed.lender), context.wall_ms(now)
+        works_on = self._offers.works_on(borrowed.lender, task.type)
+        if works_on and not borrowed.run:
+            task.works_on, task.swarms = True, (context.swarm_of(borrowed.lender) or bytes(16),)
             task.batch, task.conversation = False, task.conversation or task.id
-        order = task.order(wall_ms, ahead=bool(loan.run))
+        order = task.order(wall_ms, ahead=bool(borrowed.run))
         if order.ahead and (works_on or not order.may_wait()):
             return False
-        self._step(task, TaskState.RUNNING, out, swarm=swarm, agent=loan.lease.agent, attempt=task.attempt + 1)
-        task.attempt, task.on, task.epoch = task.attempt + 1, loan.lease.id, 0
+        self._step(task, TaskState.RUNNING, out, swarm=swarm, agent=borrowed.lease.agent, attempt=task.attempt + 1)
+        task.attempt, task.on, task.epoch = task.attempt + 1, borrowed.lease.id, 0
         task.run = f"{task.id}.{task.attempt}-{context.rng.bytes(4).hex()}"
-        task.arrive(loan.lender, swarm, loan.lease.agent, wall_ms)
-        task.warning = self._offers.warning(task, [loan.lender]) or task.warning
+        task.arrive(borrowed.lender, swarm, borrowed.lease.agent, wall_ms)
+        task.warning = self._offers.warning(task, [borrowed.lender]) or task.warning
         task.began_with, self._store.live(task).question = task.checkpoint, None
-        self.borrowing.start(loan, task.run, out)
+        self.borrowing.start(borrowed, task.run, out)
         self._offer_files(task)
         self._store.save(task, now)
         if task.keeper or task.checkpoint or task.max_tokens or task.max_micro_usd or task.works_on:
             self._store.commit(now, out)  # else a crash could repeat the turn, or its cost
-        order = replace(order, lease=loan.lease.id, run=task.run, attached_s=self.attendance.left_s(task, now))
+        order = replace(order, lease=borrowed.lease.id, run=task.run, attached_s=self.attendance.left_s(task, now))
         order = with_permit(context, order, task.type, self._allowed_names(task), task.budget_milli, now)
-        self._direct.send(loan.lender, MessageType.TASK, order, now, out)
+        self._direct.send(borrowed.lender, MessageType.TASK, order, now, out)
         self.changed(task, now, out)
         return True
 
@@ -490,14 +490,14 @@ class Tasks(Service):
     def _refuse_move(self, task: Task, to: PeerId, now: Instant, out: Outbox) -> None:
         self._direct.send(to, MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)
         task.warning = f"{task.at} moved it to {self._context.name_of_peer(to)}, against --to or --budget"
-        if (loan := self._lease_of(task)) is not None:
-            self.borrowing.release(loan, now, out)
+        if (borrowed := self._lease_of(task)) is not None:
+            self.borrowing.release(borrowed, now, out)
             self.give_up(task, task.warning, now, out)
-            self.lost(loan, "its lease has moved", now, out)
+            self.lost(borrowed, "its lease has moved", now, out)
 
     def _lease_of(self, task: Task) -> BorrowedLease | None:
-        loan = self.borrowing.loan(task.on)
-        return loan if loan is not None and task.run in loan.runs else None
+        borrowed = self.borrowing.find(task.on)
+        return borrowed if borrowed is not None and task.run in borrowed.runs else None
 
     # the end of an attempt
 
@@ -524,11 +524,11 @@ class Tasks(Service):
             return
         elif not result.trouble:
             self._offers.attempt_failed(task, PeerId(stay.lender), now)
-        loan, run = self._lease_of(task), task.run
+        borrowed, run = self._lease_of(task), task.run
         task.log = result.log or (task.log if result.lost else "")
         if not current:
             self._overtake(task, stay, now, out)
-        if result.lost and result.unstarted and task.attempt == 1 and loan is not None and run in loan.returnable:
+        if result.lost and result.unstarted and task.attempt == 1 and borrowed and run in borrowed.returnable:
             self._take_back(task, now, out)
         elif result.lost:
             task.lost += 0 if result.trouble else AGENT_LOST
@@ -546,9 +546,9 @@ class Tasks(Service):
                 self._store.save_event(task, Reviewed(state=ReviewState.WAITING.value))
             task.value_only = not self._direct.knows(PeerId(stay.lender), Feature.BYTES)
             self._end(task, TaskState.DONE if good else TaskState.FAILED, result.error, now, out)
-        if loan is not None:
-            self._free(loan, run, result if current else None, now, out)
-        if loan is None or not loan.ahead or not task.ended:  # else no agent is free, and no other task waits
+        if borrowed is not None:
+            self._free(borrowed, run, result if current else None, now, out)
+        if borrowed is None or not borrowed.ahead or not task.ended:  # else no agent is free, and no other task waits
             self.may_begin(now, out)
 
     def _overtake(self, task: Task, winner: Attempt, now: Instant, out: Outbox) -> None:
@@ -564,31 +564,31 @@ class Tasks(Service):
         half = min(FIRST_BACKOFF << max(0, answers - 1), LONGEST_BACKOFF) // 2
         return max(half, min(retry_after_s * SECOND, LONGEST_RETRY_AFTER)) + self._context.rng.randbelow(half)
 
-    def _free(self, loan: BorrowedLease, run: str, result: TaskResult | None, now: Instant, out: Outbox) -> None:
+    def _free(self, borrowed: BorrowedLease, run: str, result: TaskResult | None, now: Instant, out: Outbox) -> None:
         """Give a lease its next task after a run, or release it. `result` is None while the agent is stopping."""
         others_wait = result is None or result.others_wait
         reuse = result is not None and not (result.lost or others_wait)
-        if not self.borrowing.done(loan, reuse, now, out, run):
-            if not loan.run:
-                self.borrowing.release(loan, now, out, others_wait)
+        if not self.borrowing.done(borrowed, reuse, now, out, run):
+            if not borrowed.run:
+                self.borrowing.release(borrowed, now, out, others_wait)
             return
-        if loan.held is not None and result is not None and result.lost:  # the lease may have ended with the run
-            self.borrowing.confirm(loan, now, out)
-        if not loan.run:
-            self._run_next(loan, None, now, out)
-        if result is None or loan.held is not None:
+        if borrowed.held is not None and result is not None and result.lost:  # the lease may have ended with the run
+            self.borrowing.confirm(borrowed, now, out)
+        if not borrowed.run:
+            self._run_next(borrowed, None, now, out)
+        if result is None or borrowed.held is not None:
             return
-        if not loan.run:
-            (self.borrowing.release if result.error else self.borrowing.linger)(loan, now, out)
+        if not borrowed.run:
+            (self.borrowing.release if result.error else self.borrowing.linger)(borrowed, now, out)
         elif not result.error:
-            self._send_ahead(loan, min(result.room, MAX_AHEAD), now, out)
+            self._send_ahead(borrowed, min(result.room, MAX_AHEAD), now, out)
 
-    def _send_ahead(self, loan: BorrowedLease, room: int, now: Instant, out: Outbox) -> None:
+    def _send_ahead(self, borrowed: BorrowedLease, room: int, now: Instant, out: Outbox) -> None:
         """Send queued tasks to the lender's backlog (`lender/backlog.py`). Stop at the first that cannot go there."""
-        while len(loan.ahead) < room:
-            groups = (group for group in self.queue.groups() if self.borrowing.fits(loan, group.want))
+        while len(borrowed.ahead) < room:
+            groups = (group for group in self.queue.groups() if self.borrowing.fits(borrowed, group.want))
             task = next((group.tasks[0] for group in groups), None)
-            if task is None or task.attempt or not self._run(task, loan, now, out):
+            if task is None or task.attempt or not self._run(task, borrowed, now, out):
                 return
 
     def _take_back(self, task: Task, now: Instant, out: Outbox) -> None:
@@ -623,7 +623,7 @@ class Tasks(Service):
     def _useless(self, task: Task) -> str:
         if task.lost >= MAX_LOST:
             return "several attempts in a row ended without an answer, the last one"
-        if task.lease is not None and self.borrowing.loan(task.lease) is None:
+        if task.lease is not None and self.borrowing.find(task.lease) is None:
             return "the lease that it was for has ended"
         if task.micro_usd_left == 0:
             return "it has no money left for another attempt"
@@ -635,12 +635,12 @@ class Tasks(Service):
         """End a task from the borrower's side, and cancel its run at the lender."""
         if task.ended:
             return
-        loan = self._lease_of(task)
+        borrowed = self._lease_of(task)
         self._end(task, state, error, now, out)
-        if loan is not None:
+        if borrowed is not None:
             self._store.commit(now, out)
-            self._direct.send(loan.lender, MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)
-            self._free(loan, task.run, None, now, out)
+            self._direct.send(borrowed.lender, MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)
+            self._free(borrowed, task.run, None, now, out)
             self.may_begin(now, out)
 
     def _end(self, task: Task, state: TaskState, error: str, now: Instant, out: Outbox) -> None:

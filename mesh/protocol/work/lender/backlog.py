@@ -38,7 +38,7 @@ class Backlogs:
     def room_after(self, run: Run, now: Instant) -> int:
         """Return how many tasks may wait on the lease of a run that has just ended."""
         quick = WORK_AHEAD // max(1, now - run.admitted)
-        return min(run.loan.room + 1, quick, MAX_AHEAD, IN_ALL // len(self._roster.loans))
+        return min(run.loan.room + 1, quick, MAX_AHEAD, IN_ALL // len(self._roster.leases))
 
     def add(self, loan: LentLease, order: TaskOrder, now: Instant, out: Outbox) -> bool:
         """Let a task wait for the run on its lease. Return False if it may not."""
@@ -68,15 +68,15 @@ class Backlogs:
             self._results.keep(loan.borrower, unstarted(self.take(loan)), now, out)
         self._results.flush(now, out)
 
-    def _watch(self, loan: LentLease, now: Instant, out: Outbox) -> None:
-        if now < _stalls_at(loan):
-            self._timers.set(("backlog", loan.lease.id), _stalls_at(loan), partial(self._watch, loan))
+    def _watch(self, lent: LentLease, now: Instant, out: Outbox) -> None:
+        if now < _stalls_at(lent):
+            self._timers.set(("backlog", lent.lease.id), _stalls_at(lent), partial(self._watch, lent))
         else:
-            self.give_back(loan, now, out)
+            self.give_back(lent, now, out)
 
 
-def _stalls_at(loan: LentLease) -> Instant:
-    return 0 if loan.run is None else loan.run.admitted + STALLED
+def _stalls_at(lent: LentLease) -> Instant:
+    return 0 if lent.run is None else lent.run.admitted + STALLED
 
 
 def unstarted(order: TaskOrder) -> TaskResult:

@@ -100,8 +100,8 @@ class Entitlement:
         if swarm is None:
             return 0
         most = self._context.chain.standing.policy_of(swarm).max_agents
-        lent = sum(self._context.swarm_of(loan.borrower) == swarm for loan in self._roster.loans.values())
-        return (DEFAULT_AGENTS if most is None else most) - lent
+        in_use = sum(self._context.swarm_of(lent.borrower) == swarm for lent in self._roster.leases.values())
+        return (DEFAULT_AGENTS if most is None else most) - in_use
 
     def longest_s(self, peer: PeerId, wanted_s: int) -> int:
         """Return how long `peer` may have an agent."""
@@ -116,12 +116,12 @@ class Entitlement:
         directive = self._context.chain.standing.directives.get(request.decision or b"")
         if directive is None or self.refusal(peer, request.type, None):
             return None
-        lent = sum(loan.decision == request.decision for loan in self._roster.loans.values())
+        in_use = sum(lent.decision == request.decision for lent in self._roster.leases.values())
         details = read_directive(directive)
         if not isinstance(details, AllocateAgents) or details.agent_type != request.type:
             return None
         parties = self._context.me.swarm.hex(), (self._context.swarm_of(peer) or b"").hex()
         left_ms = directive.time_ms + details.duration_ms - self._context.chain_ms(now)
-        if (details.lender, details.borrower) != parties or left_ms < 1000 or lent >= details.count:
+        if (details.lender, details.borrower) != parties or left_ms < 1000 or in_use >= details.count:
             return None
-        return Allocation(details.count - lent, left_ms // 1000)
+        return Allocation(details.count - in_use, left_ms // 1000)

@@ -109,16 +109,17 @@ class Lending(Service):
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         """End the leases that the queens revoked, and those of swarms that have left."""
-        for lent in list(self._roster.loans.values()):
+        for lent in list(self._roster.leases.values()):
             if lent.borrower != self._context.me.peer and self._context.swarm_of(lent.borrower) is None:
                 self.end(lent, "its borrower is no longer a member", now, out)
         directives = self._context.chain.standing.directives
         new, self._followed = directives.since(self._followed), directives
         for proposal in new:
             details = read_directive(directives[proposal])
-            loan = self._roster.loans.get(bytes.fromhex(details.lease)) if isinstance(details, PreemptLease) else None
-            if loan is not None:
-                self.end(loan, "the queens decided that it ends", now, out)
+            if isinstance(details, PreemptLease) and (
+                revoked := self._roster.leases.get(bytes.fromhex(details.lease))
+            ):
+                self.end(revoked, "the queens decided that it ends", now, out)
 
     # reports
 
@@ -174,21 +175,21 @@ class Lending(Service):
             for agent in self._roster.present()
         ]
 
-    def loans(self, now: Instant) -> list[dict[str, object]]:
+    def lease_rows(self, now: Instant) -> list[dict[str, object]]:
         """List the leases for display, without those of this node's own tasks."""
         me, wall_ms = self._context.me.peer, self._context.wall_ms(now)
         return [
             {
-                "lease": loan.lease.id.hex(),
-                "type": loan.agent.pool.type,
-                "swarm": self._context.name_of_peer(loan.borrower),
-                "agent": loan.agent.name,
-                "task": None if loan.run is None else loan.run.order.task,
-                "cost": loan.lease.cost_milli / 1000,
-                "ends_ms": wall_ms + (loan.ends - now) // 1000,
+                "lease": lent.lease.id.hex(),
+                "type": lent.agent.pool.type,
+                "swarm": self._context.name_of_peer(lent.borrower),
+                "agent": lent.agent.name,
+                "task": None if lent.run is None else lent.run.order.task,
+                "cost": lent.lease.cost_milli / 1000,
+                "ends_ms": wall_ms + (lent.ends - now) // 1000,
             }
-            for loan in self._roster.loans.values()
-            if loan.borrower != me
+            for lent in self._roster.leases.values()
+            if lent.borrower != me
         ]
 
     # granting a lease
@@ -226,17 +227,17 @@ class Lending(Service):
             self._offers.waits(peer, request)
             return refusal(busy=True, reason=DRAINS if self.draining else f"all agents of type {pool.type} are busy")
         self._offers.served(peer, request.type)
-        loans = [
-            self._loan(agent, peer, request, longest_s, now)
+        leases = [
+            self._lease(agent, peer, request, longest_s, now)
             for agent in free[: min(request.count, room, MAX_GRANTED)]
         ]
-        for loan in loans:
-            self._roster.open(loan, LentState.IDLE, out)
-            self._watch(loan, now)
-        self._context.counters["leases_granted"] += len(loans)
-        return LeaseGrant(request.correlation, tuple(loan.lease for loan in loans))
+        for lent in leases:
+            self._roster.open(lent, LentState.IDLE, out)
+            self._watch(lent, now)
+        self._context.counters["leases_granted"] += len(leases)
+        return LeaseGrant(request.correlation, tuple(lent.lease for lent in leases))
 
-    def _loan(self, agent: Agent, peer: PeerId, request: LeaseRequest, duration_s: int, now: Instant) -> LentLease:
+    def _lease(self, agent: Agent, peer: PeerId, request: LeaseRequest, duration_s: int, now: Instant) -> LentLease:
         agent.counter += 1
         lease = Lease(
             id=self._context.rng.bytes(16),
@@ -251,18 +252,18 @@ class Lending(Service):
 
     # renewing and ending a lease
 
-    def _watch(self, loan: LentLease, now: Instant) -> None:
+    def _watch(self, lent: LentLease, now: Instant) -> None:
         """Set the timer that ends a lease unless it is renewed, and at the end of its time in any case."""
-        at = min(now + LEASE_TTL, loan.ends) + OWNER_GRACE
-        self._context.timers.set(("loan", loan.lease.id), at, partial(self._overdue, loan))
+        at = min(now + LEASE_TTL, lent.ends) + OWNER_GRACE
+        self._context.timers.set(("lease", lent.lease.id), at, partial(self._overdue, lent))
 
-    def _overdue(self, loan: LentLease, now: Instant, out: Outbox) -> None:
-        if now >= loan.ends:
-            self.end(loan, "its time is over", now, out)
-        elif loan.run is not None and loan.run.order.permit and self.is_asleep(loan.borrower):
-            self._watch(loan, now)
+    def _overdue(self, lent: LentLease, now: Instant, out: Outbox) -> None:
+        if now >= lent.ends:
+            self.end(lent, "its time is over", now, out)
+        elif lent.run is not None and lent.run.order.permit and self.is_asleep(lent.borrower):
+            self._watch(lent, now)
         else:
-            self.end(loan, "it was not renewed", now, out)
+            self.end(lent, "it was not renewed", now, out)
 
     def is_asleep(self, borrower: PeerId) -> bool:
         """Return True if the borrower's node has no link, or does not answer on it."""
@@ -273,10 +274,10 @@ class Lending(Service):
         return self._roster.is_borrower(peer, body.lease)
 
     def _on_renew(self, peer: PeerId, renewal: LeaseRenew, now: Instant, out: Outbox) -> None:
-        loan = self._roster.loans[renewal.lease]
-        lives = now < loan.ends and (loan.run is not None or self._entitlement.may_keep(loan))
+        lent = self._roster.leases[renewal.lease]
+        lives = now < lent.ends and (lent.run is not None or self._entitlement.may_keep(lent))
         if lives:
-            self._watch(loan, now)
+            self._watch(lent, now)
         self._answer_renewal(peer, renewal, lives, now, out)
 
     def _without_lease(self, peer: PeerId, renewal: LeaseRenew, now: Instant, out: Outbox) -> None:
@@ -298,12 +299,12 @@ class Lending(Service):
             self._runs.report(peer, renewal.run, RESTARTED, now, out)
 
     def _on_release(self, peer: PeerId, release: LeaseRelease, now: Instant, out: Outbox) -> None:
-        self.end(self._roster.loans[release.lease], "", now, out)
+        self.end(self._roster.leases[release.lease], "", now, out)
 
     def end(self, loan: LentLease, why: str, now: Instant, out: Outbox) -> None:
         """End a lease, and tell the borrower `why` unless that is empty. The agent is free once it has stopped."""
         run = loan.run
-        self._context.timers.cancel(("loan", loan.lease.id))
+        self._context.timers.cancel(("lease", loan.lease.id))
         self._roster.close(loan, LentState.ENDED, why, out)
         if run is not None:
             self._runs.abandon(run, now, out, why)
@@ -317,7 +318,7 @@ class Lending(Service):
     def moved(self, run: Run, to: PeerId, now: Instant, out: Outbox) -> None:
         """Tell the borrower that its run has moved to another node."""
         lease = run.loan.lease.id
-        self._context.timers.cancel(("loan", lease))
+        self._context.timers.cancel(("lease", lease))
         self._roster.close(run.loan, LentState.MOVED, f"to {self._context.name_of_peer(to)}", out)
         self._roster.forwarding[run.borrower, lease] = to
         self._runs.moved(run, to, now, out)
@@ -336,10 +337,10 @@ class Lending(Service):
             cost_milli=self._entitlement.cost_milli(borrower, agent.pool),
             duration_s=self._entitlement.longest_s(borrower, lease.duration_s),
         )
-        loan = LentLease(own, agent, borrower, now + own.duration_s * SECOND)
-        self._roster.open(loan, LentState.RESERVED, out)
+        lent = LentLease(own, agent, borrower, now + own.duration_s * SECOND)
+        self._roster.open(lent, LentState.RESERVED, out)
         self._offers.publish(now, out)
-        return loan
+        return lent
 
     def resume(self, run: Run, now: Instant, out: Outbox) -> None:
         """Start a run that has moved here, on its reserved agent."""
@@ -358,9 +359,9 @@ class Lending(Service):
         self._lender.availability.reconfigured()
         self._lender.metering.share(now, out)
         self._lender.destinations.publish(now, out)
-        for loan in list(self._roster.loans.values()):
-            if not self._entitlement.may_keep(loan) and (loan.run is None or not loan.run.started):
-                self.end(loan, "its agent is no longer lent", now, out)
+        for lent in list(self._roster.leases.values()):
+            if not self._entitlement.may_keep(lent) and (lent.run is None or not lent.run.started):
+                self.end(lent, "its agent is no longer lent", now, out)
         self._offers.publish(now, out)
 
     def _agent_ready(self, notice: AgentReady, now: Instant, out: Outbox) -> None:

@@ -58,7 +58,7 @@ class Agent:
     worked: bool = False  # it has started a run since it last became ready
     retired: bool = False  # it is no longer in the configuration
     problem: str = ""  # why it cannot work
-    loan: LentLease | None = None
+    loan: LentLease | None = None  # its lease; earlier releases offer this name, also as a parameter
     counter: int = 0  # the number of leases granted on it
     conversation: tuple[PeerId, str] | None = None  # (borrower, id) of its last run, whose process may be warm
     used: int = 0  # the number of that run; 0 if it leaves no warm process
@@ -163,7 +163,7 @@ class Roster:
         self._context = context
         self.pools: dict[str, Pool] = {}  # by type
         self.agents: dict[str, Agent] = {}  # retired ones too: they keep their epoch
-        self.loans: dict[bytes, LentLease] = {}
+        self.leases: dict[bytes, LentLease] = {}
         self.runs: dict[str, Run] = {}
         self.stopping: dict[str, tuple[PeerId, str]] = {}  # runs without a lease: their borrower and conversation
         self.arriving: dict[bytes, Arriving] = {}  # by lease
@@ -201,8 +201,8 @@ class Roster:
 
     def is_borrower(self, peer: PeerId, lease: bytes) -> bool:
         """Return True if `peer` holds this lease. A lease that is only reserved for a move does not count."""
-        loan = self.loans.get(lease)
-        return loan is not None and loan.borrower == peer and loan.state is not LentState.RESERVED
+        lent = self.leases.get(lease)
+        return lent is not None and lent.borrower == peer and lent.state is not LentState.RESERVED
 
     def turn_of(self, borrower: PeerId, conversation: str) -> Run | None:
         """The run that works on a conversation now."""
@@ -214,7 +214,7 @@ class Roster:
         return (borrower, conversation) in self.stopping.values() or self.turn_of(borrower, conversation) is not None
 
     def open(self, loan: LentLease, state: LentState, out: Outbox) -> None:
-        loan.agent.loan = self.loans[loan.lease.id] = loan
+        loan.agent.loan = self.leases[loan.lease.id] = loan
         self._step(loan, state, "", out)
 
     def occupy(self, run: Run, out: Outbox) -> None:
@@ -235,20 +235,20 @@ class Roster:
     def close(self, loan: LentLease, state: LentState, why: str, out: Outbox) -> None:
         """End a lease here, with its run."""
         self._step(loan, state, why, out)
-        del self.loans[loan.lease.id]
+        del self.leases[loan.lease.id]
         if loan.run is not None:
             del self.runs[loan.run.name]
         loan.run = loan.agent.loan = None
 
-    def _step(self, loan: LentLease, state: LentState, why: str, out: Outbox) -> None:
-        loan.state = LEASES.step(
-            loan.lease.id.hex(),
-            loan.state,
+    def _step(self, lent: LentLease, state: LentState, why: str, out: Outbox) -> None:
+        lent.state = LEASES.step(
+            lent.lease.id.hex(),
+            lent.state,
             state,
             out,
-            agent=loan.agent.name,
-            borrower=self._context.name_of_peer(loan.borrower),
-            task=None if loan.run is None else loan.run.order.task,
+            agent=lent.agent.name,
+            borrower=self._context.name_of_peer(lent.borrower),
+            task=None if lent.run is None else lent.run.order.task,
             why=why or None,
         )
 

@@ -217,7 +217,7 @@ class Runs(Service):
 
     def start(self, run: Run, now: Instant, out: Outbox) -> None:
         """Start the run once its directories are here and its agent has finished tidying up after the last task."""
-        order, loan, agent = run.order, run.loan, run.loan.agent
+        order, lent, agent = run.order, run.loan, run.loan.agent
         if run.started or run.awaited or not agent.ready:
             return
         run.started, agent.ready, agent.worked = True, False, True
@@ -226,7 +226,7 @@ class Runs(Service):
         start = order.checkpoint or Checkpoint(run.pool.coding_agent)
         state = start.state or (None if before is None else before.state)
         turn, choices = self._open_turn(run, now, out), order.choices or Choices()
-        duration_s = min(order.duration_s, run.pool.max_duration_s, loan.left_s(now))
+        duration_s = min(order.duration_s, run.pool.max_duration_s, lent.left_s(now))
         words, attended = self._steering.start(run, duration_s, now)
         task = RunTask(
             agent=agent.name,
@@ -236,7 +236,7 @@ class Runs(Service):
             input=order.input,
             files=order.files,
             want_files=order.want_files,
-            epoch=loan.lease.epoch,
+            epoch=lent.lease.epoch,
             checkpoint=run.checkpoint,
             duration_s=duration_s,
             borrower=(self._context.swarm_of(run.borrower) or b"").hex(),
@@ -342,23 +342,23 @@ class Runs(Service):
             self.report(peer, order.run, LEASE_ENDED, now, out)
 
     def _on_task(self, peer: PeerId, order: TaskOrder, now: Instant, out: Outbox) -> None:
-        loan = self._roster.loans[order.lease]
-        if self.knows(run_name(peer, order.run)) or now >= loan.ends:
+        lent = self._roster.leases[order.lease]
+        if self.knows(run_name(peer, order.run)) or now >= lent.ends:
             self._turn_away(peer, order, now, out)
-        elif loan.run is None:
-            self._begin(loan, order, now, out)
-        elif not (order.ahead and self._backlogs.add(loan, order, now, out)):
+        elif lent.run is None:
+            self._begin(lent, order, now, out)
+        elif not (order.ahead and self._backlogs.add(lent, order, now, out)):
             self._turn_away(peer, order, now, out)
 
-    def _begin(self, loan: LentLease, order: TaskOrder, now: Instant, out: Outbox) -> None:
-        peer = loan.borrower
-        if (refusal := self._refusal(loan, order, now)) is not None:
+    def _begin(self, lent: LentLease, order: TaskOrder, now: Instant, out: Outbox) -> None:
+        peer = lent.borrower
+        if (refusal := self._refusal(lent, order, now)) is not None:
             self._direct.send(peer, MessageType.TASK_RESULT, refusal, now, out)
             return
-        pool, roots = loan.agent.pool, _directories(order)
+        pool, roots = lent.agent.pool, _directories(order)
         if order.works_on:
             order = self._lender.drafts.prepare(peer, order, pool, now, out)
-        run = Run(order, loan, pool, self._lender.keys.for_agent(peer, pool.type, order.key, now), awaited=len(roots))
+        run = Run(order, lent, pool, self._lender.keys.for_agent(peer, pool.type, order.key, now), awaited=len(roots))
         # Inherit `confined` now: a run can end or move before it starts, and that rewrites its conversation.
         before = self._lender.conversations.held(peer, order.conversation) if order.resumes else None
         run.confined = before is not None and before.confined
@@ -371,15 +371,15 @@ class Runs(Service):
             slow = RunProgress(run=run.name, permille=0, note="its directory is on the way")
             self._context.timers.set(("on its way", run.name), now + SECOND, partial(self._run_progress, run, slow))
 
-    def _refusal(self, loan: LentLease, order: TaskOrder, now: Instant) -> TaskResult | None:
+    def _refusal(self, lent: LentLease, order: TaskOrder, now: Instant) -> TaskResult | None:
         """Return a result that refuses the order, or None. Repeats the lease's checks, which may be hours old."""
-        peer, pool = loan.borrower, loan.agent.pool
+        peer, pool = lent.borrower, lent.agent.pool
         later = partial(TaskResult, order.run, None, lost=True, trouble=True)
         if not _TASK_ID.fullmatch(order.task):
             return TaskResult(order.run, None, "the id of a task may have only letters, digits, '_', '.' and '-'")
         if stopped := self._stopped.get((peer, order.task)):
             return TaskResult(order.run, None, stopped)
-        if not self._lender.entitlement.may_keep(loan):
+        if not self._lender.entitlement.may_keep(lent):
             return later("this agent is no longer lent to you")
         if (instead := self._lender.reviews.instead(peer, order, pool)) is not None:
             return _fitting(instead)
@@ -515,7 +515,7 @@ class Runs(Service):
         """End a run: keep its result until the borrower has it, and start the next task of the backlog."""
         if stopped := self._stopped.get((run.borrower, run.order.task)):
             ended = replace(ended, value=None, error=stopped, lost=False, trouble=False, out_of_tokens=False)
-        loan, result = run.loan, _fitting(self._result(run, ended, now))
+        lent, result = run.loan, _fitting(self._result(run, ended, now))
         outcome = "stopped" if stopped else "lost" if result.lost else "failed" if result.error else "done"
         self._roster.vacate(run, outcome, out)
         if (turn := self._unfinished.get(run.name)) is not None:
@@ -527,14 +527,14 @@ class Runs(Service):
         self._context.counters["runs_ended"] += 1
         self._over(run, outcome, now, out, result.error)
         result = self._reviewed(self._lender.drafts.of_run(run), ended, result, now, out)
-        loan.room = result.room
+        lent.room = result.room
         if result.lost or result.others_wait:
-            self._backlogs.give_back(loan, now, out)
+            self._backlogs.give_back(lent, now, out)
         self._results.keep(run.borrower, result, now, out, run.moved)
         self._unfinished.close(run.name, out)
-        while loan.backlog and loan.run is None:
-            self._on_task(run.borrower, self._backlogs.take(loan), now, out)
-        if loan.backlog:
+        while lent.backlog and lent.run is None:
+            self._on_task(run.borrower, self._backlogs.take(lent), now, out)
+        if lent.backlog:
             self._results.flush_soon(now)
         else:
             self._results.flush(now, out)
@@ -574,14 +574,14 @@ class Runs(Service):
             room=self._backlogs.room_after(run, now),
         )
 
-    def _wanted_back(self, loan: LentLease, now: Instant) -> bool:
+    def _wanted_back(self, lent: LentLease, now: Instant) -> bool:
         """Return True if the borrower should not send its next task on this lease."""
-        lender, pool = self._lender, loan.agent.pool
+        lender, pool = self._lender, lent.agent.pool
         return (
-            lender.offers.others_wait(loan.borrower, pool.type)
+            lender.offers.others_wait(lent.borrower, pool.type)
             or lender.availability.draining
-            or lender.availability.pause(loan.borrower, pool, now) is not None
-            or not lender.entitlement.may_keep(loan)
+            or lender.availability.pause(lent.borrower, pool, now) is not None
+            or not lender.entitlement.may_keep(lent)
         )
 
     def _over(self, run: Run, outcome: str, now: Instant, out: Outbox, error: str = "") -> None:

@@ -143,10 +143,10 @@ class Steering:
 
     def _end_wait(self, dialogue: _Dialogue, now: Instant) -> None:
         if dialogue.asked is not None:
-            loan, patience = dialogue.run.loan, _patience(dialogue.run)
+            lent, patience = dialogue.run.loan, _patience(dialogue.run)
             waited, dialogue.asked = min(now - dialogue.asked, patience), None
-            loan.ends -= patience - waited
-            loan.waited += waited
+            lent.ends -= patience - waited
+            lent.waited += waited
             dialogue.ends += waited
 
     def _needed(self, now: Instant) -> list[bytes]:

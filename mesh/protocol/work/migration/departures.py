@@ -122,23 +122,23 @@ class Departures:
         return f"its zenmesh is too old for this task (it lacks {', '.join(missing)})" if missing else ""
 
     def _of_run(self, move: bytes, run: Run, now: Instant) -> MoveRequest:
-        loan, order = run.loan, run.order
+        lent, order = run.loan, run.order
         before = self._conversations.held(run.borrower, order.conversation) if order.resumes else None
         after = order.after and replace(order.after, changes=None)
         return MoveRequest(
             move=move,
             type=run.pool.type,
-            version=loan.agent.version,
+            version=lent.agent.version,
             borrower=run.borrower,
-            lease=replace(loan.lease, duration_s=loan.left_s(now)),
+            lease=replace(lent.lease, duration_s=lent.left_s(now)),
             # The copy already has the files and the checkpoint. Remarks must come from the borrower itself.
             order=replace(order, files=None, token=b"", checkpoint=None, remarks=(), attached_s=0, after=after),
             key=run.key,
             preset=run.pool.preset,
-            dependencies=loan.agent.dependencies,
+            dependencies=lent.agent.dependencies,
             state=None if before is None else before.state,
             confined=run.confined,
-            budget_milli=None if order.permit else loan.budget_milli,
+            budget_milli=None if order.permit else lent.budget_milli,
         )
 
     def _of_conversation(self, move: bytes, one: Conversation, now: Instant) -> MoveRequest:

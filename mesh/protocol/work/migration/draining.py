@@ -173,7 +173,7 @@ class Draining(Service):
     def _moving(self) -> int:
         """Count the moves that are under way in either direction, or that wait for their turn."""
         queued = sum(one.move is None and not one.obstacle for one in self._attempts.values())
-        coming = sum(loan.state is LentState.RESERVED for loan in self._lender.roster.loans.values())
+        coming = sum(lent.state is LentState.RESERVED for lent in self._lender.roster.leases.values())
         return queued + coming + sum(move.state is MoveState.MOVING for move in self._moves.all())
 
     def _reply(self, request_id: int, out: Outbox) -> None:

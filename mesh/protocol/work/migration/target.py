@@ -265,7 +265,7 @@ class Arrivals(Service):
     def _conflict(self, peer: PeerId, request: MoveRequest) -> str:
         lease, borrower = request.lease.id, PeerId(request.borrower)
         leaving = any(not handoff.over for handoff in self._moves.handoffs(request))
-        if leaving or lease in self._roster.arriving or lease in self._roster.loans:
+        if leaving or lease in self._roster.arriving or lease in self._roster.leases:
             return "an earlier move of this agent is not over here"
         if request.state is not None and self._lender.conversations.held(borrower, request.order.conversation):
             return "it has this conversation already"
@@ -320,8 +320,8 @@ class Arrivals(Service):
         self._answer(arrival.source, arrival.request, why, now, out)
 
     def _answer(self, peer: PeerId, request: MoveRequest, refusal: str, now: Instant, out: Outbox) -> None:
-        loan = None if refusal else self._roster.loans.get(request.lease.id)
-        answer = MoveAnswer(move=request.move, agent="" if loan is None else loan.agent.name, reason=refusal)
+        lent = None if refusal else self._roster.leases.get(request.lease.id)
+        answer = MoveAnswer(move=request.move, agent="" if lent is None else lent.agent.name, reason=refusal)
         self._direct.send(peer, MessageType.MOVE_ANSWER, answer, now, out)
 
     def _expect(self, arrival: Arrival, now: Instant) -> None:
@@ -464,22 +464,22 @@ class Arrivals(Service):
         request, staged = arrival.request, arrival.staged
         if staged is None or self._arrivals.get(request.move) is not arrival:
             return
-        loan = self._roster.loans.get(request.lease.id)
-        if loan is None:
+        lent = self._roster.leases.get(request.lease.id)
+        if lent is None:
             if why := self._refusal(request, now):
                 self._forget(arrival, why, now, out)
                 return
             if isinstance(found := self._agent_for(request, now), str):
                 self._context.timers.set(("go on", request.move), now + AGAIN, partial(self._go_on, arrival))
                 return
-            loan = self._lending.reserve(found, request.lease, arrival.borrower, now, out)
+            lent = self._lending.reserve(found, request.lease, arrival.borrower, now, out)
         self._cancel_timers(arrival)
-        agent, order = loan.agent, msgspec.structs.replace(request.order, token=staged.token)
+        agent, order = lent.agent, msgspec.structs.replace(request.order, token=staged.token)
         agent.epoch = max(agent.epoch, staged.epoch)
-        loan.lease, loan.budget_milli = msgspec.structs.replace(loan.lease, epoch=agent.epoch), request.budget_milli
+        lent.lease, lent.budget_milli = msgspec.structs.replace(lent.lease, epoch=agent.epoch), request.budget_milli
         run = Run(
             order,
-            loan,
+            lent,
             agent.pool,
             request.key or order.key,
             confined=request.confined,
@@ -525,9 +525,9 @@ class Arrivals(Service):
         self._unreserve(arrival, now, out)
 
     def _unreserve(self, arrival: Arrival, now: Instant, out: Outbox) -> None:
-        loan = self._roster.loans.get(arrival.request.lease.id)
-        if loan is not None and loan.state is LentState.RESERVED:
-            self._lending.end(loan, "", now, out)
+        lent = self._roster.leases.get(arrival.request.lease.id)
+        if lent is not None and lent.state is LentState.RESERVED:
+            self._lending.end(lent, "", now, out)
 
     def _remove(self, arrival: Arrival) -> None:
         del self._arrivals[arrival.request.move]
