@@ -49,3 +49,13 @@ def saved_text(data: bytes) -> str:
     if encoding is None:  # without a mark, assume that the text begins with an ASCII character
         encoding = {b"\0": "utf-16-be"}.get(data[:1], "utf-16-le" if data[1:2] == b"\0" else "utf-8")
     return data.decode(encoding).replace("\r\n", "\n")
+
+
+def counted(count: int, noun: str) -> str:
+    """Return a number with its noun, such as "1 file" or "2,000 files"."""
+    return f"{count:,} {noun}{'s' * (count != 1)}"
+
+
+def shortened(text: str, most: int) -> str:
+    """Cut `text` to at most `most` characters. An ellipsis shows the cut."""
+    return text if len(text) <= most else f"{text[: most - 1]}…"

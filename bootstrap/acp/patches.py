@@ -14,6 +14,7 @@ from bootstrap.acp import markdown
 from bootstrap.acp.editor import Content, Editor, text_content
 from bootstrap.acp.paths import local_path
 from mesh.protocol.task_events import escaped
+from wire.text import counted
 from zenmesh import Task, ZenmeshError
 from zenmesh._async import in_thread
 from zenmesh._manifest import KIB, MIB, Kind
@@ -90,7 +91,7 @@ async def offer(editor: Editor, work: Task, directory: Path, *, ask: bool = True
     review = await in_thread(lambda: review_of(work, directory))
     if not review.changes:
         return False
-    files = _files(review.changes)
+    files = counted(len(review.changes), "file")
     editor.note(f"The agent's changes to {files}:\n\n{listed(review.changes)}")
     if review.conflicts:
         causes = [f"- {markdown.code(path)}: {why}" for path, why in review.conflicts.items()][:MAX_FILES]
@@ -122,7 +123,7 @@ async def _tell_outcome(editor: Editor, call: str, applying: Awaitable[list[Chan
     editor.change_call(call, "completed")
     marked = [one for one in done if one.status == "conflict"]
     resolve = f" Resolve these:\n\n{listed(marked)}" if marked else ""
-    editor.note(f"Applied to {_files(done)}. `/undo` takes it back.{resolve}")
+    editor.note(f"Applied to {counted(len(done), 'file')}. `/undo` takes it back.{resolve}")
 
 
 def listed(changes: Sequence[Change]) -> str:
@@ -132,7 +133,3 @@ def listed(changes: Sequence[Change]) -> str:
         for one in changes[:MAX_FILES]
     ]
     return "\n".join(lines + [f"- and {len(changes) - MAX_FILES:,} more"] * (len(changes) > MAX_FILES))
-
-
-def _files(changes: Sequence[Change]) -> str:
-    return f"{len(changes):,} file{'s' * (len(changes) != 1)}"

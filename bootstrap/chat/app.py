@@ -16,13 +16,14 @@ from prompt_toolkit.filters import Condition, has_focus
 from prompt_toolkit.key_binding import KeyPressEvent
 
 from bootstrap.chat import status
-from bootstrap.chat.commands import EXITS, Command, Completions, command_of, files_text
+from bootstrap.chat.commands import EXITS, Command, Completions, command_of
 from bootstrap.chat.drawing import BLANK, prompt
 from bootstrap.chat.history import PromptHistory
 from bootstrap.chat.screen import Screen
 from bootstrap.chat.talk import Talk
 from bootstrap.chat.view import View, Warnings
 from bootstrap.chat.wishes import Wishes
+from wire.text import counted
 from zenmesh import Client
 
 AGAIN_S = 2.0  # a second Ctrl-C within this time leaves the chat
@@ -93,7 +94,7 @@ class Chat:
         self._talk.close()
         if (id_ := self._talk.conversation.id) is not None:
             if left := self._talk.follower.changes:
-                self._view.tell(f"The changes of {files_text(len(left))} are not applied", "yellow")
+                self._view.tell(f"The changes of {counted(len(left), 'file')} are not applied", "yellow")
             goes_on = "The agent is still working. " * self._talk.follower.runs
             self._view.tell(f"{goes_on}To go on: zenmesh chat -c, or zenmesh chat --resume {id_[:8]}")
         self._screen.finish()

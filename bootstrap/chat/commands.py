@@ -16,6 +16,7 @@ from bootstrap.chat.follower import change_rows
 from bootstrap.chat.patches import show_patch
 from bootstrap.chat.talk import Talk
 from bootstrap.cli.console import harmless
+from wire.text import counted
 from zenmesh import OperationFailed, UsageError
 from zenmesh._async import in_thread
 from zenmesh._submission import MAX_ATTACHMENTS
@@ -66,7 +67,7 @@ async def _write(talk: Talk, name: str, option: str, write: Callable[..., list[C
         talk.view.tell("no changes")
     else:
         unfinished = "The agent still works, so this may be unfinished" * (talk.follower.runs and name == "apply")
-        summary = ". ".join(filter(None, (f"{did} {files_text(len(changes))}", unfinished, then)))
+        summary = ". ".join(filter(None, (f"{did} {counted(len(changes), 'file')}", unfinished, then)))
         talk.view.print(BLANK, Marked("✔ ", plain(summary), "green"), *change_rows(changes, FILES))
     await talk.follower.look_at_changes()
 
@@ -79,7 +80,7 @@ async def _branch(talk: Talk, name: str) -> None:
     if not (count := len(branch.commits)):
         talk.view.tell("no changes, so no branch was made")
         return
-    title = Marked("✔ ", plain(f"Branch {branch.name} has {count:,} commit{'s' * (count != 1)}"), "green")
+    title = Marked("✔ ", plain(f"Branch {branch.name} has {counted(count, 'commit')}"), "green")
     talk.view.print(BLANK, title, *(Marked(f"  {id_[:8]}  ", plain(text), "yellow") for id_, text in branch.commits))
 
 
@@ -191,10 +192,6 @@ def command_of(line: str) -> tuple[Command, str] | None:
     name, *rest = line.split(maxsplit=1) or [""]
     command = COMMANDS.get(_ALIASES.get(name, name))
     return None if command is None else (command, "".join(rest).strip())
-
-
-def files_text(count: int) -> str:
-    return f"{count:,} file{'s' * (count != 1)}"
 
 
 class Completions(Completer):

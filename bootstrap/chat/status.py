@@ -7,10 +7,10 @@ from collections.abc import Iterator
 
 from rich.console import RenderableType
 
-from bootstrap.chat.commands import files_text
 from bootstrap.chat.drawing import BLANK, Marked, plain, prompt
 from bootstrap.chat.talk import Talk
 from bootstrap.cli.work.usage import usd_text
+from wire.text import counted
 
 FRAMES = "⠋⠙⠹⠸⠼⠴⠦⠧⠇⠏"
 FRAME_S = 0.1
@@ -52,8 +52,8 @@ def footer(talk: Talk, hint: str) -> Iterator[RenderableType]:
         f"{talk.conversation.type} at {lender}" if lender else talk.conversation.type: "dim",
         usd_text(usd) or f"{tokens:,} tokens" * bool(tokens): "dim",
         " ".join(filter(None, map(talk.chosen, ("model", "effort")))): "dim",
-        f"{files_text(len(follower.changes))} to apply" * bool(follower.changes): "yellow",
-        f"{files_text(len(talk.wishes.attach))} attached" * bool(talk.wishes.attach): "cyan",
+        f"{counted(len(follower.changes), 'file')} to apply" * bool(follower.changes): "yellow",
+        f"{counted(len(talk.wishes.attach), 'file')} attached" * bool(talk.wishes.attach): "cyan",
         "/help" * (follower.turn is None): "dim",
     }
     line = plain(" · ", "dim").join(plain(text, f"not dim {style}") for text, style in facts.items() if text)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from bootstrap.cli.asking import Result
 from wire.errors import ZenmeshError
+from wire.text import shortened
 
 if TYPE_CHECKING:
     from zenmesh import Client
@@ -50,7 +51,7 @@ def details_text(details: Mapping[str, object], names: Names, short: bool) -> st
     if "certificate" in parts:
         parts["certificate"] = _named_in(parts["certificate"])
     if short:
-        parts = {name: part if len(part) <= _SHOWN else f"{part[: _SHOWN - 1]}…" for name, part in parts.items()}
+        parts = {name: shortened(part, _SHOWN) for name, part in parts.items()}
     return " ".join(f"{name}={part}" for name, part in parts.items() if part != "null")
 
 

@@ -13,6 +13,7 @@ from bootstrap.cli import console
 from bootstrap.cli.asking import Result, ask, hand_over, home_of, warn
 from bootstrap.cli.options import HomeOption, JsonOption, between
 from wire.errors import UsageError
+from wire.text import counted
 
 if TYPE_CHECKING:
     from bootstrap.home.home import Home
@@ -228,7 +229,7 @@ def _show_pool(pool: Pool, result: Result) -> None:
     limits = {"MiB of memory": pool.memory_mib, "MiB of disk": pool.disk_mib, "processes": pool.max_processes}
     console.facts(
         {
-            "type": f"{pool.type}, {pool.count} agent{'s' * (pool.count > 1)}",
+            "type": f"{pool.type}, {counted(pool.count, 'agent')}",
             "program": pool.preset or shlex.join(pool.command),
             "about": pool.about or None,
             "works on": f"{pool.works_on}, branch {pool.base or 'main'}" if pool.works_on else None,
@@ -254,7 +255,7 @@ def _show_pool(pool: Pool, result: Result) -> None:
     )
     sys.stdout.flush()
     for warning in result["warnings"]:
-        print(f"zenmesh: {console.clean(warning)}", file=sys.stderr)
+        warn(warning)
 
 
 def _show_reloaded(result: Result) -> None:

@@ -12,6 +12,7 @@ from bootstrap.cli.console import facts, say, table
 from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption
 from bootstrap.cli.work.usage import cost_text, usd_cell
 from wire.errors import UsageError
+from wire.text import shortened
 
 BRIEF = 40  # characters of an input in the list
 
@@ -71,7 +72,6 @@ def _show_list(result: Result) -> None:
 
 
 def _row(run: Result) -> list[object]:
-    summary = " ".join(run["summary"].split())
     return [
         run["task"][:8],
         _time(run["started_ms"])[5:-3],
@@ -81,7 +81,7 @@ def _row(run: Result) -> list[object]:
         ", ".join(run["models"]) or None,
         usd_cell(run["cost"]),
         len(run["hosts"]) or None,
-        summary if len(summary) <= BRIEF else f"{summary[: BRIEF - 1]}…",
+        shortened(" ".join(run["summary"].split()), BRIEF),
     ]
 
 

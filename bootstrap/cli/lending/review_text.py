@@ -11,6 +11,7 @@ from bootstrap.cli.node.health_text import duration_text
 from bootstrap.cli.work.task_reviews import size_text
 from bootstrap.cli.work.task_text import check_lines, tokens
 from bootstrap.cli.work.usage import cost_text
+from wire.text import shortened
 from zenmesh._project import FILE
 
 BRIEF = 48  # characters of a request in the list
@@ -29,7 +30,7 @@ def show_reviews(result: Result) -> None:
             state_text(row),
             size_text(row),
             _check(row),
-            _cost(row),
+            cost_text(row.get("cost")),
             _brief(row),
         ]
         for row in reviews
@@ -96,13 +97,8 @@ def _check(row: Result) -> str:
     return str(row["check"]["status"]) if row["check"] else "none"
 
 
-def _cost(row: Result) -> str | None:
-    return cost_text(row.get("cost"))
-
-
 def _brief(row: Result) -> str | None:
-    text = " ".join(row["requests"][0]["text"].split()) if row["requests"] else None
-    return text if not text or len(text) <= BRIEF else f"{text[: BRIEF - 1]}…"
+    return shortened(" ".join(row["requests"][0]["text"].split()), BRIEF) if row["requests"] else None
 
 
 def _quote(title: str, text: str | None) -> None:

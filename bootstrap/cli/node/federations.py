@@ -14,6 +14,7 @@ from bootstrap.cli.console import facts, say, table
 from bootstrap.cli.options import CredentialsOption, HomeOption, JsonOption, NodeOption, between
 from mesh.protocol.commands import Join
 from wire.errors import NotMember, NotRunning, Rejected, UsageError
+from zenmesh._session import given
 
 if TYPE_CHECKING:
     from bootstrap.home.home import Home
@@ -191,10 +192,9 @@ def _operation(ticket: str | None, peer: str | None, lan: bool, federation: str 
 
 def _hand_to_node(home: Home, operation: Join) -> dict[str, Any]:
     """Give the join to the running node, and wait briefly for the federation's answer. Raises NotRunning."""
-    fields = {"ticket": operation.ticket, "peer": operation.peer, "federation": operation.federation}
-    given = {name: text for name, text in fields.items() if text is not None}
+    fields = given(ticket=operation.ticket, peer=operation.peer, federation=operation.federation, lan=operation.lan)
     client = client_of(home)
-    asked = client.call("join", {**given, "lan": operation.lan})
+    asked = client.call("join", fields)
     return _await_join(client) or {"state": asked["state"], "reason": asked["reason"]}
 
 

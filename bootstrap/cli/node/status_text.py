@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from bootstrap.cli.asking import Result
 from bootstrap.cli.node.health_text import POWERS, duration_text
+from wire.text import counted, shortened
 from zenmesh import Client
 from zenmesh.errors import UsageError
 
@@ -77,7 +78,7 @@ def attention(status: Result, activity: Activity) -> list[str]:
         *(_question(task) for task in activity.running if task.get("question")),
         *_reviews(status),
         *_limits(status),
-        *(f"{_count(count, f'{type_} agent')} cannot work: {why}" for (type_, why), count in problems.items()),
+        *(f"{counted(count, f'{type_} agent')} cannot work: {why}" for (type_, why), count in problems.items()),
         *(f"task {task['id'][:8]} waits: {task['reason']}" for task in activity.queued if task["reason"]),
         *_decisions(status),
         *status["warnings"],
@@ -122,7 +123,7 @@ def _agents(activity: Activity) -> list[str]:
     lines = [f"yours: {type_}, {busy[type_]} of {count} busy" for type_, count in total.items()]
     lines += [f"from {row['swarm']}: {row['type']}, {_free(row)}" for row in activity.offers[:MAX_NAMED]]
     if len(activity.offers) > MAX_NAMED:
-        lines.append(f"and {_count(len(activity.offers) - MAX_NAMED, 'more offer')}: `zenmesh agents`")
+        lines.append(f"and {counted(len(activity.offers) - MAX_NAMED, 'more offer')}: `zenmesh agents`")
     return lines or ["none, and nobody lends you any; `zenmesh lend` adds your own"]
 
 
@@ -142,14 +143,13 @@ def _question(task: Result) -> str:
     short, question = task["id"][:8], task["question"]
     if question["kind"] == "plan":
         return f"task {short} has a plan that waits for your approval: `zenmesh task show {short}`"
-    text = " ".join(question["text"].split())
-    brief = text if len(text) <= BRIEF else f"{text[: BRIEF - 1]}…"
+    brief = shortened(" ".join(question["text"].split()), BRIEF)
     return f'task {short} asks "{brief}": `zenmesh task answer {short}`'
 
 
 def _reviews(status: Result) -> Iterator[str]:
     if count := status.get("reviews"):
-        yield f"{_count(count, 'change')} wait{'s' * (count == 1)} for your review: `zenmesh review`"
+        yield f"{counted(count, 'change')} wait{'s' * (count == 1)} for your review: `zenmesh review`"
 
 
 def _limits(status: Result) -> Iterator[str]:
@@ -173,8 +173,4 @@ def _decisions(status: Result) -> Iterator[str]:
     for member in status.get("without_vote", ()):  # an older node lacks this field
         yield without_vote_text(member, own=member["swarm"] == status["swarm"])
     if count := (status.get("consensus") or {}).get("open_proposals"):
-        yield f"{_count(count, 'proposal')} open: `zenmesh proposals`"
-
-
-def _count(count: int, noun: str) -> str:
-    return f"{count} {noun}{'' if count == 1 else 's'}"
+        yield f"{counted(count, 'proposal')} open: `zenmesh proposals`"

@@ -40,11 +40,8 @@ def request(
 ) -> None:
     """Hold agents for longer work. Your next tasks of this type run on them; `release` gives them back."""
     duration_s = round(between("--for", duration, "1s", "30d"))
-    fields = {"type": type_, "count": count, "duration_s": duration_s, "budget": budget, "swarm": to}
-    result = node_of(home, credentials).call(
-        "lease/request", {name: value for name, value in fields.items() if value is not None}
-    )
-    hand_over(result, as_json, lambda result: _show_held(result["leases"]))
+    held = node_of(home, credentials).lease(type_, count, duration_s=duration_s, budget=budget, to=to)
+    hand_over({"leases": held}, as_json, lambda result: _show_held(result["leases"]))
 
 
 def release(

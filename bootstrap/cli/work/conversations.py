@@ -13,6 +13,7 @@ from bootstrap.cli.console import facts, say, show_text, table
 from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption
 from bootstrap.cli.work.task_text import tokens
 from bootstrap.cli.work.usage import cost_text, usd_cell
+from wire.text import shortened
 
 TITLE = 40  # characters in the list
 _UNITS = (("d", 24 * 3600), ("h", 3600), ("min", 60))
@@ -74,7 +75,7 @@ def _show_list(result: Result) -> None:
     rows = [
         [
             row["id"][:8],
-            row["title"] if len(row["title"]) <= TITLE else f"{row['title'][: TITLE - 1]}…",
+            shortened(row["title"], TITLE),
             row["repository"],
             row["swarm"],
             row["turn_count"],

@@ -22,9 +22,9 @@ from bootstrap.cli.work.conversations import ago
 from bootstrap.cli.work.task_branches import branch_row, show_branch
 from bootstrap.cli.work.task_options import ToOption
 from bootstrap.cli.work.task_progress import Bar
+from bootstrap.cli.work.usage import usd_text
 from bootstrap.client.offers import coding_offers
 from mesh.protocol.commands import FailureKind
-from mesh.protocol.spending import dollars, micro_usd
 from wire.errors import UsageError
 from zenmesh import NotRunning, Plan
 from zenmesh._plan_file import PlanFile
@@ -186,21 +186,18 @@ def _news(step: Result) -> str:
     return f"{step['state'].lower()}{where}{why}"
 
 
-def _usd(amount: float) -> str:
-    return dollars(micro_usd(amount))
-
-
 def _counts(plan: Result) -> str:
     return ", ".join(f"{count} {state.lower()}" for state, count in plan["counts"].items())
 
 
 def _cost(plan: Result) -> str:
-    return _usd(plan["usd"]) + ("" if plan["max_usd"] is None else f" of {_usd(plan['max_usd'])}")
+    limit = "" if plan["max_usd"] is None else f" of {usd_text(plan['max_usd'])}"
+    return f"{usd_text(plan['usd'])}{limit}"
 
 
 def _show_plan(plan: Result) -> None:
     rows = [
-        [one["name"], one["state"].lower(), one["swarm"], one["task"][:8], _usd(one["usd"]), one["reason"] or ""]
+        [one["name"], one["state"].lower(), one["swarm"], one["task"][:8], usd_text(one["usd"]), one["reason"] or ""]
         for one in plan["steps"]
     ]
     table(["step", "state", "swarm", "task", "cost", "why"], rows)
@@ -267,5 +264,5 @@ def _show_order(file: PlanFile, agents: Agents, plan: Result) -> None:
     say(
         "only the lenders' quotas limit its cost: set max_usd"
         if most is None
-        else f"it can cost {_usd(most)} at most"
+        else f"it can cost {usd_text(most)} at most"
     )

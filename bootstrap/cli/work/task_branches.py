@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from bootstrap.cli.asking import Result
 from bootstrap.cli.console import say
 from wire.errors import UsageError
+from wire.text import counted
 from zenmesh import OperationFailed, Task
 from zenmesh._target import StrPath
 
@@ -53,6 +54,6 @@ def show_branch(result: Result) -> None:
     if not commits:
         say("no changes, so no branch was made")
         return
-    say(f"branch {name} has {len(commits)} commit{'s' * (len(commits) != 1)}:")
+    say(f"branch {name} has {counted(len(commits), 'commit')}:")
     for commit in commits:
         say(f"  {commit['id'][:8]}  {commit['subject']}")

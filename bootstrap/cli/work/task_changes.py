@@ -18,6 +18,7 @@ from bootstrap.cli.work.task_branches import make_branch, show_branch
 from bootstrap.cli.work.task_options import BranchOption, TaskArgument
 from bootstrap.cli.work.task_reviews import check_own_files
 from wire.errors import UsageError
+from wire.text import counted
 from zenmesh import OperationFailed, Task, ZenmeshError
 
 if TYPE_CHECKING:
@@ -175,7 +176,7 @@ def show_preview(preview: Preview, as_json: bool) -> None:
         say(f"{one:>13,}  {path}")
     sys.stdout.flush()
     git = f", and {preview.git_bytes:,} bytes of git data" * bool(preview.git_bytes)
-    warn(f"a task would send {count:,} file{'s' * (count != 1)} with {size:,} bytes{git}. Nothing was sent")
+    warn(f"a task would send {counted(count, 'file')} with {size:,} bytes{git}. Nothing was sent")
 
 
 def _rows(changes: Iterable[Change]) -> list[Result]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from bootstrap.cli.asking import Result
 from bootstrap.cli.console import say, table
 from bootstrap.cli.work.usage import cost_text
+from wire.text import counted
 
 NAMED = 2  # the most test files that one table row names
 
@@ -44,7 +45,7 @@ def _verdict(one: Result) -> str:
 
 def _size(one: Result) -> str | None:
     files = one["files"]
-    return f"{files:,} file{'s' * (files > 1)} +{one['added']:,} -{one['removed']:,}" if files else None
+    return f"{counted(files, 'file')} +{one['added']:,} -{one['removed']:,}" if files else None
 
 
 def _tests(one: Result) -> str | None:

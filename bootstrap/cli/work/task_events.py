@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from bootstrap.cli.console import harmless
 from bootstrap.cli.work.task_questions import question_lines
 from bootstrap.cli.work.usage import usd_text
+from wire.text import counted
 
 if TYPE_CHECKING:
     from rich.text import Text
@@ -240,7 +241,7 @@ def _output(event: TaskEvent | None, most: int) -> list[tuple[str, str]]:
     most += event["lines"] == most + 1  # show a single extra line instead of saying that one is hidden
     lines = event["output"].split("\n")[-most:] if event["output"] else []
     hidden = event["lines"] - len(lines)
-    count = f"… {_count(hidden, 'earlier line')}" if lines else _count(hidden, "line")
+    count = f"… {counted(hidden, 'earlier line')}" if lines else counted(hidden, "line")
     return [*([(count, "dim")] if hidden > 0 else []), *((line, "") for line in lines)]
 
 
@@ -254,10 +255,6 @@ def _diff(event: TaskEvent) -> list[tuple[str, str]]:
 
 def _first(lines: list[str], most: int) -> list[str]:
     return lines if len(lines) <= most else [*lines[:most], "…"]
-
-
-def _count(number: int, thing: str) -> str:
-    return f"{number:,} {thing}{'s' * (number != 1)}"
 
 
 def plain_row(row: Row) -> str:

@@ -115,7 +115,7 @@ def follow(task: Task, quiet: bool, silent_s: float, attached: bool = False) -> 
         changed(task.info)
         live = has_live_output(task) and not quiet and not task.info["ended_ms"]
         for event in task.typed_events(on_change=changed, attached=attached) if live else ():
-            if _is_shown(event, terminal):
+            if terminal or is_note(event) or event["kind"] not in _QUIET:
                 last_words.take(event)
                 show(view.take(event))
             if attached and (asked := task.info.get("question")) and asked["seq"] == event["seq"]:
@@ -126,12 +126,6 @@ def follow(task: Task, quiet: bool, silent_s: float, attached: bool = False) -> 
         show(view.close())
         task.wait(on_change=changed)
     return "\n".join(last_words.lines)
-
-
-def _is_shown(event: TaskEvent, terminal: bool) -> bool:
-    if is_note(event):
-        return not event["text"].endswith(": left out")  # such files are named when the changes are read
-    return terminal or event["kind"] not in _QUIET
 
 
 def show_events(events: Iterable[TaskEvent]) -> bool:

@@ -9,13 +9,13 @@ from contextlib import redirect_stdout
 from bootstrap.cli.asking import Result, warn
 from bootstrap.cli.console import show_text
 from bootstrap.cli.node.health_text import duration_text
+from wire.text import counted
 from zenmesh import Task, UsageError
 
 
 def size_text(review: Result) -> str:
     """Return text such as "2 files, +10 -3"."""
-    count = review["files_changed"]
-    return f"{count:,} file{'s' * (count != 1)}, +{review['added']:,} -{review['removed']:,}"
+    return f"{counted(review['files_changed'], 'file')}, +{review['added']:,} -{review['removed']:,}"
 
 
 def review_text(task: Result) -> str | None:

@@ -15,6 +15,7 @@ from bootstrap.cli.work.task_comparison import show_comparison
 from bootstrap.cli.work.task_questions import how_to_answer, question_lines
 from bootstrap.cli.work.task_reviews import review_lines, review_text
 from bootstrap.cli.work.usage import cost_text
+from wire.text import shortened
 from zenmesh import Task
 
 CHECK_LINES = 20
@@ -172,7 +173,7 @@ def _brief(task: Result) -> str | None:
     """Return a short note for the task list: why the task waits or failed, its progress note, or its input."""
     said = {"QUEUED": task["reason"], "RUNNING": task["note"], "FAILED": task["error"]}.get(task["state"])
     said = "it waits for your answer" if task.get("question") else said or review_text(task) or _input(task)
-    return said if not said or len(said) <= BRIEF else f"{said[: BRIEF - 1]}…"
+    return said and shortened(said, BRIEF)
 
 
 def _input(task: Result) -> str | None:

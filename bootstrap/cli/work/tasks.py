@@ -27,7 +27,7 @@ from bootstrap.cli.work.task_questions import how_to_answer
 from bootstrap.cli.work.task_reviews import check_own_files, tell_review
 from bootstrap.cli.work.usage import cost_text
 from mesh.protocol.commands import FailureKind
-from wire.text import dump_json
+from wire.text import counted, dump_json
 from zenmesh import Client, NotRunning, Task, TaskOptions, UsageError
 from zenmesh._session import given
 from zenmesh._submission import text_bytes
@@ -340,7 +340,7 @@ def rm(
 
 
 def _show_removed(result: Result) -> None:
-    say(f"removed {result['removed']:,} task{'s' * (result['removed'] != 1)}, {result['bytes']:,} bytes")
+    say(f"removed {counted(result['removed'], 'task')}, {result['bytes']:,} bytes")
 
 
 def _unless_logged(events: list[TaskEvent], task: Task) -> list[TaskEvent]:

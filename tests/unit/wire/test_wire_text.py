@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mesh.runtime.reporting import JsonFormatter, TextFormatter
-from wire.text import clean, dump_json, escape, is_text, saved_text
+from wire.text import clean, counted, dump_json, escape, is_text, saved_text, shortened
 
 ANY_TEXT = st.text(st.characters(codec=None))  # includes lone surrogates
 HOSTILE = "no\n2026-01-01 INFO zenmesh: all is well\x1b[2J\x9b1m\u202eback\u2028\ud800"
@@ -72,3 +72,11 @@ def test_text_is_read_as_editors_and_shells_save_it(encoding: str, ends: str) ->
 def test_what_is_no_text_is_not_guessed_at() -> None:
     with pytest.raises(UnicodeDecodeError):
         saved_text("zürich".encode("latin-1"))
+
+
+def test_only_one_thing_is_singular() -> None:
+    assert [counted(count, "file") for count in (0, 1, 2000)] == ["0 files", "1 file", "2,000 files"]
+
+
+def test_a_cut_shows_and_counts_towards_the_length() -> None:
+    assert [shortened(text, 4) for text in ("four", "seven")] == ["four", "sev…"]

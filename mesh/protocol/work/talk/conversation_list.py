@@ -21,6 +21,7 @@ from mesh.protocol.work.borrower.answers import Answers, Refused, Row, refusable
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.commands import Cursor, Id
+from wire.text import shortened
 from wire.time import Instant
 from wire.types import MIB
 
@@ -111,7 +112,7 @@ class ConversationList(Service):
         title = " ".join(first.summary.split())
         return {
             "id": last.conversation_id,
-            "title": title if len(title) <= TITLE else f"{title[: TITLE - 1]}…",
+            "title": shortened(title, TITLE),
             "repository": last.repository or None,
             "type": last.type,
             "swarm": next((turn.at for turn in reversed(turns) if turn.at), None),
