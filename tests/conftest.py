@@ -33,6 +33,7 @@ from hypothesis import HealthCheck, settings
 
 from bootstrap.live_chaos import netns
 from tests.support import earlier, forking, images
+from zenmesh.files.git import _OF_A_HOOK
 
 sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # pytest's workers and the processes of the tests inherit this
@@ -77,7 +78,7 @@ def _no_transformers() -> str | None:
 
 NEEDS: dict[str, Need] = {
     "soak": Need("full counts", "make soak", _no_soak),
-    "history": Need("the commit before this one", "git fetch --unshallow", functools.cache(earlier.missing)),
+    "history": Need("older commits", "git fetch --unshallow", functools.cache(earlier.missing)),
     "root": Need("the rights of root", "make test-root, as root", _no_root),
     "netns": Need(
         "network namespaces", "make test-root, as root; on Debian: apt install iproute2 nftables", netns.missing
@@ -91,12 +92,19 @@ NEEDS: dict[str, Need] = {
     ),
 }
 _MISSING = "missing"
+_OF_A_USER = ("ZENMESH_HOME", "ZENMESH_URL", "ZENMESH_CREDENTIALS", "ZENMESH_SOCKET", "ZENMESH_DEBUG")
 
 
 @pytest.fixture(scope="session", autouse=True)
-def _own_state_directory(tmp_path_factory: pytest.TempPathFactory) -> None:
-    """Set a temporary XDG_STATE_HOME, so that clients do not record sent directories in the developer's home."""
-    os.environ["XDG_STATE_HOME"] = str(tmp_path_factory.mktemp("state"))
+def _own_environment(tmp_path_factory: pytest.TempPathFactory) -> None:
+    """Keep the tests away from the developer's node, notes, git settings and, in a git hook, repository."""
+    for name in (*_OF_A_USER, *_OF_A_HOOK):
+        os.environ.pop(name, None)
+    own = tmp_path_factory.mktemp("user")
+    # Root may run the tests in another user's clone, which git reads only if it is declared safe.
+    safe = "".join(f'directory = "{path}"\n' for path in (earlier.ROOT, earlier.ROOT / ".git"))
+    (own / "gitconfig").write_text(f"[core]\nexcludesFile = {os.devnull}\n[safe]\n{safe}")
+    os.environ.update(GIT_CONFIG_GLOBAL=str(own / "gitconfig"), XDG_STATE_HOME=str(own / "state"))
 
 
 @pytest.fixture
