@@ -38,11 +38,11 @@ _PIP = [
 
 
 def missing() -> str | None:
-    """Return the reason why the previous commit is unavailable, or None if git has it."""
-    known = subprocess.run(
-        ["git", "rev-parse", "--verify", "--quiet", f"{COMMIT}^{{commit}}"], cwd=ROOT, capture_output=True
-    )
-    return None if known.returncode == 0 else f"git knows no {COMMIT}"
+    """Name a commit that the tests build and git lacks, as in a shallow clone. Return None if it has them all."""
+    for commit in (COMMIT, *SUPPORTED):
+        if subprocess.run(["git", "cat-file", "-e", commit], cwd=ROOT, capture_output=True).returncode:
+            return f"git knows no {commit}"
+    return None
 
 
 @dataclass(frozen=True, slots=True)
