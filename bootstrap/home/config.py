@@ -675,6 +675,8 @@ def _where(error: str, text: str) -> str:
     shown = clean(line, escape)
     if shown != line:
         hint = " (the \\u escape here marks an invisible character: remove it)"
+    elif "twice" in error and line.startswith("["):
+        hint = " (the file has this table already: change the fields there)"
     elif "\\" in line:
         hint = " (in a text, a backslash is written twice)"
     elif "Invalid value" in error:

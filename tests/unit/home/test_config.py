@@ -216,6 +216,7 @@ def test_what_is_no_name_of_a_project_is_refused(name: object) -> None:
         ("\u200bmdns = true", "line 1, column 1): \\u200bmdns = true (the \\u escape here"),
         ("mdns =\u00a0true", "mdns =\\u00a0true (the \\u escape here"),
         ("mdns = true\nmdns = true", "line 2, column 12): mdns = true"),
+        ("[voting]\n[limits]\n[voting]", "[voting] (the file has this table already"),
         ("swarm: alpha", "swarm: alpha"),
         ('swarm = """alpha', "not TOML"),
     ],
