@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import shutil
 import sys
 from pathlib import Path
@@ -16,7 +17,7 @@ from zenmesh import files
 
 pytestmark = pytest.mark.processes
 
-PYTHON = f"{sys.executable} -I -S -c 'import mmap, os, time; M = 1 << 20; %s; time.sleep(600)'"
+PYTHON = f"{shlex.quote(sys.executable)} -I -S -c 'import mmap, os, time; M = 1 << 20; %s; time.sleep(600)'"
 MEMORY, DISK = "it used more than 32 MiB of memory", "it used more than 4 MiB of disk"
 NO_MAIN_THREAD = (
     "import ctypes, threading; threading.Timer(0.3, lambda: (os.urandom(48 * M), time.sleep(600))).start(); "

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import platform
+import shlex
 import shutil
 import socket
 import sys
@@ -113,7 +114,7 @@ def test_where_it_does_not_run_it_says_why(tmp_path: Path, monkeypatch: pytest.M
     monkeypatch.setenv("PATH", str(tmp_path))
     assert find_sandbox() == Sandbox(problem="bubblewrap is not installed")
     broken = tmp_path / "bwrap"
-    broken.write_text(f"#!{sys.executable}\nimport sys\nsys.exit('no namespaces')\n")
+    broken.write_text("#!/bin/sh\necho no namespaces >&2; exit 1\n")
     broken.chmod(0o700)
     assert find_sandbox() == Sandbox(problem="bubblewrap does not run here: no namespaces")
 
@@ -212,4 +213,4 @@ async def test_a_closed_agent_has_no_kernel_keyring(tmp_path: Path) -> None:
     keyctl = {"x86_64": 250, "aarch64": 219}.get(platform.machine()) or pytest.skip("an unknown processor")
     code = f"import ctypes; print(ctypes.CDLL(None).syscall({keyctl}, 0, -1, 1))"
     async with working(tmp_path, shell(closed=True), sandbox=bubblewrap(tmp_path)) as driver:
-        assert await driver.printed(f"{sys.executable} -I -S -c '{code}'") == "-1"
+        assert await driver.printed(f"{shlex.quote(sys.executable)} -I -S -c '{code}'") == "-1"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import signal
 import sys
 import time
@@ -167,5 +168,7 @@ async def test_without_proc_an_agent_gets_sigterm_and_a_memory_limit(
         await driver.heard(RunOutput)
         driver.stop(run)
         assert "politely" in (await driver.ended(run)).log
-        ended = await driver.script(f"{sys.executable} -c 'import time; x = [0] * 8_000_000; time.sleep(600)'")
+        ended = await driver.script(
+            f"{shlex.quote(sys.executable)} -c 'import time; x = [0] * 8_000_000; time.sleep(600)'"
+        )
         assert ended.error == "it used more than 32 MiB of memory"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import random
+import shlex
 import sys
 import threading
 from contextlib import suppress
@@ -167,7 +168,7 @@ async def test_cleaning_up_holds_no_agent(tmp_path: Path, mode: Mode, monkeypatc
 async def test_a_task_has_a_socket_only_where_the_borrower_allows_it(
     tmp_path: Path, mode: Mode, closed: bool
 ) -> None:
-    script = f"""{sys.executable} -S -c '
+    script = f"""{shlex.quote(sys.executable)} -S -c '
 import zenmesh
 for _ in range(2):
     try: print(zenmesh.connect().call("memory/get", dict(key="plan")))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import sys
 from pathlib import Path
 from typing import Any
@@ -175,7 +176,7 @@ async def test_a_venv_and_the_changes_of_a_repository_survive_a_move(tmp_path: P
     (repo := tmp_path / "repo").mkdir()
     for name in ("early", "late", "same"):
         (repo / name).write_text(name)
-    before = f"""{sys.executable} -m venv --without-pip v; rm $TASK/early
+    before = f"""{shlex.quote(sys.executable)} -m venv --without-pip v; rm $TASK/early
         printf '#!%s\\nprint("works")' $PWD/v/bin/python > v/bin/tool; chmod +x v/bin/tool"""
     pool = speaker(SCRIPTS, count=2, closed=True, standby=1)
     async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as driver:

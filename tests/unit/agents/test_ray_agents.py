@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import sys
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -44,7 +45,7 @@ for line in heard():
     if line["op"] == "task": say("progress", task=line["id"], value=0.5)
     if line["op"] == "drain": break
 """
-ASK = f"""{sys.executable} -S -c '
+ASK = f"""{shlex.quote(sys.executable)} -S -c '
 import json, os, urllib.request
 body = json.dumps(dict(model="any", messages=[dict(role="user", content="long " * 200_000)])).encode()
 urllib.request.urlopen(os.environ["ZENMESH_MODEL_URL"] + "/v1/chat/completions", body).read()'
@@ -106,7 +107,9 @@ async def test_the_agent_is_free_again_after_files_that_never_arrive(on_workers)
 
 
 async def test_calls_of_a_task_reach_the_node(on_workers):
-    script = f"""{sys.executable} -c 'import zenmesh; print(zenmesh.connect().call("memory/get")["step"])'"""
+    script = (
+        f"""{shlex.quote(sys.executable)} -c 'import zenmesh; print(zenmesh.connect().call("memory/get")["step"])'"""
+    )
     async with on_workers(shell()) as driver:
         for step in (b"1", b"2"):
             run = await driver.start("test-1", input=script.encode(), raw=True, calls=True)

@@ -160,6 +160,7 @@ def test_what_is_missing_is_named_with_its_remedy(home, tmp_path, monkeypatch):
 
 
 @sandboxed
+@pytest.mark.skipif(" " in sys.executable, reason="a #! line cannot name a path with a space")
 def test_a_script_gets_its_interpreter_but_not_its_neighbours(home, tmp_path):
     script(tmp_path / "my agent", f"{sys.executable}\nimport msgspec, helper")
     (tmp_path / "helper.py").touch()

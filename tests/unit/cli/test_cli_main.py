@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import subprocess
 import sys
 import tomllib
@@ -163,7 +164,7 @@ def test_a_shell_can_ask_for_its_completion(shell: str, monkeypatch: pytest.Monk
 
 
 def test_the_completion_script_is_shown_to_the_shell_that_asks() -> None:
-    line = f"{sys.executable} -m bootstrap.cli --show-completion; exit $?"
+    line = f"{shlex.quote(sys.executable)} -m bootstrap.cli --show-completion; exit $?"
     done = subprocess.run(["bash", "-c", line], capture_output=True, text=True, timeout=60)
     assert done.returncode == 0, done.stderr
     assert "complete -o default -F _zenmesh_completion zenmesh" in done.stdout
