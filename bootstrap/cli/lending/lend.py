@@ -107,7 +107,7 @@ def lend(
     works_on: Annotated[
         Text, _option("--works-on REPO", "Your git repository, which borrowers ask it to change. You review.")
     ] = None,
-    base: Annotated[Text, _option("--base BRANCH", "With --works-on: where it starts. Default: main.")] = None,
+    base: Annotated[Text, _option("--base BRANCH", "With --works-on: start here, not on the default branch.")] = None,
     about: Annotated[Text, _option("--about TEXT", "What it is for. Borrowers read this line.")] = None,
     review_days: Annotated[Number, _option("--review-days N", "How long a change waits for you. Default: 7.")] = None,
     notify: Annotated[Text, _option("--notify COMMAND", "Runs for each new review, with JSON on its input.")] = None,
