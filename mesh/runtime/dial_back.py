@@ -96,9 +96,7 @@ class DialBack:
             return False
         now = trio.current_time()
         self._paces = {one: pace for one, pace in self._paces.items() if now < pace.at + BURST / PER_SECOND}
-        pace = self._paces.setdefault(peer, Tokens(burst=BURST, rate=PER_SECOND, at=now))
-        pace.take(0, now)
-        return pace.level >= 1 and not pace.take(1, now)
+        return self._paces.setdefault(peer, Tokens(burst=BURST, rate=PER_SECOND, at=now)).try_take(now)
 
     async def _dial(self, peer: PeerId, host: str, port: int, reached: list[int]) -> None:
         self._stats["dials_back"] += 1

@@ -23,10 +23,22 @@ class Tokens:
 
     def take(self, cost: float, now: float) -> float:
         """Take `cost` tokens. Return the seconds until they are available, or 0."""
-        self.level = min(self.burst, self.level + (now - self.at) * self.rate) - cost
-        self.at = now
+        self._refill(now)
+        self.level -= cost
         return max(0.0, -self.level / self.rate)
+
+    def try_take(self, now: float) -> bool:
+        """Take one token if there is one. A refusal creates no debt."""
+        self._refill(now)
+        if self.level < 1:
+            return False
+        self.level -= 1
+        return True
 
     def debt(self, now: float) -> float:
         """The seconds until nothing is owed."""
         return self.take(0, now)
+
+    def _refill(self, now: float) -> None:
+        self.level = min(self.burst, self.level + (now - self.at) * self.rate)
+        self.at = now

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
 
+from mesh.runtime.tokens import Tokens
 from wire.rng import Rng
 
 # §5.2 and §6: hosts that start or answer together must not all speak at once.
@@ -37,12 +37,6 @@ class QueryPace:
         self.next_at = now + gap * self._rng.uniform(1 - _GAP_JITTER, 1 + _GAP_JITTER)
 
 
-@dataclass(slots=True)
-class _Bucket:
-    tokens: float
-    at: float
-
-
 class SourceLimiter:
     """A token bucket per sender, for at most `max_sources` senders. The one silent for longest is evicted."""
 
@@ -50,20 +44,15 @@ class SourceLimiter:
         self._rate_per_s = rate_per_s
         self._burst = burst
         self._max_sources = max_sources
-        self._buckets: dict[str, _Bucket] = {}
+        self._buckets: dict[str, Tokens] = {}
 
     def allow(self, source: str, now: float) -> bool:
         """Whether one more packet of `source` is to be read at `now`."""
-        bucket = self._buckets.pop(source, None) or _Bucket(self._burst, now)
+        bucket = self._buckets.pop(source, None) or Tokens(burst=self._burst, rate=self._rate_per_s, at=now)
         if len(self._buckets) >= self._max_sources:
             del self._buckets[next(iter(self._buckets))]
         self._buckets[source] = bucket
-        bucket.tokens = min(self._burst, bucket.tokens + (now - bucket.at) * self._rate_per_s)
-        bucket.at = now
-        if bucket.tokens < 1:
-            return False
-        bucket.tokens -= 1
-        return True
+        return bucket.try_take(now)
 
 
 class Strangers:
