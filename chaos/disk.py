@@ -116,6 +116,12 @@ class SimulatedDisk:
         self._fail("read_at")
         return self.read(path)[offset : offset + size]
 
+    def status(self, path: Path) -> tuple[int, float]:
+        return len(self.entries[path.name].data), 0.0
+
+    def touch(self, path: Path, when: float) -> None:
+        """Do nothing: this disk keeps no times."""
+
     def open_new(self, path: Path) -> int:
         self._step("open_new")
         if path.name not in self.entries:

@@ -160,7 +160,7 @@ class Daemon:
         self._warnings: list[str] = []
         self._hook = hook_of(home, config, self.execute)
         self._chunks = ChunkStore(home.chunks, spare=SPARE_DISK)
-        self._chunk_worker = ChunkWorker(self._chunks, self._notice)
+        self._chunk_worker = ChunkWorker(self._chunks, self._notice, room=config.limits.chunk_cache_bytes)
         self._archive = SqliteArchive.open(home.task_archive)
         self._task_worker = TaskWorker(self._archive, self.execute, self._notice, self._chunks)
         self._pools = Pools(home, config, self._notice, self._chunks)

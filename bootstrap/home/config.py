@@ -63,7 +63,8 @@ _LABEL_RULE = "1 to 64 of a-z A-Z 0-9 . _ -, beginning with a letter or digit"
 MAX_PROJECT = 128  # bytes of UTF-8; the name must fit into an mDNS entry
 _PROJECT_RULE = f"letters, digits and . _ - with a letter or digit first, at most {MAX_PROJECT} bytes"
 
-_NEWER = ("relays", "map_port")  # written as comments until they are set: older versions refuse these fields
+# These are written as comments until they are set: older versions refuse them.
+_NEWER = ("relays", "map_port", "limits.chunk_cache_mib")
 _SHOWN = 80  # characters of a line that is wrong
 _VARIABLE = re.compile(r"(?!ZENMESH_)[A-Za-z_][A-Za-z0-9_]*")
 _PATH = re.compile(r"~?/[^\0]*")
@@ -94,6 +95,7 @@ class Limits:
     journal_bytes: int = 16 * MIB
     task_archive_bytes: int = 4096 * MIB
     task_archive_days: int = 90
+    chunk_cache_bytes: int = 4096 * MIB
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -642,6 +644,7 @@ FIELDS: dict[str, _Field] = {
     "limits.journal_mib": _Field(_number(1, 4096, MIB), 16, "The journal size that starts a compaction."),
     "limits.task_archive_mib": _Field(_number(1, 1 << 20, MIB), 4096, "Room for ended tasks and their results."),
     "limits.task_archive_days": _Field(_number(1, 36500), 90, "How long ended tasks are kept."),
+    "limits.chunk_cache_mib": _Field(_number(0, 1 << 20, MIB), 4096, "Room for files that no task needs any more."),
     "agents": _Field(_pools, [], "Agents that work here, for this swarm and for others."),
 }
 
@@ -706,6 +709,7 @@ def check_config(values: Mapping[str, object]) -> Config:
         journal_bytes=checked.pop("limits.journal_mib"),
         task_archive_bytes=checked.pop("limits.task_archive_mib"),
         task_archive_days=checked.pop("limits.task_archive_days"),
+        chunk_cache_bytes=checked.pop("limits.chunk_cache_mib"),
     )
     hook = Hook(program=checked.pop("voting.hook"), timeout_s=checked.pop("voting.hook_timeout_s"))
     voting = VotingPolicy(

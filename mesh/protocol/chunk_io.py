@@ -64,7 +64,7 @@ class ChunkRead(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DropChunks(msgspec.Struct, frozen=True, kw_only=True):
-    """Remove the chunks that belong to none of these directories and were not used for a while."""
+    """Limit the age and size of the chunks that belong to none of these directories."""
 
     keep: tuple[bytes, ...]
 

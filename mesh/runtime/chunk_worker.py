@@ -23,23 +23,27 @@ from mesh.protocol.chunk_io import (
     ReadChunk,
     StoreChunk,
 )
+from mesh.protocol.work.messages import CONVERSATION_S
 from mesh.runtime.loop import Worker
 from mesh.storage.chunks import ChunkStore, MissingChunk, WrongChunk, chunks_of, chunks_of_all, missing
 from wire.errors import DecodeError, StoreError
 from wire.manifest import read_root
 
 THREADS = 3
-IDLE_S = 3600.0  # a chunk that nobody keeps is dropped after being unused this long
+IDLE_S = float(CONVERSATION_S)  # a chunk that nothing needs stays this long after its last use, for the next turn
 _RECENT = 8  # directories whose chunks are remembered while they are served
 
 
 class ChunkWorker:
-    """Executes the node's orders on one chunk store, in a few threads."""
+    """Executes the node's orders on one chunk store, in a few threads. Unneeded chunks may take `room` bytes."""
 
-    def __init__(self, store: ChunkStore, report: Callable[[msgspec.Struct], None], idle_s: float = IDLE_S) -> None:
+    def __init__(
+        self, store: ChunkStore, report: Callable[[msgspec.Struct], None], idle_s: float = IDLE_S, room: int = 0
+    ) -> None:
         self._store = store
         self._report = report
         self._idle_s = idle_s
+        self._room = room
         self._served: dict[bytes, set[bytes]] = {}  # chunks of directories that were lately asked for
         self._enter, self._orders = trio.open_memory_channel[msgspec.Struct](math.inf)  # the node bounds them
 
@@ -68,7 +72,7 @@ class ChunkWorker:
             case StoreChunk(peer=peer, root=root, name=name, data=data):
                 stored = partial(ChunkStored, peer=peer, root=root, name=name)
                 try:
-                    self._store.put(data, name)
+                    self._store.put(data, name, fetched=True)
                 except WrongChunk:
                     return stored(wrong=True)
                 except StoreError as error:
@@ -108,6 +112,6 @@ class ChunkWorker:
 
     def _drop(self, keep: tuple[bytes, ...]) -> None:
         try:
-            self._store.drop(chunks_of_all(keep, self._store), self._idle_s)
+            self._store.drop(chunks_of_all(keep, self._store), self._idle_s, self._room)
         except StoreError:
             return  # the next sweep tries again; a reader will notice an unreadable chunk

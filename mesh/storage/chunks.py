@@ -10,11 +10,15 @@ A chunk is a file named by its hash. It is written under a temporary name, fsync
 absent. `settle` fsyncs many chunks together. Each read checks the hash. A corrupt chunk is removed and can be fetched
 again.
 
+The chunks that nothing needs are a cache, which `drop` limits. A file's modification time is the chunk's last use, so
+its age survives a restart. To put a chunk or to ask whether it is there is a use. To read it is none.
+
 One store serves one directory; all its methods may be called from any thread.
 """
 
 from __future__ import annotations
 
+import math
 import shutil
 import time
 from collections.abc import Callable, Container, Iterable
@@ -31,6 +35,10 @@ from wire.types import MIB
 from zenmesh.files.errors import DirectoryError
 
 UNSETTLED = 32  # the most chunks that wait for one fsync
+FREE_SHARE = 10  # the cache takes at most 1/10 of the disk that is free without it
+# A chunk stays this long after its use even if the cache is full, since its task may not be known yet.
+OWN_GRACE_S = 3600.0  # a command or an agent stores all chunks before it names their directory
+FETCHED_GRACE_S = 60.0  # a transfer names its directory first
 KNOWN_PAGES, KNOWN_NAMES = 256, 128  # the most cached manifest pages, and chunk names per page (1 MiB in all)
 
 
@@ -56,7 +64,7 @@ class ChunkStore:
         self,
         directory: Path,
         fs: FileSystem = POSIX,
-        clock: Callable[[], float] = time.monotonic,
+        clock: Callable[[], float] = time.time,
         spare: int = 0,
         *,
         read_only: bool = False,
@@ -70,6 +78,7 @@ class ChunkStore:
         self._handles: dict[bytes, int] = {}  # of chunks that are not fsynced yet
         self._pages: dict[bytes, tuple[int, bytes]] = {}
         self._used: dict[bytes, float] = {}  # each chunk, and when it was last asked for
+        self._fetched: set[bytes] = set()  # the chunks that only other nodes have put here
         self._read_only = read_only
         if read_only:
             return
@@ -77,8 +86,8 @@ class ChunkStore:
             fs.make_directory(directory)
             remove_temporaries(directory, fs)
             fs.sync_directory(directory)  # makes the renames of a killed process durable
-            names = [name for name in map(_name_of, fs.names(directory)) if name]
-        self._used = dict.fromkeys(names, clock())
+            for name in filter(None, map(_name_of, fs.names(directory))):
+                self._used[name] = -math.inf  # `drop` reads the time from the file
 
     def __reduce__(self) -> tuple[object, ...]:
         """Pickle this store as a read-only copy that supports only `get`, since one store owns the directory."""
@@ -92,8 +101,8 @@ class ChunkStore:
     def __len__(self) -> int:
         return len(self._used)
 
-    def put(self, chunk: bytes, name: bytes | None = None) -> bytes:
-        """Keep `chunk`, and return its name. It is durable once `settle` has returned.
+    def put(self, chunk: bytes, name: bytes | None = None, *, fetched: bool = False) -> bytes:
+        """Keep `chunk`, and return its name. It is durable once `settle` has returned. A peer sent it if `fetched`.
 
         Raises:
             WrongChunk: the chunk's hash is not `name`. It is not stored.
@@ -106,6 +115,8 @@ class ChunkStore:
             raise WrongChunk(f"chunk {name.hex()[:16]} came with other contents")
         name = found
         with self._lock:
+            if not fetched:
+                self._fetched.discard(name)
             if self._touch(name):
                 return name
             if self._spare and shutil.disk_usage(self._directory).free < self._spare + len(chunk):
@@ -121,6 +132,8 @@ class ChunkStore:
                     self._give_up([name])
                     raise
             self._used[name] = self._clock()
+            if fetched:
+                self._fetched.add(name)
             if len(self._handles) >= UNSETTLED:
                 self._settle()
         return name
@@ -140,8 +153,6 @@ class ChunkStore:
                 if name in self._used and name not in self._handles:
                     self._remove(name)
             raise MissingChunk(name)
-        with self._lock:
-            self._touch(name)
         return chunk
 
     def named_by(self, page: bytes) -> tuple[int, list[bytes]]:
@@ -160,17 +171,26 @@ class ChunkStore:
                     del self._pages[next(iter(self._pages))]
         return known[0], hashes_of(known[1])
 
-    def drop(self, keep: Container[bytes], idle_s: float) -> int:
-        """Remove chunks that are not in `keep` and were unused for `idle_s`. Return their number.
+    def drop(self, keep: Container[bytes], idle_s: float, room: float = math.inf) -> int:
+        """Limit the chunks that are not in `keep`, and return how many were removed. Raises StoreError.
 
-        Opening the store counts as a use of every chunk. Raises StoreError.
+        Those unused for `idle_s` go, and the least recently used until the others fit into `room` bytes.
         """
-        latest = self._clock() - idle_s
-        old = [name for name, used in list(self._used.items()) if used <= latest and name not in keep]
-        dropped = 0
-        for name in old:
+        now, cached, dropped = self._clock(), [], 0
+        with disk_errors(self._directory):
+            for name, used in list(self._used.items()):
+                if name not in keep:
+                    with suppress(FileNotFoundError):  # not settled yet, or removed meanwhile
+                        size, modified = self._fs.status(self._path(name))
+                        cached.append((abs(now - max(used, modified)), name, size, used))  # clocks may be set back
+            if self._spare:
+                free = shutil.disk_usage(self._directory).free - self._spare
+                room = min(room, (free + sum(size for _, _, size, _ in cached)) // FREE_SHARE)
+        for age, name, size, used in sorted(cached):
+            room -= size
             with self._lock:
-                if self._used.get(name, latest + 1) <= latest and name not in self._handles:
+                grace_s = FETCHED_GRACE_S if name in self._fetched else OWN_GRACE_S
+                if (age >= idle_s or (room < 0 and age >= grace_s)) and self._used.get(name) == used:
                     self._remove(name)
                     dropped += 1
         return dropped
@@ -178,7 +198,9 @@ class ChunkStore:
     def _touch(self, name: bytes) -> bool:
         if name not in self._used:
             return False
-        self._used[name] = self._clock()
+        now = self._used[name] = self._clock()
+        with suppress(OSError):  # not settled yet, so it is new anyway
+            self._fs.touch(self._path(name), now)
         return True
 
     def _read(self, name: bytes) -> bytes | None:
@@ -220,6 +242,7 @@ class ChunkStore:
 
     def _remove(self, name: bytes) -> None:
         del self._used[name]
+        self._fetched.discard(name)
         with disk_errors(self._path(name)):
             self._fs.remove(self._path(name))
 

@@ -68,6 +68,14 @@ class FileSystem(Protocol):
         """Read up to `size` bytes from `offset`. The result is empty at the end of the file."""
         ...
 
+    def status(self, path: Path) -> tuple[int, float]:
+        """Return the bytes that the file takes on the disk, and its modification time."""
+        ...
+
+    def touch(self, path: Path, when: float) -> None:
+        """Set the file's modification time. A power cut may undo this."""
+        ...
+
     def open_new(self, path: Path) -> int:
         """Create or truncate the file `path` (0600), and return a handle."""
         ...
@@ -128,6 +136,13 @@ class PosixFileSystem:
     def read_at(self, path: Path, offset: int, size: int) -> bytes:
         with path.open("rb") as file:
             return os.pread(file.fileno(), size, offset)
+
+    def status(self, path: Path) -> tuple[int, float]:
+        status = os.stat(path)
+        return max(status.st_size, 512 * status.st_blocks), status.st_mtime
+
+    def touch(self, path: Path, when: float) -> None:
+        os.utime(path, (when, when))
 
     def open_new(self, path: Path) -> int:
         return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, FILE_MODE)

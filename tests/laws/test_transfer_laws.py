@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from pathlib import PurePath
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from mesh.protocol.work.transfers import PATIENCE
+from mesh.runtime.chunk_worker import ChunkWorker
 from tests.support.transfer_pair import Nodes
 from wire.errors import StoreError
 from wire.time import SECOND
@@ -121,3 +123,32 @@ def test_chunks_that_nobody_keeps_go_unless_a_keeper_cannot_be_asked() -> None:
     nodes.run(lambda: False, seconds=2 * 3600)
     assert node.whole(kept)
     assert len(node.store) == 5  # the root, one page and three files of `kept`
+
+
+def test_a_directory_that_came_is_not_sent_again_for_a_week() -> None:
+    nodes = Nodes(1)
+    sender, receiver = nodes["sender"], nodes["receiver"]
+    receiver.worker = ChunkWorker(receiver.store, lambda body: None, room=MIB)
+    sender.transfers.offer(root := sender.hold(3), receiver.peer)
+    for days in (0, 6, 6):
+        nodes.run(lambda: False, seconds=days * 24 * 3600)
+        receiver.ended.clear()
+        receiver.fetch(root, "sender")
+        nodes.run(lambda: receiver.ended)
+        assert nodes.sent[sender.peer] == len(receiver.store) == 5
+    nodes.run(lambda: False, seconds=7 * 24 * 3600 + 1800)
+    assert len(receiver.store) == 0
+
+
+def test_a_peer_that_sends_much_cannot_outrun_the_sweeps(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mesh.protocol.work.transfers.SWEEP_BYTES", 100)
+    nodes = Nodes(1)
+    sender, receiver = nodes["sender"], nodes["receiver"]
+    for _ in range(4):
+        nodes.run(lambda: False, seconds=90)
+        sender.transfers.offer(root := sender.hold(3), receiver.peer)
+        receiver.ended.clear()
+        receiver.fetch(root, "sender")
+        nodes.run(lambda: receiver.ended)
+        assert receiver.whole(root)
+        assert len(receiver.store) == 5

@@ -56,6 +56,7 @@ READS = 2  # chunks that are read for one peer at once
 MAX_QUEUE = 4 * MAX_CHUNKS  # the most chunks that one peer may have requested
 OVERHEAD = 256 * CHUNK  # bytes that a directory may bring beyond its limit: pages, and unused parts of chunks
 SWEEP = seconds(15 * 60)  # between two sweeps for unused chunks
+SWEEP_BYTES = 1024 * CHUNK  # a sweep comes sooner once this much has arrived, since a peer could fill the disk
 
 
 @dataclass(slots=True)
@@ -126,6 +127,7 @@ class Transfers(Service):
         self._finders: dict[str, Callable[[Instant], Iterable[bytes]]] = {}
         self._arrived = MissingFound(root=b"")  # the last directory that became whole
         self._storing = 0  # chunks that came and are not on disk yet
+        self._unswept = 0  # bytes that came since the last sweep
 
     def fetch(
         self, root: bytes, peer: PeerId, done: Arrived, now: Instant, out: Outbox, limit: int = MAX_SIZE
@@ -253,6 +255,9 @@ class Transfers(Service):
             self._storing += 1
             self._context.counters["chunk_bytes_received"] += len(chunk.data)
             out.add(Instruct(order=StoreChunk(peer=link.peer, root=chunk.root, name=chunk.name, data=chunk.data)))
+            self._unswept += len(chunk.data)
+            if self._unswept >= SWEEP_BYTES:
+                self._sweep(now, out)
         self._ask(link.peer, now, out)
 
     def _on_stored(self, stored: ChunkStored, now: Instant, out: Outbox) -> None:
@@ -378,6 +383,7 @@ class Transfers(Service):
         self._context.timers.set((self.name,), now + SWEEP, self._sweep)
 
     def _sweep(self, now: Instant, out: Outbox) -> None:
+        self._unswept = 0
         needed = {root for roots in self._kept.values() for root in roots} | set(self._fetches)
         needed |= {root for client in self._clients.values() for root in client.offered}
         with suppress(StoreError):

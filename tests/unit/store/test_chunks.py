@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import errno
+import shutil
+import time
 from concurrent.futures import ThreadPoolExecutor
 from hashlib import sha256
 from pathlib import Path
@@ -10,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from chaos.disk import Crash, SimulatedDisk
-from mesh.storage.chunks import UNSETTLED, ChunkStore, MissingChunk, missing
+from mesh.storage.chunks import OWN_GRACE_S, UNSETTLED, ChunkStore, MissingChunk, missing
 from wire import cbor
 from wire.errors import DecodeError, DiskFull, StoreError
 from wire.manifest import CHUNK, VERSION, Entry, Kind, Page, Root
@@ -88,15 +90,48 @@ def test_a_chunk_that_rotted_is_gone_and_can_be_put_again(tmp_path: Path) -> Non
 
 
 def test_what_nobody_keeps_or_asks_for_is_dropped(tmp_path: Path) -> None:
-    now = 0.0
+    now = time.time()
     store = ChunkStore(tmp_path, clock=lambda: now)
     fill(store)
-    now = 100.0
+    now += 100
     assert name(CHUNKS[1]) in store  # a lookup counts as a use
     assert store.drop({name(CHUNKS[0])}, idle_s=60) == 1
     assert [name(chunk) in store for chunk in CHUNKS] == [True, True, False]
     assert store.drop(set(), idle_s=60) == 0  # all three lookups counted as uses
     assert len(ChunkStore(tmp_path)) == 2
+
+
+def test_the_last_use_of_a_chunk_survives_a_restart(tmp_path: Path) -> None:
+    now = time.time()
+    store = ChunkStore(tmp_path, clock=lambda: now)
+    fill(store)
+    now += 100
+    assert name(CHUNKS[0]) in store
+    store.get(name(CHUNKS[1]))  # no use, or each sweep would renew the pages that it reads
+    store = ChunkStore(tmp_path, clock=lambda: now)
+    assert store.drop((), idle_s=60) == 2
+    assert name(CHUNKS[0]) in store
+
+
+@pytest.mark.parametrize(("room", "free", "left"), [(3, 99, "abcd"), (2, 99, "acd"), (3, 7, "ad"), (0, 99, "a")])
+def test_the_least_recently_used_leave_a_full_cache(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, room: int, free: int, left: str
+) -> None:
+    now = time.time()
+    store, names = ChunkStore(tmp_path, clock=lambda: now, spare=CHUNK), {}
+    for letter in "adbc":
+        names[letter] = store.put(letter.encode() * CHUNK)
+    store.settle()
+    for letter in "abcd":
+        now += 10
+        assert names[letter] in store
+    usage = shutil.disk_usage(tmp_path)._replace(free=(free + 2) * CHUNK)
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: usage)
+    arguments = {names["a"]}, 9 * OWN_GRACE_S, (room + 0.5) * CHUNK
+    assert store.drop(*arguments) == 0  # a command may still be storing their directory
+    now += OWN_GRACE_S
+    store.drop(*arguments)
+    assert "".join(letter for letter in "abcd" if names[letter] in store) == left
 
 
 def test_threads_share_a_store(tmp_path: Path) -> None:
