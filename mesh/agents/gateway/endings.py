@@ -14,21 +14,20 @@ _PARTS = (  # the fields that are searched for an ending; they exclude tool argu
     *("message", "content", "content_block", "delta", "choices"),
     *("response", "output", "item", "incomplete_details", "candidates", "parts", "promptFeedback"),
 )
-_CUT = {"max_tokens", "length", "max_output_tokens", "model_context_window_exceeded", "model_length"}
+_CUT = {
+    *("max_tokens", "length", "max_output_tokens", "model_context_window_exceeded", "model_length"),
+    *("continuation", "max_messages"),
+}
 _BLOCKED = {
-    "refusal",
-    "content_filter",
-    "safety",
-    "recitation",
-    "language",
-    "blocklist",
-    "prohibited_content",
-    "spii",
-    "sensitive",
+    *("refusal", "content_filter", "safety", "recitation", "language", "blocklist", "prohibited_content", "spii"),
+    *("sensitive", "escalation", "pup_limited_disabled", "model_armor", "jailbreak"),
+    *("image_safety", "image_prohibited_content", "image_recitation"),
 }
 _BROKEN = {
     *("error", "other", "malformed_function_call", "malformed_response", "unexpected_tool_call"),
     *("too_many_tool_calls", "abort", "aborted", "network_error", "insufficient_system_resource"),
+    *("schema_enforcement_failed", "server_timeout", "reasoning_deadline_exceeded", "missing_thought_signature"),
+    *("image_other", "no_image"),
 }
 
 

@@ -16,6 +16,7 @@ from tests.support.scripted_model import Call, Raw, Say, ScriptedModel, stream_o
 CHAT, RESPONSES = "/v1/chat/completions", "/v1/responses"
 HELPER = {"model": "small", "messages": [{"role": "user", "content": "Hello"}]}
 WORK = {**HELPER, "tools": [{"type": "function", "name": "bash"}]}
+HALF = {"text": "The first half"}
 TOO_LONG = "request (2207 tokens) exceeds the available context size"
 
 
@@ -80,6 +81,13 @@ def test_only_a_whole_answer_ends_a_turn(open_turn, model, api, path, streamed):
             "empty",
         ),
         ({"candidates": [{"finishReason": "MALFORMED_FUNCTION_CALL"}]}, "could not finish"),
+        ({"candidates": [{"content": {"parts": [HALF]}, "finishReason": "CONTINUATION"}]}, "length limit"),
+        ({"candidates": [{"content": {"parts": [HALF]}, "finishReason": "ESCALATION"}]}, "blocked"),
+        ({"content": [HALF], "stop_reason": "schema_enforcement_failed"}, "could not finish"),
+        (
+            {"output": [{"content": [HALF]}], "incomplete_details": {"reason": "reasoning_deadline_exceeded"}},
+            "could not finish",
+        ),
         ({"choices": [{"delta": {"content": "The first half"}}]}, "broke off"),
         ({"choices": [{"delta": {"content": "The first half"}, "finish_reason": "abort"}]}, "could not finish"),
         ({"type": "response.failed", "response": {"error": {"message": TOO_LONG}}}, TOO_LONG),
