@@ -37,7 +37,8 @@ class Billing:
             return NO_USAGE
         prompt, price = upstream.size.prompt, self._prices.of(upstream.model, upstream.tier)
         fresh = Usage(prompt, min(MAX_TOKENS, upstream.size.answer))
-        written = priced(replace(fresh, cache_write_tokens=prompt), price, prompt * (b'"1h"' in upstream.body))
+        for_an_hour, for_12_hours = (prompt * (ttl in upstream.body) for ttl in (b'"1h"', b'"12h"'))
+        written = priced(replace(fresh, cache_write_tokens=prompt), price, for_an_hour, None, for_12_hours)
         return max(priced(fresh, price), written, key=lambda usage: usage.micro_usd)
 
     def cost(self, upstream: Upstream, meter: Meter, took_s: float, *, cut: bool) -> Usage:
@@ -52,8 +53,10 @@ class Billing:
             self._pace.tokens_per_s = max(self._pace.tokens_per_s, pace)
         price = self._prices.of(upstream.model, {**upstream.tier, **meter.tier})
         advice = sum((priced(part, self._prices.of(model) or price) for model, part in meter.advice), NO_USAGE)
+        if not usage.total:
+            return NO_USAGE
         own = _possible(usage - advice)
-        return advice + priced(own, price, meter.cached_for_an_hour, meter.media) if usage.total else NO_USAGE
+        return advice + priced(own, price, meter.cached_for_an_hour, meter.media, meter.cached_for_12_hours)
 
 
 def _possible(usage: Usage) -> Usage:

@@ -92,6 +92,11 @@ class Meter:
         """Return the tokens that were written to Anthropic's more expensive one-hour cache."""
         return self._counts.get("ephemeral_1h_input_tokens", 0)
 
+    @property
+    def cached_for_12_hours(self) -> int:
+        """Return the tokens that were written to OpenAI's more expensive 12-hour cache."""
+        return self._counts.get("ttl_12h_tokens", 0)
+
     def usage(self, least_output: int = 0) -> Usage:
         """Return the request's usage. An error before any count or text is a refusal, and uses no tokens."""
         if self.error and not (self.has_counts or self._text_bytes):
@@ -134,7 +139,8 @@ class Meter:
             # Moonshot reports the usage inside `choices`
             of_choices = (choice.get("usage") for choice in _objects(answer.get("choices")))
             usage = as_object(answer.get("usage") or answer.get("usageMetadata") or next(of_choices, None))
-            for counts in (usage, *(as_object(usage[name]) for name in _DETAILS if name in usage)):
+            details = [as_object(usage[name]) for name in _DETAILS if name in usage]
+            for counts in (usage, *details, *(as_object(one.get("cache_write_tokens_details")) for one in details)):
                 self._count(counts)
             self._count_dearer_parts(usage)
             self.tier |= tier_in(answer) | tier_in(usage)

@@ -55,7 +55,11 @@ class Prices:
 
 
 def priced(
-    usage: Usage, price: Price | None, cached_for_an_hour: int = 0, media: Mapping[str, int] | None = None
+    usage: Usage,
+    price: Price | None,
+    cached_for_an_hour: int = 0,
+    media: Mapping[str, int] | None = None,
+    cached_for_12_hours: int = 0,
 ) -> Usage:
     """Return the usage of one request with its cost. Long prompts and `media` have their own rates."""
     if price is None:
@@ -70,7 +74,11 @@ def priced(
         output_image_tokens=images,
         output_audio_tokens=min((media or {}).get("audio", 0), usage.output_tokens - images),
     )
-    cost = math.ceil(price.calc_price(tokens)["total_price"] * USD)
+    dollars = price.calc_price(tokens)["total_price"]
+    if twice := min(cached_for_12_hours, usage.cache_write_tokens):  # the table lacks this rate: twice the usual one
+        all_written = table.Usage(input_tokens=usage.input_tokens, cache_write_tokens=usage.input_tokens)
+        dollars += price.calc_price(all_written)["input_price"] * twice / usage.input_tokens
+    cost = math.ceil(dollars * USD)
     return replace(usage, priced_tokens=min(MAX_TOKENS, usage.total), micro_usd=min(MAX_TOKENS, cost))
 
 

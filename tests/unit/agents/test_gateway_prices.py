@@ -102,6 +102,26 @@ def test_the_cache_of_an_hour_and_a_fast_tier_cost_more():
     assert cost_of("gpt-6-sol", {"usage": RESPONSES, "service_tier": "default"}, tier=fast) == usual
 
 
+@pytest.mark.parametrize("model", ["mine", "gpt-6-sol"])
+@pytest.mark.parametrize("prompt", [21_000, 400_000])
+def test_a_write_to_the_cache_of_12_hours_costs_as_much_as_two_others(model, prompt):
+    def cost(written, long=0, read=0):
+        lifetimes = {"ttl_30m_tokens": written - long, "ttl_12h_tokens": long}
+        details = {"cached_tokens": read, "cache_write_tokens": written, "cache_write_tokens_details": lifetimes}
+        return cost_of(model, {"usage": {"input_tokens": prompt, "input_tokens_details": details}}).micro_usd
+
+    assert cost(prompt, prompt) == 2 * cost(prompt) > 2 * cost(0)
+    assert cost(prompt, prompt // 2) == 1.5 * cost(prompt)
+    assert cost(0, 1000, read=prompt) == cost(0, read=prompt)
+
+
+def test_a_request_for_the_cache_of_12_hours_reserves_its_price():
+    billing, size = Billing(Prices("", ["mine=3,7,0.5,4"]), OutputRate()), Size(1000, answer=10)
+    body = json.dumps({"prompt_cache_options": {"ttl": "12h"}}).encode()
+    upstream = Upstream(url="", headers={}, body=body, most_tokens=1, hide_usage=False, model="mine", size=size)
+    assert billing.most(upstream).micro_usd == micro_usd_of("mine", 0, 0, 2 * size.prompt, 10)
+
+
 def test_an_advisor_has_the_price_of_its_own_model():
     advice = {"type": "advisor_message", "model": "claude-opus-5-5", "input_tokens": 21_000, "output_tokens": 700}
     used = cost_of("claude-haiku-4-5", {"usage": ANTHROPIC | {"iterations": [ANTHROPIC, advice]}})
