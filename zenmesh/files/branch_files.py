@@ -49,6 +49,9 @@ class BranchFiles:
         for path in self._unstaged_secrets([path for path in new if path not in self._private]):
             self._private.add(path)
             self._leave_out(path, _SECRET)
+        # People hide local passwords in such files, and a branch gets pushed.
+        self._unwatched = {one for one in git.unwatched_in(conversation.place) if tree.base(one) or tree.sent(one)}
+        self._private |= self._unwatched
         paths = *filter(is_dirty, tracked.keys() - self._submodules), *new
         self.hers: Changes = {path: tree.base(path) for path in paths if path not in self._private}
 
@@ -102,6 +105,8 @@ class BranchFiles:
     def _why_not(self, path: bytes, blob: Blob | None) -> str:
         if self._in_submodule(path):
             return "is in a submodule, so only `task apply` without --branch takes it"
+        if path in self._unwatched:
+            return "is marked skip-worktree or assume-unchanged, so only `task apply` without --branch takes it"
         if path in self._private:
             return "is ignored by git, so only `task apply` without --branch takes it"
         if path in self._tracked and not self._was_sent(path):

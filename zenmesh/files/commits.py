@@ -124,7 +124,7 @@ class History(msgspec.Struct, frozen=True):
     shallow: tuple[str, ...] = ()
     autocrlf: bool = False
     added: tuple[str, ...] = ()  # new files that the borrower has staged
-    hidden: tuple[str, ...] = ()  # files that would only seem changed: outside of a sparse checkout, or filtered
+    hidden: tuple[str, ...] = ()  # files that the borrower's git filters, or whose edits it does not see
 
 
 class Sent(msgspec.Struct, frozen=True):

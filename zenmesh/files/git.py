@@ -163,6 +163,12 @@ def commit_of(directory: Path, name: str) -> str:
     return run(directory, "rev-parse", "-q", "--verify", f"{name}^{{commit}}", codes=(0, 1)).stdout.decode().strip()
 
 
+def unwatched_in(directory: Path) -> list[bytes]:
+    """Return the tracked files whose edits git does not see: those marked skip-worktree or assume-unchanged."""
+    rows = names(run(directory, "ls-files", "-z", "-v").stdout)
+    return [row[2:] for row in rows if row.startswith(b"S") or row[:1].islower()]
+
+
 def filtered_among(top: Path, paths: Iterable[bytes]) -> set[bytes]:
     """Return the paths whose contents `git add` converts, beyond their line endings."""
     options = "-z", "--stdin", "filter", "ident", "working-tree-encoding"

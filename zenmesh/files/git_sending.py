@@ -76,7 +76,7 @@ def add_git(
             refs, packs = pack_history(place, head, store)
             added = [path for path, status in changed.items() if status == b"A" and path in entries]
             autocrlf = git.run(place, "config", "core.autocrlf", codes=(0, 1)).stdout.strip().lower()
-            refs = replace(refs, added=_names(added), hidden=_names(hidden_files(place, entries)))
+            refs = replace(refs, added=_names(added), hidden=_names(hidden_files(place)))
             refs = replace(refs, autocrlf=autocrlf in (b"true", b"input", b"yes", b"on", b"1"))
             branch = git.run(place, "symbolic-ref", "-q", "HEAD", codes=(0, 1)).stdout.strip()
             record = replace(record, branch=branch.decode("latin-1"), history=refs)

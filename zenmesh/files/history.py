@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import tempfile
 from collections import defaultdict
-from collections.abc import Container, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -89,11 +89,9 @@ def pack_history(top: Path, head: str, store: Chunks) -> tuple[History, list[Lis
     return History(branches | tags, default, shallow), sections
 
 
-def hidden_files(top: Path, sent: Container[bytes]) -> list[bytes]:
+def hidden_files(top: Path) -> list[bytes]:
     """Return the tracked files that the agent's git would show as changed without the borrower's settings."""
-    rows = git.names(_run(top, "ls-files", "-z", "-t"))
-    hidden = [row[2:] for row in rows if row.startswith(b"S ") and row[2:] not in sent]
-    return hidden + sorted(git.filtered_among(top, (row[2:] for row in rows)))
+    return git.unwatched_in(top) + sorted(git.filtered_among(top, git.names(_run(top, "ls-files", "-z"))))
 
 
 def _branches(top: Path) -> dict[str, str]:

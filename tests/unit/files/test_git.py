@@ -124,6 +124,17 @@ def test_an_untracked_secret_is_in_no_commit_until_she_stages_it(talk, history):
     assert talk.at_home("git show fix:lib/prod.env") == "A=1\nB=2\n"
 
 
+@pytest.mark.parametrize(("mark", "history"), [("skip-worktree", True), ("assume-unchanged", False)])
+def test_an_edit_that_she_hides_from_git_is_in_no_commit(talk, mark, history):
+    talk.at_home(f"git update-index --{mark} b; echo password >> b")
+    assert talk.turn("git status -s; echo 1 | tee -a a >> b; git commit -qam one", history=history) == ""
+    assert talk.branch() == ["one"]
+    assert talk.at_home("git diff --name-only main fix") == "a\n"
+    assert talk.heard("b is marked skip-worktree or assume-unchanged")
+    talk.apply()
+    assert talk.at_home("cat b") == "b\npassword\n1\n"
+
+
 def test_no_changes_make_no_branch(talk):
     talk.at_home("echo mine >> b")
     talk.turn("true")
