@@ -55,6 +55,7 @@ def _key_in(text: str, pool: Pool) -> str:
     at_vendor = api is not None and api.is_vendor(pool.model_url)
     lines = [line for line in map(str.strip, text.splitlines()) if line.strip("{}") and not line.startswith("#")]
     assigned = {found["name"]: found["value"] for found in map(_ASSIGNMENT.fullmatch, lines) if found}
+    assigned = {name: value for name, value in assigned.items() if value != "null"}  # as in Codex's login file
     if api and at_vendor and api.key_variable in assigned:  # the other lines may hold secrets for other servers
         lines = [assigned[api.key_variable]]
     elif len(lines) == 1 and assigned:

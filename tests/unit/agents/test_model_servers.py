@@ -63,6 +63,14 @@ def test_the_cause_is_named_if_a_file_has_no_key(tmp_path, text, url, cause):
     assert "SECRET" not in str(raised.value)
 
 
+def test_the_login_file_of_codex_is_no_key(tmp_path):
+    login = {"auth_mode": "chatgpt", "OPENAI_API_KEY": None, "tokens": {"access_token": "made-up"}}
+    (file := tmp_path / "auth.json").write_text(json.dumps(login, indent=2))
+    pool = Pool(type="test", command=("true",), key_file=str(file), model_api="openai", model_url=APIS["openai"].url)
+    with pytest.raises(ValueError, match="subscription login"):
+        read_key(pool)
+
+
 def sent(path, body=(), **access):
     request = h11.Request(method="POST", target=path, headers=[("host", "gateway"), ("x-team", "the agent's")])
     return check_request(request, json.dumps(dict(body)).encode(), Access(**{"url": OTHER, "key": KEY, **access}))
