@@ -79,6 +79,9 @@ class Talk:
             return False
         conversation = await in_thread(lambda: self.wishes.resumed(self.client, found))
         info = await in_thread(conversation.info)
+        if self._following is not None and info["directory"] != str(self.wishes.directory):
+            # The user has given these options for another directory.
+            conversation.options.update({"repo": None, "history": False, "include": (), "setup": None, "check": None})
         directory = conversation.options.get("repo") or info["directory"] or info["repository"] or "no files"
         if info["last_turn"].get("works_on"):
             directory = ONLY_WORDS

@@ -198,6 +198,22 @@ def test_a_narrow_terminal_picks_a_conversation_and_obeys_no_agent(bob: Home, sh
     assert b"\x07" not in chat.raw
 
 
+def test_the_options_for_one_repository_do_not_follow_into_another(bob: Home, shop: Path) -> None:
+    other = repository(shop.with_name("other"), {".gitignore": "*.local\n"})
+    (other / "notes.local").write_text("private\n")
+    typed(bob, "chat", "--repo", other, "-p", "first")
+    with Terminal(bob, shop, "chat", "--repo", ".", "--history", "--include", "*.local") as chat:
+        chat.shows("small at alice")
+        chat.enter(f"/resume {last_task(bob)['id'][:8]}")
+        chat.shows("› first")
+        chat.is_idle()
+        chat.enter("$ (ls; git log --format=%s) > seen")
+        chat.shows("1 file to apply")
+        chat.enter("/apply")
+        chat.shows("Applied 1 file")
+    assert (other / "seen").read_text() == "seen\nThe files as they were sent\n"
+
+
 def test_without_a_terminal_it_prints_the_answer(bob: Home, shop: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(shop.parent)
     assert "git init" in typed(bob, "chat", "-p", "x", check=False).err
