@@ -151,7 +151,7 @@ def lend(
         "available": available,
         "runs_code": runs_code or None,
         "closed": None if open_ is None else not open_,
-        "readable": [_absolute(path) for path in read or () if path] or None,
+        "readable": [path and _absolute(path) for path in read or ()] or None,
         "environment": env or None,
         "max_duration_s": max_duration and round(between("--max-duration", max_duration, "1s", "366d")),
         "memory_mib": memory_mib,

@@ -78,8 +78,8 @@ def change_pool(home: Home, type_: str, given: Mapping[str, Any], *, with_trial:
         table |= project_fields(table, given)
         _, pool = _checked(file, table)
         _check_models(pool, given.get("models", ()))
-        if "command" in given or "preset" in given:
-            if "command" in given:
+        if "command" in given or "preset" in given or "" in given.get("readable", ()):
+            if "command" in given or not pool.preset:
                 found = find_command(pool.command, scripts=None if pool.runs_code else home.agents)
             else:
                 found = find_preset(PRESETS[pool.preset])
@@ -89,7 +89,7 @@ def change_pool(home: Home, type_: str, given: Mapping[str, Any], *, with_trial:
         config, pool = _checked(file, table)
         if pool.key_file and (problem := key_problem(pool)):
             raise UsageError(problem)
-        for path in given.get("readable", ()):
+        for path in filter(None, given.get("readable", ())):
             if not os.path.exists(path):
                 raise UsageError(f"--read {path}: there is no such file or directory")
         sandbox = sandbox_of(home, config)
@@ -120,7 +120,7 @@ def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
     """
     if not {"command", "preset"} & {*old, *given}:
         raise UsageError(f"name what to lend: --preset {'|'.join(PRESETS)}, or a command after --")
-    changed = {name for name in given if given[name] != old.get(name)}
+    changed = {name for name in given if given[name] != old.get(name, "")}
     dropped = {name for name in given if given[name] in ("", [""])}
     if "preset" in changed or ("command" in given and "preset" in old and "preset" not in given):
         dropped |= {*_PROGRAM, *_MODEL, *_KEY} - given.keys()
@@ -131,8 +131,9 @@ def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
     if "works_on" in changed:
         dropped |= {"base", *(() if given["works_on"] else ("review_days", "notify"))} - given.keys()
     table = {name: value for name, value in {**old, **given}.items() if name not in dropped}
-    if "readable" in given and "preset" not in changed:
-        table["readable"] = list(dict.fromkeys([*old.get("readable", ()), *given["readable"]]))
+    if "readable" in given:
+        kept = () if "preset" in changed or "" in given["readable"] else old.get("readable", ())
+        table["readable"] = list(dict.fromkeys(filter(None, [*kept, *given["readable"]])))
     table |= {name: [] for name in ("lend_to", "move_to") if given.get(name) == [""]}  # absent would mean everybody
     if given.get("closed") is False and table.get("runs_code"):
         raise UsageError("--open: an agent that executes what borrowers send is always closed")

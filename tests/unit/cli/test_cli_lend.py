@@ -169,9 +169,18 @@ def test_a_script_gets_its_interpreter_but_not_its_neighbours(home, tmp_path):
 
 
 @sandboxed
+def test_an_empty_read_takes_the_paths_back_and_keeps_those_of_the_program(home, tmp_path):
+    (tmp_path / "agent.py").touch()
+    needed = lend("x", "--", sys.executable, "agent.py")["pool"]["readable"]
+    assert lend("x", "--read", "key")["pool"]["readable"] == [*needed, str(tmp_path / "key")]
+    assert lend("x", "--read", "")["pool"]["readable"] == needed
+
+
+@sandboxed
 def test_a_key_does_not_follow_to_another_server(home, tmp_path):
     lend("x", "--key-file", "key", "--model-api", "anthropic", "--", "cat")
-    assert lend("x", "--model", "small")["pool"]["key_file"] == str(tmp_path / "key")
+    unset = "--key-env", "", "--model-url", ""
+    assert lend("x", "--model", "small", *unset)["pool"]["key_file"] == str(tmp_path / "key")
     assert "key_file" not in lend("x", "--model-url", URL)["pool"]
 
 
