@@ -8,7 +8,8 @@ READY := $(VENV)/.ready
 JOBS ?= 2
 # Without the unit tests that start processes or simulate whole federations.
 FAST := tests/unit tests/laws tests/golden tests/code $(addprefix --ignore=tests/unit/,agents chaos cli files protocol)
-# To trace branches doubles the time of a test: only laws that take some of their own are here.
+# To trace branches doubles the time of a test. Tests with random examples are not traced: they take branches by luck.
+UNTRACED := untraced or hypothesis
 CORE := $(addprefix tests/unit/,wire crdt crdt_types sync consensus) tests/golden \
 	$(patsubst %,tests/laws/test_%.py,directory_laws shared_laws sync_quiet transfer_laws wire_statements)
 # The other tests that need no real time.
@@ -79,10 +80,10 @@ test-rest: $(READY)
 
 test-core: $(READY)
 	$(BIN)/coverage erase
-	$(BIN)/coverage run -m pytest -q -n $(JOBS) --dist worksteal --durations=5 -m "not untraced" $(CORE)
+	$(BIN)/coverage run -m pytest -q -n $(JOBS) --dist worksteal --durations=5 -m "not ($(UNTRACED))" $(CORE)
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report --fail-under=100
-	$(BIN)/pytest -q --durations=5 -m untraced $(CORE)
+	$(BIN)/pytest -q --durations=5 -m "$(UNTRACED)" $(CORE)
 
 test-pure: $(READY)
 	$(BIN)/pytest -q -n $(JOBS) --dist worksteal --durations=10 $(PURE)

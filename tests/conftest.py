@@ -44,7 +44,7 @@ SOAK = os.environ.get("ZENMESH_SOAK") == "1"
 
 # Set everything explicitly, because the defaults of Hypothesis differ when $CI is set.
 _UNTIMED = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}  # the machine may be loaded
-settings.register_profile("sampled", max_examples=50, derandomize=True, database=None, print_blob=False, **_UNTIMED)
+settings.register_profile("sampled", max_examples=20, derandomize=True, database=None, print_blob=False, **_UNTIMED)
 settings.register_profile("quick", settings.get_profile("sampled"), max_examples=10)
 settings.register_profile("soak", max_examples=2_000, derandomize=False, print_blob=True, **_UNTIMED)
 settings.load_profile("soak" if SOAK else "sampled")

@@ -216,7 +216,9 @@ def test_a_chain_holds_what_the_ticket_names(
     blocks = builder.chain.all_blocks()
     true = block_hash(blocks[height - 1][0]) if height else builder.federation
     chain = Chain(builder.chain.genesis, anchor=Anchor(height, height, digest or true))
-    assert chain.anchored == (height == 0)
+    assert (chain.anchor_height, chain.anchored) == (height, height == 0)
+    assert not chain.contradicted(0, builder.federation)
+    assert chain.contradicted(0, sha256(b"another genesis"))
     for block in blocks[:held]:
         chain.append(*block)
     if held < len(blocks):

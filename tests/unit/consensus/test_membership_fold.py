@@ -71,6 +71,7 @@ def test_a_chain_knows_whose_peer_belonged() -> None:
     chain = builder.chain
     assert chain.member_by_peer(peer("beta")) is None
     assert [chain.belonged(peer(name)) for name in (CREATOR, "beta", "eve")] == [True, True, False]
+    assert [chain.member_state(swarm(name)) for name in ("beta", "eve")] == [MemberState.LEFT, None]
 
 
 def test_guests_are_counted_while_they_belong() -> None:

@@ -159,6 +159,7 @@ def test_a_replica_that_abstains_signs_nothing_and_begins_once_it_may() -> None:
     lead, height = leader_of(group), group.builder.chain.height
     replica = group.members[lead].replica
     replica.abstain(True)
+    assert replica.abstains
     group.put(1)
     others = [member for name, member in group.members.items() if name != lead]
     assert group.run_until(lambda: all(member.chain.height > height for member in others), limit_s=60)

@@ -42,6 +42,8 @@ def test_what_a_block_brings_waits_no_longer(harness: ReplicaHarness) -> None:
     harness.submit(harness.proposal_tx(2))
     harness.grow(harness.block(1))
     assert (harness.replica.pending, harness.replica.waits_for(harness.proposal_tx(2), harness.wall_ms)) == (1, True)
+    assert not harness.replica.waits_for(harness.proposal_tx(1), harness.wall_ms)
+    assert harness.replica.scale == 1, "four validators need no longer timeouts"
 
 
 def test_a_block_gives_the_next_one_its_whole_time(harness: ReplicaHarness) -> None:

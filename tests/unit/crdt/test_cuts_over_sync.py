@@ -34,7 +34,7 @@ def test_two_branches_that_were_cut_too_high_meet_at_the_fork(shown: int) -> Non
     for _ in range(3):
         pair.sync()
     assert pair.left.root() == pair.right.root()
-    assert (pair.left.rows()[0].seq, pair.left.rows()[0].flag) == (2, Flag.FORKED)
+    assert (pair.left.row(one.author).seq, pair.left.row(one.author).flag) == (2, Flag.FORKED)
 
 
 def stranded_pair(common: int, apart: int = 2) -> tuple[Pair, LogWriter]:

@@ -161,3 +161,8 @@ def test_scanning_and_decoding_agree_on_any_bytes(op: Op, data: st.DataObject) -
     good = encode_op(op)
     raw = data.draw(st.just(good) | flipped(good) | rebuilt(good) | st.integers(0, len(good)).map(lambda n: good[:n]))
     assert scanned(raw) == decoded(raw)
+
+
+def test_an_entry_that_is_cut_short_is_refused() -> None:
+    with pytest.raises(DecodeError, match="not CBOR"):
+        decode_entry(encode_entry(1, 0, 1, encode_op(put("k")))[:-1], 1)
