@@ -1,4 +1,4 @@
-"""Fast starts for commands and nodes: one server process imports everything, and forks for each.
+"""Fast starts for commands and nodes: one server process imports the code, and forks for each.
 
     process = forked([sys.executable, "-m", "bootstrap.cli", "version"], stdout=PIPE)
 
@@ -40,6 +40,9 @@ AVAILABLE = hasattr(os, "pidfd_open")  # on Linux
 _MOST_BYTES = 200_000  # the largest request that a Unix socket takes as one message
 _PARENT_DEATH = 1  # PR_SET_PDEATHSIG of <sys/prctl.h>
 _ON_INTERRUPT = signal.getsignal(signal.SIGINT)  # the handler at start; a script's background jobs ignore SIGINT
+# Few forks need these. They would double the server's start, and make each fork larger.
+_RARE = ("bootstrap.acp.", "bootstrap.chat.", "bootstrap.mcp.", "mesh.agents.acp.", "mesh.agents.ray.")
+_LATE = ("multiaddr.codecs.cid", "multiaddr.codecs.ip4", "libp2p.network.connection.swarm_connection")  # on first use
 _OPTIONS = inspect.signature(subprocess.Popen._execute_child)
 _starting = threading.Lock()
 
@@ -212,14 +215,16 @@ def _end(command: list[str]) -> NoReturn:
 
 
 def _import_all() -> None:
-    """Import all that a command or a node may need, in the node's order."""
+    """Import what most commands and nodes need, in the node's order."""
     from mesh.runtime.stubs import import_libp2p_lean
 
     import_libp2p_lean()
     for package in ("mesh", "bootstrap", "chaos"):
         for module in pkgutil.walk_packages(import_module(package).__path__, f"{package}."):
-            if not module.name.endswith(("__main__", ".ray.bridge")):  # Ray is an extra
+            if not module.name.startswith(_RARE) and not module.name.endswith("__main__"):
                 import_module(module.name)
+    for name in _LATE:
+        import_module(name)
     with contextlib.redirect_stdout(io.StringIO()):
         import_module("bootstrap.cli.main").main(["version"])  # typer imports many modules only when it parses
 
