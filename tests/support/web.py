@@ -27,6 +27,14 @@ FLAGS = [
     "--no-proxy-server",
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
 ]
+# The address bar's pop-ups are web pages, which take 2 s of CPU for each window. This list replaces Playwright's own.
+DISABLED = (
+    "WebUIOmniboxPopup,WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,InitialWebUI,WebUIReloadButton,"
+    "PreloadTopChromeWebUI,SpareRendererForSitePerProcess,MediaRouter,DialMediaRouteProvider,GlobalMediaControls,"
+    "Translate,OptimizationHints,NetworkTimeServiceQuerying,PreconnectToSearch,AimEnabled,LensOverlay,HttpsUpgrades,"
+    "HttpsFirstBalancedModeAutoEnable,PaintHolding,DestroyProfileOnBrowserClose"
+)
+FLAGS.append(f"--disable-features={DISABLED}")
 
 
 @dataclass(frozen=True)
