@@ -164,7 +164,7 @@ STEPS = {
 
 
 @pytest.mark.parametrize(
-    "seeds", [range(3), pytest.param(range(3, 300), marks=pytest.mark.soak)], ids=["some", "many"]
+    "seeds", [range(2), pytest.param(range(2, 300), marks=pytest.mark.soak)], ids=["some", "many"]
 )
 def test_no_decoy_leaves_no_unsent_file_changes_and_diff_equals_apply(seeds, tmp_path):
     compared = 0

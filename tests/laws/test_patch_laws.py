@@ -11,7 +11,7 @@ from tests.support.trees import LentDirectory, MemoryChunks, as_git_sees, exactl
 from zenmesh import files
 
 pytestmark = pytest.mark.parametrize(
-    "seeds", [range(10), pytest.param(range(10, 200), marks=pytest.mark.soak)], ids=["some", "many"]
+    "seeds", [range(5), pytest.param(range(5, 200), marks=pytest.mark.soak)], ids=["some", "many"]
 )
 
 

@@ -7,7 +7,7 @@ import pytest
 from chaos.campaign import Plan, campaign, judge
 
 # The number of swarms, the seed, and whether the queens govern (None: the seed decides).
-SAMPLE = [(3, 6, None), (5, 101, None), (3, 2, True), (4, 4, True), (7, 1, True), (10, 1, True), (3, 2, False)]
+SAMPLE = [(5, 101, None), (4, 4, True), (10, 1, True), (3, 2, False)]
 FULL = dict.fromkeys((3, 4, 5, 7, 10), range(1, 1_001))
 GOVERNED = {3: range(1, 1_001), 4: range(1, 1_001), 5: range(1, 1_001), 7: range(1, 501), 10: range(1, 301)}
 

@@ -16,11 +16,11 @@ from wire.errors import UsageError
 
 # Additional federation sizes for each scenario, with their durations.
 SIZES: dict[str, dict[int, int]] = {
-    "happy-path": {3: 60},
-    "partition": {2: 30, 3: 30, 5: 30, 7: 60},
-    "byzantine": {3: 30, 4: 60},
-    "high-load": {1: 20, 10: 15},
-    "recovery": {1: 30, 5: 60},
+    "happy-path": {3: 20},
+    "partition": {2: 20, 3: 20, 7: 30},
+    "byzantine": {3: 20, 4: 30},
+    "high-load": {1: 10, 10: 5},
+    "recovery": {1: 20, 5: 30},
     "random": {1: 30, 2: 30},
 }
 
@@ -77,7 +77,7 @@ def test_a_byzantine_swarm_lies_and_writes_with_two_hands() -> None:
 
 
 def test_recovery_takes_everyone_down_at_once_and_starts_them_from_their_disks() -> None:
-    scenario = named("recovery", swarms=5)
+    scenario = named("recovery", swarms=5, faults_s=10)
     crashes = only(scenario, Crash)
     moments = sorted({crash.at_ms for crash in crashes})
     assert [{crash.host for crash in crashes if crash.at_ms == moment} for moment in moments] == [

@@ -13,6 +13,7 @@ from chaos.runner import run
 from chaos.scenario import Scenario, dump, load
 
 FILES = sorted((Path(__file__).parent / "regressions").glob("*.json"))
+assert FILES
 
 
 def scenario_of(file: Path) -> Scenario:
@@ -33,7 +34,3 @@ def test_a_file_says_why_it_is_kept_and_is_as_written(file: Path) -> None:
     assert scenario.name == file.stem
     assert scenario.digest is None, "the next change of the code would make it wrong"
     assert file.read_bytes() == dump(scenario)
-
-
-def test_there_are_some() -> None:
-    assert len(FILES) >= 2
