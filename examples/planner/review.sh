@@ -14,7 +14,7 @@ trap 'kill "${nodes[@]}" 2>/dev/null || true; wait; rm -rf "$place"' EXIT
 until_shown() {  # TEXT COMMAND…: wait until the command prints the text
   until [[ $(zenmesh "${@:2}" 2>/dev/null) == *"$1"* ]]; do
     kill -0 "${nodes[-1]}" || { cat "$place"/*.log; exit 1; }
-    sleep 0.2
+    sleep 0.5
   done
 }
 

@@ -16,7 +16,7 @@ start() {  # the node of one swarm; returns once it can write
   nodes+=($!)
   until zenmesh status --home "$place/$1" --json 2>/dev/null | grep -q '"lifecycle": "OPERATIONAL"'; do
     kill -0 "${nodes[-1]}" || { cat "$place/$1.log"; exit 1; }
-    sleep 0.2
+    sleep 0.5
   done
 }
 

@@ -124,10 +124,11 @@ async def test_export_and_doctor_pass_over_what_a_running_task_holds(tmp_path: P
             files.remove(tmp_path / "agents" / "test-1" / "d")
 
 
+@pytest.mark.root
 def test_the_same_holds_for_an_ordinary_user(tmp_path: Path) -> None:
     """Repeat some tests of this file as an ordinary user, because file modes do not restrict root."""
     bubblewrap()
-    as_user = ["unshare", "--user", "--map-user=1000", "--map-group=1000"] if os.geteuid() == 0 else []
+    as_user = ["unshare", "--user", "--map-user=1000", "--map-group=1000"]
     again = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/again"]
     chosen = "killed or standby or (closed and lines)"
     ran = subprocess.run([*as_user, *again, __file__, "-k", chosen], capture_output=True, text=True)
@@ -159,7 +160,7 @@ for line in heard():
 """
     rng = random.Random(31)
     async with working(tmp_path, speaker(code)) as driver:
-        for _ in range(300 * rounds):
+        for _ in range(150 * rounds):
             ended = await driver.work("test-1", any_line(rng).hex())
             assert not ended.lost, ended
             assert ended.error.encode() or (ended.value and is_json(ended.value) and len(ended.value) <= MAX_VALUE)

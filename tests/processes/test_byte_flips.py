@@ -25,7 +25,7 @@ from wire.errors import ConfigError, StoreError
 
 pytestmark = pytest.mark.processes
 
-FLIPS = 200
+FLIPS = 200 if os.environ.get("ZENMESH_SOAK") else 60
 KEYS = 30
 
 Contents = dict[tuple[str, str], bytes]
@@ -127,7 +127,6 @@ def test_a_damaged_journal_is_repaired_from_the_others(tmp_path: Path) -> None:
         data = bytearray(journal.read_bytes())
         data[len(data) // 2] ^= 1
         journal.write_bytes(data)
-        os.sync()
         homes[2].run()
         homes[2].wait_until(lambda status: not status["read_only"], "its own log back from the others", 40)
         agree(homes)

@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from bootstrap.client.verify import verify
 from bootstrap.home.home import read_genesis
-from mesh.protocol.config import NodeConfig
+from tests.support.forking import AVAILABLE, forked
 from tests.support.processes import Federation, Home, agree
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.skipif(not AVAILABLE, reason="only forks take a prelude")]
 
 NAMES = ("alpha", "beta", "gamma")
+CHECKPOINT_EVERY, LEAP_FROM = 10, 25  # a tenth of the usual numbers of blocks
+SMALL = f"""
+import functools, bootstrap.daemon.daemon as daemon
+daemon.NodeConfig = functools.partial(daemon.NodeConfig, checkpoint_every={CHECKPOINT_EVERY}, leap_from={LEAP_FROM})
+"""
 
 
 def decide(home: Home, until_height: int) -> None:
@@ -37,11 +43,10 @@ def decide(home: Home, until_height: int) -> None:
 
 
 def test_one_that_was_away_and_one_that_joins_late_catch_up_by_a_checkpoint(tmp_path: Path) -> None:
-    enough = NodeConfig().leap_from + 2 * NodeConfig().checkpoint_every
-    with Federation(tmp_path) as federation:
+    with Federation(tmp_path, partial(forked, prelude=SMALL)) as federation:
         alpha, _, gamma = federation.govern(*NAMES, default="approve")
         gamma.stop()
-        decide(alpha, enough)
+        decide(alpha, alpha.status()["height"] + LEAP_FROM + 2 * CHECKPOINT_EVERY)
         gamma.run()
         late = federation.home("delta").init()
         late.configure(govern=True, voting={"default": "approve"})
@@ -52,7 +57,7 @@ def test_one_that_was_away_and_one_that_joins_late_catch_up_by_a_checkpoint(tmp_
             home.wait_until(lambda status: status["height"] >= height, "the height of the others")
             assert home.call("status")["counters"]["leaps"] == 1, "not every block was replayed"
         late.wait_until(lambda status: status["consensus"]["voting"], "a vote of its own")
-        told = json.loads(late.cli("propose", *_URGENT, "--wait").out)
+        told = late.propose("--wait", target="last").json
         for home in (alpha, gamma):
             agree([home, late])
             assert [*home.decisions().items()] == [*late.decisions().items()], "to the last one that is remembered"
@@ -64,12 +69,3 @@ def test_one_that_was_away_and_one_that_joins_late_catch_up_by_a_checkpoint(tmp_
         gamma.run()
         gamma.wait_until(lambda status: status["lifecycle"] == "OPERATIONAL", "gamma, by what is on its disk")
         assert gamma.call("status")["height"] >= height
-
-
-_URGENT = (
-    "PRIORITY_CHANGE",
-    "--action",
-    "set_priority",
-    "--details",
-    json.dumps({"kind": "task", "target": "last", "priority": "critical"}),
-)

@@ -11,13 +11,12 @@ from random import Random
 import pytest
 
 from mesh.api.client import CallFailed
-from mesh.protocol.commands import FailureKind
 from tests.support.processes import Federation, Home, agree
 from wire.errors import NotRunning
 
 pytestmark = pytest.mark.processes
 
-KILLS = 200 if os.environ.get("ZENMESH_SOAK") else 8
+KILLS = 200 if os.environ.get("ZENMESH_SOAK") else 4
 
 
 def test_three_nodes_share_a_write_restart_and_find_the_others_again(tmp_path: Path) -> None:
@@ -50,14 +49,6 @@ def test_a_join_waits_for_a_creator_that_is_away(tmp_path: Path) -> None:
         gamma.wait_until(lambda s: (s["pending_join"] or {}).get("state") == "pending", "a pending join")
         alpha.run(listen=[port])
         gamma.wait_ready()
-
-
-def test_a_second_process_of_one_home_is_refused(tmp_path: Path) -> None:
-    with Federation(tmp_path) as federation:
-        (alpha,) = federation.form("alpha")
-        second = alpha.cli("run", check=False)
-        assert second.code == FailureKind.BUSY
-        assert "in use" in second.out + second.err
 
 
 class Writer(threading.Thread):

@@ -15,21 +15,13 @@ from bootstrap.client.verify import NotProven, verify
 from bootstrap.home.home import read_genesis
 from mesh.protocol.commands import FailureKind
 from tests.support.commands import conforms
-from tests.support.processes import Federation, Home, Ran, Status, agree, patiently, zenmesh
+from tests.support.processes import Federation, Home, Status, agree, patiently, zenmesh
 
 pytestmark = pytest.mark.processes
 
 FLIPS = 150
 NAMES = ("alpha", "beta", "gamma", "delta")
 SECRET = "a-token-of-the-operator"
-
-
-def propose(home: Home, *options: str, target: str = "t1", check: bool = True) -> Ran:
-    """`zenmesh propose`, to make a task urgent."""
-    details = json.dumps({"kind": "task", "target": target, "priority": "critical"})
-    return home.cli(
-        "propose", "PRIORITY_CHANGE", "--action", "set_priority", "--details", details, *options, check=check
-    )
 
 
 def answers(home: Home) -> float:
@@ -50,7 +42,7 @@ def wait_for(home: Home, proposal: str, status: str) -> None:
 def test_four_decide_and_what_they_decided_holds_for_anyone(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         homes = federation.govern(*NAMES, default="approve")
-        printed = propose(homes[3], "--wait").out
+        printed = homes[3].propose("--wait").out
         decided = json.loads(printed)
         conforms(decided, "propose")
         assert (decided["status"], decided["tally"]["total"]) == ("APPROVED", 4)
@@ -92,12 +84,12 @@ def test_two_of_three_go_on_after_a_kill_and_one_alone_refuses(tmp_path: Path) -
             assert (seen["accused_by"], seen["since_ms"] <= time.time() * 1000) == (["alpha", "beta"], True)
             assert home.metrics()["node_members_failed"] == 1
             assert home.status()["quorum"]["can"] == ["decide", "promise", "own"]
-        first = propose(alpha, "--wait").json
-        second = propose(beta, "--wait", target="t2").json
+        first = alpha.propose("--wait").json
+        second = beta.propose("--wait", target="t2").json
         assert [first["status"], second["status"]] == ["APPROVED", "APPROVED"]
         beta.kill()
         alpha.wait_until(lambda status: status["quorum"]["state"] == "MINORITY", "being alone")
-        for refused in (propose(alpha, check=False), propose(alpha, "--wait", check=False)):
+        for refused in (alpha.propose(check=False), alpha.propose("--wait", check=False)):
             error = refused.json["error"]
             assert (refused.code, error["code"], error["kind"]) == (FailureKind.NO_QUORUM, 5, "no_quorum")
             assert "1 of 3 weight is in reach and a decision takes 2: waiting for " in error["message"]
@@ -110,7 +102,7 @@ def test_two_of_three_go_on_after_a_kill_and_one_alone_refuses(tmp_path: Path) -
         wait_for(gamma, second["proposal"], "APPROVED")
         alpha.wait_until(lambda status: status["quorum"]["state"] == "QUORATE", "two in reach")
         gamma.wait_until(lambda status: status["consensus"]["voting"], "gamma's vote")
-        third = propose(gamma, "--wait", target="t3").json
+        third = gamma.propose("--wait", target="t3").json
         assert third["height"] > second["height"]
         agree([alpha, gamma])
 
@@ -118,7 +110,7 @@ def test_two_of_three_go_on_after_a_kill_and_one_alone_refuses(tmp_path: Path) -
 def test_operators_decide_where_a_rule_asks_them(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         alpha, beta, gamma = federation.govern(*NAMES[:3], rules={"set_priority": "ask"})
-        proposal = propose(alpha, "--deadline", "10m").json["proposal"]
+        proposal = alpha.propose("--deadline", "10m").json["proposal"]
         gamma.wait_until(lambda status: status["consensus"]["open_proposals"] == 1, "the proposal")
         assert gamma.cli("proposals").json["proposals"][0]["proposal"] == proposal
         beta.cli("vote", proposal[:8], "approve", "--reason", "it is urgent")
@@ -130,7 +122,7 @@ def test_operators_decide_where_a_rule_asks_them(tmp_path: Path) -> None:
             wait_for(home, proposal, "APPROVED")
         late = beta.cli("vote", proposal[:8], "reject", check=False)
         assert (late.code, "(it is APPROVED)" in late.json["error"]["message"]) == (FailureKind.USAGE, True)
-        expired = propose(gamma, "--deadline", "1s", "--wait", check=False)
+        expired = gamma.propose("--deadline", "1s", "--wait", check=False)
         assert (expired.code, expired.json["status"]) == (FailureKind.REJECTED, "EXPIRED")
 
 
@@ -151,10 +143,10 @@ def test_a_program_decides(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
     script.write_text(HOOK)
     with Federation(tmp_path) as federation:
         homes = federation.govern(*NAMES[:3], hook=[sys.executable, str(script), SECRET], hook_timeout_s=20)
-        assert propose(homes[0], "--wait").json["status"] == "APPROVED"
-        rejected = propose(homes[1], "--wait", target="bad", check=False)
+        assert homes[0].propose("--wait").json["status"] == "APPROVED"
+        rejected = homes[1].propose("--wait", target="bad", check=False)
         assert (rejected.code, rejected.json["status"]) == (FailureKind.REJECTED, "REJECTED")
-        broken = propose(homes[2], "--deadline", "10m", target="broken").json["proposal"]
+        broken = homes[2].propose("--deadline", "10m", target="broken").json["proposal"]
         for home in homes:
             home.wait_until(
                 lambda status: any("voting.hook failed 1 time" in w for w in status["warnings"]), "a failure"
@@ -193,10 +185,10 @@ def test_a_member_is_sent_away_and_taken_back_and_goes(tmp_path: Path) -> None:
             if alpha.states()["delta"] == "ACTIVE":
                 break
         delta.wait_until(lambda status: not status["read_only"] and status["consensus"]["voting"], "its vote", 40.0)
-        assert propose(delta, "--wait").json["tally"]["total"] == 4
+        assert delta.propose("--wait").json["tally"]["total"] == 4
         left = delta.cli("leave")
         conforms(left.json, "leave")
         assert (left.json["state"], delta.states()["delta"]) == ("LEFT", "LEFT")
         for home in homes[:3]:
             home.wait_until(lambda _, home=home: home.states()["delta"] == "LEFT", "three members")
-        assert propose(alpha, "--wait", target="t2").json["tally"]["total"] == 3
+        assert alpha.propose("--wait", target="t2").json["tally"]["total"] == 3

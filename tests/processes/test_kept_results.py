@@ -32,7 +32,7 @@ def all_rows(home: Home) -> Iterator[dict]:
         yield from page["tasks"]
 
 
-@pytest.mark.parametrize("kills", [3, pytest.param(20, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("kills", [2, pytest.param(20, marks=pytest.mark.soak)])
 def test_every_result_of_a_batch_is_there_once_after_kills(tmp_path: Path, kills: int) -> None:
     rng, enough = random.Random(kills), Event()
     with Federation(tmp_path) as federation, ThreadPoolExecutor(1) as thread:

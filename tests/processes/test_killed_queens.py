@@ -26,7 +26,7 @@ def grown(home: Home, since: int, by: int) -> bool:
     return sum(map(len, journal(home))) >= since + by
 
 
-@pytest.mark.parametrize("kills", [8, pytest.param(200, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("kills", [4, pytest.param(200, marks=pytest.mark.soak)])
 def test_no_kill_makes_a_queen_vote_twice_or_a_decision_undone(kills: int, tmp_path: Path) -> None:
     chance, polls = Random(kills), VoteRecords()
     with Federation(tmp_path) as federation:

@@ -28,13 +28,7 @@ NAMES = ("alpha", "beta", "gamma", "delta")
 PROVABLE = ("two-proposals", "two-ballots")
 # each sequence ends with the fault that gets the queen convicted
 STORIES = (("withholds", "boasts", "two-proposals"), ("two-ballots",))
-
-
-def propose(home: Home, target: str) -> dict[str, Any]:
-    details = json.dumps({"kind": "task", "target": target, "priority": "critical"})
-    asked = ("PRIORITY_CHANGE", "--action", "set_priority", "--details", details, "--wait")
-    decided: dict[str, Any] = home.cli("propose", *asked).json
-    return decided
+assert sorted(sum(STORIES, ())) == sorted(LIES)
 
 
 def decisions(home: Home) -> dict[str, tuple[Any, ...]]:
@@ -66,22 +60,17 @@ def test_decisions_go_on_and_whoever_can_be_convicted_is(lies: tuple[str, ...], 
         decided: list[dict[str, Any]] = []
         for lie in lies:
             turn(liar, lie, honest)
-            decided += [propose(home, f"{lie}, {home.name}") for home in honest]
+            decided += [home.propose("--wait", target=f"{lie}, {home.name}").json for home in honest]
             if lie not in PROVABLE:
                 assert {state for home in honest for state in home.states().values()} == {"ACTIVE"}
                 assert {one["tally"]["total"] for one in decided} == {len(NAMES)}
         for home in honest:
             home.wait_until(lambda _, home=home: home.states()[liar.name] == "QUARANTINED", "the liar's conviction")
-        decided.append(propose(honest[0], "afterwards"))
+        decided.append(honest[0].propose("--wait", target="afterwards").json)
         assert decided[-1]["tally"]["total"] == len(honest)
         assert {one["status"] for one in decided} == {"APPROVED"}
         all_agree(honest, [one["proposal"] for one in decided])
         anyone_can_convict(liar, honest[1], decided[-1]["proposal"], tmp_path)
-
-
-def test_every_lie_is_told() -> None:
-    assert sorted(lie for lies in STORIES for lie in lies) == sorted(LIES)
-    assert [lies[-1] for lies in STORIES] == list(PROVABLE)
 
 
 def all_agree(homes: list[Home], proposals: list[str]) -> None:

@@ -5,7 +5,6 @@ Their nodes have a clock of their own.
 
 from __future__ import annotations
 
-import json
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,9 +16,6 @@ from tests.support.old_homes import WRITTEN, expected, unpack
 from tests.support.processes import Federation, Home, agree, all_vote, zenmesh
 
 pytestmark = pytest.mark.processes
-
-URGENT = json.dumps({"kind": "task", "target": "t1", "priority": "critical"})
-PROPOSAL = ("propose", "PRIORITY_CHANGE", "--action", "set_priority", "--details", URGENT)
 
 
 @pytest.fixture
@@ -60,7 +56,7 @@ def governed(home: Home) -> None:
 
 def decide(home: Home, *voters: Home) -> str:
     """Propose, let these operators approve, and wait until all nodes have the decision. Return its id."""
-    proposal = home.cli(*PROPOSAL, "--deadline", "10m").json["proposal"]
+    proposal = home.propose("--deadline", "10m").json["proposal"]
     for voter in voters:
         voter.wait_until(lambda status: status["consensus"]["open_proposals"] == 1, "the proposal")
         voter.cli("vote", proposal, "approve")
@@ -118,7 +114,7 @@ def test_while_the_creator_is_down_the_others_work_and_say_whom_they_wait_for(ho
         assert "by its creator alone; waiting for alpha to hand over, which is out of reach: start its node" in shown
     beta.put("meanwhile", "by beta", replicated=True)
     gamma.wait_for("meanwhile", {"beta": "by beta"})
-    refused = gamma.cli(*PROPOSAL, check=False)
+    refused = gamma.propose(check=False)
     assert refused.code == FailureKind.REJECTED
     assert "the creator still governs; waiting for alpha to hand over" in refused.json["error"]["message"]
     start(alpha, beta)

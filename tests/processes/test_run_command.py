@@ -1,7 +1,4 @@
-"""`zenmesh run` keeps one process id, stops cleanly on each signal, and ignores its working directory.
-
-This is about the real command, with an interpreter of its own for each node.
-"""
+"""`zenmesh run` keeps one process id, stops cleanly on each signal, and ignores its working directory."""
 
 from __future__ import annotations
 
@@ -24,7 +21,7 @@ pytestmark = pytest.mark.processes
 
 @pytest.fixture
 def home(tmp_path: Path) -> Iterator[Home]:
-    made = Home(tmp_path / "alpha", "alpha", subprocess.Popen).init()
+    made = Home(tmp_path / "alpha", "alpha").init()
     made.create_federation()
     yield made
     if made.process is not None:
@@ -32,8 +29,9 @@ def home(tmp_path: Path) -> Iterator[Home]:
 
 
 @pytest.mark.parametrize("sent", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP], ids=lambda sent: sent.name)
-def test_a_signal_stops_the_node_in_order(home: Home, sent: signal.Signals) -> None:
-    home.run()
+def test_a_signal_stops_the_node_in_order_and_a_json_log_has_only_json(home: Home, sent: signal.Signals) -> None:
+    home.launch = subprocess.Popen
+    home.run("--log-format", "json")
     status = home.wait_ready()
     process = home.process
     assert process is not None
@@ -42,14 +40,14 @@ def test_a_signal_stops_the_node_in_order(home: Home, sent: signal.Signals) -> N
     assert process.wait(20) == 0
     assert not (home.directory / "control.sock").exists()
     assert "Traceback" not in home.log()
+    assert "lifecycle" in [json.loads(line).get("event") for line in home.log_path.read_text().splitlines()]
 
 
 def test_one_home_one_process(home: Home) -> None:
-    home.run().wait_ready()
-    assert home.process is not None
-    ran = zenmesh("run", "--home", str(home.directory), check=False, launch=subprocess.Popen)
+    pid = home.run().wait_ready()["pid"]
+    ran = zenmesh("run", "--home", str(home.directory), check=False)
     assert ran.code == 8, "it passes: a service manager tries again"
-    assert f"in use by process {home.process.pid}" in ran.err
+    assert f"in use by process {pid}" in ran.err
 
 
 def test_json_says_once_where_the_node_is(home: Home, tmp_path: Path) -> None:
@@ -64,13 +62,6 @@ def test_json_says_once_where_the_node_is(home: Home, tmp_path: Path) -> None:
         rest = node.stdout.read()
     conforms(told, "run")
     assert (told["pid"], told["swarm"], rest, node.returncode) == (node.pid, "alpha", b"", 0)
-
-
-def test_a_log_for_machines_has_nothing_else_in_it(home: Home) -> None:
-    home.run("--log-format", "json").wait_ready()
-    assert home.stop() == 0
-    lines = [json.loads(line) for line in home.log_path.read_text().splitlines()]
-    assert "lifecycle" in [line.get("event") for line in lines]
 
 
 def test_a_home_may_lie_anywhere_and_a_node_needs_no_streams(tmp_path: Path) -> None:

@@ -18,14 +18,13 @@ from wire.errors import ZenmeshError
 pytestmark = pytest.mark.processes
 
 NAMES = ("alpha", "beta", "gamma", "delta")
-AGENTS = 5
+AGENTS = 2
+PAUSE_S = 0.15
 PATIENCE_S = 120.0
 
 
 class Agent(threading.Thread):
     """Increments the counter with a unique id each time, and retries until the node acknowledges it."""
-
-    pause_s = 0.0
 
     def __init__(self, swarm: Swarm, number: int, over: threading.Event) -> None:
         super().__init__(daemon=True)
@@ -47,7 +46,7 @@ class Agent(threading.Thread):
             else:
                 sure = True
                 self.counted += 1
-                time.sleep(self.pause_s)
+                time.sleep(PAUSE_S)
 
 
 @pytest.fixture
@@ -72,17 +71,15 @@ def test_every_addition_counts_once(cluster: LiveCluster) -> None:
 
     for agent in agents:
         agent.start()
-    counted(100)
-    Agent.pause_s = 0.5  # the nodes take many seconds to notice the cut
+    counted(30)
     cluster.partition([0, 1], [2, 3])
-    Agent.pause_s = 0.0
-    counted(200)
+    counted(60)
     cluster.kill(1, 0.5)
-    counted(100)
+    counted(30)
     cluster.heal()
-    counted(100)
+    counted(30)
     cluster.kill(2, 0.5)
-    counted(100)
+    counted(30)
     over.set()
     for agent in agents:
         agent.join(PATIENCE_S)

@@ -1,35 +1,107 @@
-"""History and commits between two real nodes, with the git steps in the closed sandbox."""
+"""Tasks and plans make branches, between two real nodes, with a shell and the git steps in the closed sandbox."""
 
-from __future__ import annotations
-
-from pathlib import Path
+import json
+import sys
 
 import pytest
 
 from bootstrap.home.home import Home
-from tests.support import workshop
+from tests.support import small_acp_agent, workshop
 from tests.support.agents import bubblewrap
+from tests.support.coding import typed
 from tests.support.commands import Machine
+from tests.support.processes import Federation
 from tests.support.trees import repository, sh
 
 pytestmark = pytest.mark.processes
 
+STEP = '[steps.{0}]\ntype = "shell"\nrepo = "project"\ntext = "{1}"\n'
 
-def test_history_goes_out_and_a_branch_comes_back_over_two_turns(tmp_path: Path) -> None:
+
+@pytest.fixture(scope="module")
+def cli(tmp_path_factory):
     bubblewrap()
+    with workshop.borrower(tmp_path_factory.mktemp("nodes"), closed=True) as alpha:
+        yield Machine(Home(alpha.directory))
+
+
+def test_history_goes_out_and_a_branch_comes_back_over_two_turns(cli, tmp_path):
     repo = repository(tmp_path / "project", {"a": "a\n"})
     head = sh(repo, "git rev-parse HEAD")
-    with workshop.borrower(tmp_path / "nodes", closed=True) as alpha:
-        cli = Machine(Home(alpha.directory))
-        script = "git rev-parse HEAD; echo 1 >> a; git commit -qam one; git rev-parse HEAD"
-        submit = "task", "submit", "--type", "shell", "--repo", str(repo), "--branch", "fix"
-        assert "bytes of git data" in cli(*submit, "--history", "--dry-run").err
-        first = cli.json(*submit, "--history", "--text", script)
-        assert first["result"].startswith(head)
-        script = "git rev-parse HEAD~ HEAD; echo 2 >> a; git commit -qam two"
-        second = cli("task", "submit", "--continue", first["id"], "--text", script, "--branch", "fix")
-        assert second.out.split() == first["result"].split()
-        assert f"branch fix has 2 commits:\n  {first['branch']['commits'][0]['id'][:8]}  one\n" in second.err
-        assert "the branch fix exists" in cli(*submit, "--text", "true").err
-        assert "1 commit:" in cli("task", "apply", first["id"], "--branch", "other").out
+    script = "git rev-parse HEAD; echo 1 >> a; git commit -qam one; git rev-parse HEAD"
+    submit = "task", "submit", "--type", "shell", "--repo", str(repo), "--branch", "fix"
+    assert "bytes of git data" in cli(*submit, "--history", "--dry-run").err
+    first = cli.json(*submit, "--history", "--text", script)
+    assert first["result"].startswith(head)
+    script = "git rev-parse HEAD~ HEAD; echo 2 >> a; git commit -qam two"
+    second = cli("task", "submit", "--continue", first["id"], "--text", script, "--branch", "fix")
+    assert second.out.split() == first["result"].split()
+    assert f"branch fix has 2 commits:\n  {first['branch']['commits'][0]['id'][:8]}  one\n" in second.err
+    assert "the branch fix exists" in cli(*submit, "--text", "true").err
+    assert "1 commit:" in cli("task", "apply", first["id"], "--branch", "other").out
     assert sh(repo, "git fsck --strict; git status -s; git show fix:a") == "a\n1\n2\n"
+
+
+def test_steps_on_one_repository_become_one_branch_and_an_answer_is_never_run(cli, tmp_path):
+    repo = repository(tmp_path / "project", {"a": "a\n", "b": "b\n"})
+    submit = "task", "submit", "--type", "shell", "--repo", str(repo), "--text"
+    one = cli.json(*submit, "echo 1 >> a; git commit -qam one; echo touch planted")["id"]
+    two = cli.json(*submit, "rm b; git commit -qam two")["id"]
+    after = "--after", one[:8], "--after", two
+    last = cli.json(*submit, 'cp a c; cat "$ZENMESH_AFTER"', *after, "--branch", "all")
+    other = cli.json(*submit, 'test ! -e "$ZENMESH_AFTER"', "--wait")
+    first, second = last["result"]
+    assert (first["task"], first["answer"], first["cut"]) == (one, "touch planted\n", False)
+    assert "+1\n" in first["diff"]
+    assert "deleted file" in json.dumps(second)
+    assert other["state"] == "DONE"
+    assert sh(repo, "git fsck --strict --no-dangling; git ls-tree --name-only all; git show all:c") == "a\nc\na\n1\n"
+    assert {"one", "two"} < set(sh(repo, "git log --format=%s all").split("\n"))
+
+
+def test_parallel_steps_end_as_one_branch_and_a_conflict_goes_to_an_agent(cli, tmp_path):
+    repo, file = repository(tmp_path / "project", {"a": "a\n", "b": "b\n"}), tmp_path / "both.toml"
+    file.write_text(STEP.format("one", "echo 1 >> a") + STEP.format("two", "echo 2 >> b"))
+    order = cli("plan", "run", str(file), "--dry-run").out
+    first = cli.json("plan", "run", str(file), "--wait")
+    advice = cli("plan", "status", "both").err
+    file.write_text(STEP.format("one", "echo 1 >> a") + STEP.format("two", "echo 2 >> a"))
+    second = cli("plan", "run", str(file), "--wait")
+    steps = cli.json("plan", "status", "both")["steps"]
+    (listed,) = cli.json("plan", "list")["plans"]
+    assert "merge-1  shell  one, two  runs if there is a conflict or its check fails" in order
+    assert [(step["name"], step["swarm"]) for step in first["steps"]][-1] == ("merge-1", None)
+    assert [branch["directory"] for branch in first["branches"]] == [str(repo)]
+    assert sh(repo, "git fsck --strict --no-dangling; git status -s; git show both:a both:b") == "a\n1\nb\n2\n"
+    assert [step["task"] == old["task"] for step, old in zip(steps, first["steps"], strict=True)] == [
+        True,
+        False,
+        False,
+    ]
+    assert (second.code, listed["counts"]) == (6, {"DONE": 2, "FAILED": 1}), "a shell cannot run the prompt"
+    assert "merge-1: failed at " in second.err
+    assert "`zenmesh plan run FILE --wait` makes the branches" in advice
+    assert "kept from the last run: 1 of 3" in second.err
+    assert f"`zenmesh plan run {file} --wait` runs the failed and cancelled steps again" in second.err
+
+
+def test_a_coding_agent_drafts_a_plan_that_runs(tmp_path):
+    bubblewrap()
+    repo = repository(tmp_path / "project", {"a": "a\n"})
+    step = '[steps.{}]\ntype = "small"\nrepo = "."\ntext = "$ echo {} >> a"\n'.format
+    plan = step("one", 1) + step("two", 2) + 'needs = ["one"]\n'
+    with Federation(tmp_path / "nodes") as federation:
+        alpha, beta = federation.form("alpha", "beta")
+        typed(beta, "lend", "small", "--mode", "acp", "--to", "alpha", "--", sys.executable, small_acp_agent.__file__)
+        alpha.wait_until(lambda _: alpha.call("agents")["offers"], "the offer")
+        cli = Machine(Home(alpha.directory))
+        drafted = cli.json("plan", "draft", f"```toml\n{plan}```", "--out", str(repo / "p.toml"))  # the agent echoes
+        invalid = cli("plan", "draft", "No plan", "--out", str(repo / "q.toml"))
+        ended = cli.json("plan", "run", drafted["file"], "--wait")
+        last = cli.json("task", "show", ended["steps"][-1]["task"])
+    assert (repo / "p.toml").read_text() == plan
+    assert invalid.code == 1
+    assert invalid.err.splitlines()[-1].startswith("zenmesh: the agent wrote no valid plan: `zenmesh task show ")
+    assert "they are data" in last["result"]
+    assert sh(repo, "git show p:a").startswith("a\n1\n")
+    assert sh(repo, "git show p:a").endswith("2\n")

@@ -10,10 +10,14 @@ import sys
 import pytest
 
 import zenmesh
+from bootstrap.client.directories import download
+from bootstrap.home.socket_path import find_socket
+from mesh.api.client import Client
 from tests.support.commands import conforms
 from tests.support.processes import ZENMESH, Federation
 from tests.support.trees import LINES, exactly, repository, scramble, sh, write
 from wire.types import MIB
+from zenmesh._submission import MAX_DATA
 
 pytestmark = [pytest.mark.processes, pytest.mark.usefixtures("forks")]
 
@@ -64,12 +68,13 @@ def moved(homes, *options):
 def test_any_bytes_come_back_from_cat(homes, seed, tmp_path):
     draw = random.Random(seed)
     words = [b"", b"\r\n", b"\n", b" ", b"\0", b"\xef\xbb\xbf", b"1.0", b"null", b'"', "ü".encode(), b"\xfc", b"\x1b"]
+    words += [b"1.10", b"\\ud800"]
     samples = [b"", *words, *(b"".join(draw.choices(words, k=draw.randint(2, 5))) for _ in range(20))]
-    samples += [draw.randbytes(size) for size in (draw.randrange(MIB), MIB - 1, MIB + 1)]
+    samples += [draw.randbytes(size) for size in (draw.randrange(MIB), MAX_DATA, MAX_DATA + 1, MIB - 1, MIB + 1)]
     samples += [word * draw.randrange(MIB // 4, MIB) for word in (b"\0", b"\n", b"a")]
     with zenmesh.connect(homes["bob"].directory) as node:
-        for data in samples:
-            assert node.submit("cat", data=data).output() == data
+        assert [task.output() for task in node.map_tasks("cat", samples, timeout=120)] == samples
+        assert node.submit("cat", data=samples[-1]).output() == samples[-1]
     (tmp_path / "input").write_bytes(data := draw.randbytes(3 * MIB))
     options = "--type", "cat", "--input-file", tmp_path / "input", "--wait", "--raw", "--home", homes["bob"].directory
     assert subprocess.check_output([*ZENMESH, "task", "submit", *options], timeout=60) == data
@@ -124,3 +129,17 @@ def test_a_dry_run_a_turn_without_changes_markers_and_an_undo(homes, tmp_path):
         conforms(printed, "task-apply")
         assert printed["changes"] == [{"path": "a.txt", "status": status, "old_path": None}]
     assert (top / "a.txt").read_text() == LINES + "mine\n"
+
+
+def test_only_new_files_come_back_and_only_their_new_chunks_travel(homes, tmp_path):
+    bob, large = homes["bob"], random.Random(1).randbytes(5 * MIB + 8)
+    corpus, results = write(tmp_path / "corpus", {"texts/one": "one word"}), tmp_path / "results"
+    (corpus / "large").write_bytes(large)
+    client, before = Client(find_socket(bob.directory)), bob.metrics().get("node_chunk_bytes_received_total", 0)
+    task = zenmesh.connect(bob.directory).submit(
+        "shell", text="tr a-z A-Z < texts/one > texts/ONE; cp large copy", dir=corpus, want_files=True
+    )
+    download(client, bytes.fromhex(task.wait()["files"]), results)
+    assert sorted(path.name for path in results.rglob("*")) == ["ONE", "copy", "texts"]
+    assert ((results / "texts/ONE").read_text(), (results / "copy").read_bytes()) == ("ONE WORD", large)
+    assert bob.metrics()["node_chunk_bytes_received_total"] - before < MIB

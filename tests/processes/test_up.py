@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 import tempfile
 from pathlib import Path
 
@@ -20,7 +19,7 @@ def up(home: Home, *arguments: str, typed: str = "") -> Home:
     with tempfile.TemporaryFile() as stdin, home.log_path.open("ab") as log:
         stdin.write(typed.encode())
         stdin.seek(0)
-        home.process = subprocess.Popen(line, stdin=stdin, stdout=log, stderr=log, cwd=project)
+        home.process = home.launch(line, stdin=stdin, stdout=log, stderr=log, cwd=project)
     home.wait_ready(60)
     return home
 

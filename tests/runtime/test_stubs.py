@@ -6,19 +6,18 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
 import trio
-from libp2p.crypto.keys import KeyPair
 from libp2p.crypto.rsa import create_new_key_pair as create_rsa_keys
 from libp2p.crypto.secp256k1 import create_new_key_pair as create_secp256k1_keys
 from libp2p.host.ping import PingService
 from libp2p.network.exceptions import SwarmDialAllFailedError
 
-from mesh.runtime.stubs import OFF_SWITCH, STUBBED
+from mesh.runtime.stubs import OFF_SWITCH, STUBBED, import_libp2p_lean
 from tests.support.bare_libp2p import BareHost, bare_host, ed25519_keys, within
 
 ROOT = Path(__file__).parents[2]
@@ -82,25 +81,17 @@ print(json.dumps([lean, loaded, finders]))
     assert run(script) == [True, [], []]
 
 
-def test_every_stub_stands_for_something_that_libp2p_would_have_loaded() -> None:
-    script = f"""
-import libp2p
-print(json.dumps(sorted(set({list(STUBBED)}) - set(sys.modules))))
-"""
-    assert run(script) == []
+def test_with_libp2p_there_already_nothing_happens() -> None:
+    assert [import_libp2p_lean(), import_libp2p_lean()] == [False, False]
 
 
-def test_the_off_switch_loads_everything() -> None:
+def test_the_off_switch_loads_everything_that_has_a_stub() -> None:
     script = f"""
 lean = import_libp2p_lean()
 import libp2p
 print(json.dumps([lean, sorted(set({list(STUBBED)}) - set(sys.modules))]))
 """
     assert run(script, **{OFF_SWITCH: "1"}) == [False, []]
-
-
-def test_with_libp2p_there_already_nothing_happens() -> None:
-    assert run("import libp2p\nprint(json.dumps([import_libp2p_lean(), import_libp2p_lean()]))") == [False, False]
 
 
 def test_later_imports_get_the_real_packages() -> None:
@@ -177,21 +168,15 @@ async def speaks(bare: BareHost, address: str) -> None:
     assert "/ipfs/id/1.0.0" in bare.host.get_peerstore().get_protocols(peer)
 
 
-STRANGERS: dict[str, Callable[[], KeyPair]] = {
-    "rsa": lambda: create_rsa_keys(2048),
-    "secp256k1": create_secp256k1_keys,
-}
-
-
-@pytest.mark.parametrize("kind", STRANGERS)
-async def test_a_lean_host_speaks_with_a_full_one_and_refuses_strangers_keys(kind: str) -> None:
+async def test_a_lean_host_speaks_with_a_full_one_and_refuses_strangers_keys() -> None:
     with within(PATIENCE_S):
         async with echo_host(child_environment()) as address:
             async with bare_host(ed25519_keys(2)) as honest:
                 await speaks(honest, address)
-            async with bare_host(STRANGERS[kind]()) as stranger:
-                with pytest.raises(SwarmDialAllFailedError):
-                    await stranger.connect(address)
-                assert not stranger.host.get_network().get_connections()
+            for keys in (create_rsa_keys(2048), create_secp256k1_keys()):
+                async with bare_host(keys) as stranger:
+                    with pytest.raises(SwarmDialAllFailedError):
+                        await stranger.connect(address)
+                    assert not stranger.host.get_network().get_connections()
             async with bare_host(ed25519_keys(3)) as honest:
                 await speaks(honest, address)

@@ -215,6 +215,12 @@ class Home:
         except CallFailed:
             return {}
 
+    def propose(self, *options: str, target: str = "t1", check: bool = True) -> Ran:
+        """Run `zenmesh propose`, to make the task `target` urgent."""
+        details = json.dumps({"kind": "task", "target": target, "priority": "critical"})
+        action = "PRIORITY_CHANGE", "--action", "set_priority", "--details", details
+        return self.cli("propose", *action, *options, check=check)
+
     def decisions(self) -> dict[str, str]:
         """The status of each decided proposal."""
         return {row["proposal"]: row["status"] for row in self.call("decisions")["decisions"]}

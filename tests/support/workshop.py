@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.support.processes import Federation, Home, all_vote
+from tests.support.trees import write
 
 POOLS = {
     "count": ["wc", "-w"],
@@ -38,11 +39,4 @@ def borrower(directory: Path, **shell: object) -> Iterator[Home]:
 def repository(path: Path) -> Path:
     """Make a small git repository with an ignored secret."""
     subprocess.run(["git", "init", "-q", path], check=True)
-    for name, text in {
-        "app.py": "x = 1\n",
-        "unused.py": "y = 2\n",
-        ".gitignore": ".env\n",
-        ".env": "KEY=1\n",
-    }.items():
-        (path / name).write_text(text)
-    return path
+    return write(path, {"app.py": "x = 1\n", "unused.py": "y = 2\n", ".gitignore": ".env\n", ".env": "KEY=1\n"})

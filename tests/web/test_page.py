@@ -16,7 +16,7 @@ import pytest
 from playwright.sync_api import Browser, Locator, Page, expect
 
 import zenmesh
-from tests.support.coding import git
+from tests.support.coding import git, repository
 from tests.support.commands import conforms
 from tests.support.processes import QUICK, ZENMESH, Federation, Home, all_vote, patiently
 from tests.support.web import chromium, faults_of, site
@@ -24,6 +24,7 @@ from tests.support.web import chromium, faults_of, site
 pytestmark = [pytest.mark.chromium, pytest.mark.processes]
 
 MARKUP = "\"'><img src=x onerror=alert(1)><script>alert(2)<\\script><u>grüße"
+FILES = {"a.txt": "same\n-- old\n"}
 # Repeats its input wherever an agent can. With "stay" it works until it has moved.
 EDITOR = """
 from zenmesh.agent import Failed, agent
@@ -104,12 +105,6 @@ def scene(shared: Scene) -> Iterator[Scene]:
     assert faults == []
 
 
-def repository(directory: Path) -> Path:
-    subprocess.run(["git", "init", "-q", directory], check=True)
-    (directory / "a.txt").write_text("same\n-- old\n")
-    return directory
-
-
 def test_submit_by_keyboard_watch_and_cancel(scene: Scene) -> None:
     page = scene.page
     page.get_by_role("button", name="New task").press("Enter")
@@ -130,7 +125,7 @@ def test_submit_by_keyboard_watch_and_cancel(scene: Scene) -> None:
 
 
 def test_move_an_agent_and_see_its_diff(scene: Scene, tmp_path: Path) -> None:
-    page, task = scene.page, scene.submit("stay and edit", repo=repository(tmp_path))
+    page, task = scene.page, scene.submit("stay and edit", repo=repository(tmp_path, FILES))
     scene.open("agents")
     scene.press("Move")
     scene.open("")
@@ -186,7 +181,7 @@ def test_vote(scene: Scene) -> None:
 
 def test_markup_stays_text_and_every_view_fits_a_phone(scene: Scene, tmp_path: Path) -> None:
     page, text = scene.page, MARKUP + "W" * 60
-    done, failed = scene.submit(text, repo=repository(tmp_path), key=text), scene.submit(f"fail {text}")
+    done, failed = scene.submit(text, repo=repository(tmp_path, FILES), key=text), scene.submit(f"fail {text}")
     scene.alice.call("shared/put", {"key": text, "value": ["<u>value", 2**63 - 1]})
     scene.bob.put(text, "<u>value")
     places = {

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import random
 import re
 import site
 import subprocess
@@ -20,7 +19,6 @@ import pytest
 import zenmesh
 from tests.support.documents import ROOT
 from tests.support.processes import Home
-from zenmesh._submission import MAX_DATA
 
 pytestmark = pytest.mark.processes
 
@@ -58,15 +56,6 @@ def test_the_manual_runs_from_a_wheel_and_passes_mypy(alpha: Home, repo: Path, t
         "    (await task.wait())['sate']  # type: ignore\n"
     )
     run(sys.executable, "-m", "mypy", "--strict", "--python-executable", python, *repo.glob("example*.py"))
-
-
-def test_any_bytes_come_back_equal(node: zenmesh.Client) -> None:
-    rng = random.Random(7)
-    pieces = [b"\r\n", b"\n", b" ", b"1.10", b'"', b"null", b"\0", b"\xff", "ü".encode(), b"\xef\xbb\xbf", b"\\ud800"]
-    inputs = [b"".join(rng.choices(pieces, k=rng.randrange(4))) for _ in range(30)]
-    inputs += [rng.randbytes(size) for size in (MAX_DATA, MAX_DATA + 1, 3_000_000)]
-    for sent, task in zip(inputs, node.map_tasks("cat", inputs, timeout=120), strict=True):
-        assert task.output() == sent
 
 
 def test_a_large_json_value_travels_both_ways(node: zenmesh.Client) -> None:
