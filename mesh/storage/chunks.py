@@ -36,7 +36,8 @@ from zenmesh.files.errors import DirectoryError
 
 UNSETTLED = 32  # the most chunks that wait for one fsync
 FREE_SHARE = 10  # the cache takes at most 1/10 of the disk that is free without it
-# A chunk stays this long after its use even if the cache is full, since its task may not be known yet.
+# A chunk stays this long after its use even if the cache is full, since its task may not be known yet. The
+# monotonic clock measures this time, so a laptop's sleep or a jump of the date does not end it.
 OWN_GRACE_S = 3600.0  # a command or an agent stores all chunks before it names their directory
 FETCHED_GRACE_S = 60.0  # a transfer names its directory first
 KNOWN_PAGES, KNOWN_NAMES = 256, 128  # the most cached manifest pages, and chunk names per page (1 MiB in all)
@@ -64,21 +65,23 @@ class ChunkStore:
         self,
         directory: Path,
         fs: FileSystem = POSIX,
-        clock: Callable[[], float] = time.time,
+        clock: Callable[[], float] = time.monotonic,
         spare: int = 0,
         *,
         read_only: bool = False,
+        wall: Callable[[], float] = time.time,
     ) -> None:
         """Open the store, which keeps `spare` bytes of the disk free. Raises StoreError if that fails."""
         self._directory = directory
         self._fs = fs
         self._clock = clock
+        self._wall = wall
         self._spare = spare
         self._lock = Lock()  # guards all changes to the directory
         self._handles: dict[bytes, int] = {}  # of chunks that are not fsynced yet
         self._pages: dict[bytes, tuple[int, bytes]] = {}
         self._used: dict[bytes, float] = {}  # each chunk, and when it was last asked for
-        self._fetched: set[bytes] = set()  # the chunks that only other nodes have put here
+        self._fetched: set[bytes] = set()  # the chunks that other nodes have put here, and only transfers used
         self._read_only = read_only
         if read_only:
             return
@@ -86,8 +89,7 @@ class ChunkStore:
             fs.make_directory(directory)
             remove_temporaries(directory, fs)
             fs.sync_directory(directory)  # makes the renames of a killed process durable
-            for name in filter(None, map(_name_of, fs.names(directory))):
-                self._used[name] = -math.inf  # `drop` reads the time from the file
+            self._used = dict.fromkeys(filter(None, map(_name_of, fs.names(directory))), clock())
 
     def __reduce__(self) -> tuple[object, ...]:
         """Pickle this store as a read-only copy that supports only `get`, since one store owns the directory."""
@@ -95,11 +97,15 @@ class ChunkStore:
 
     def __contains__(self, name: bytes) -> bool:
         """Return True if the store has the chunk, and mark it as used now."""
-        with self._lock:
-            return self._touch(name)
+        return self.has(name)
 
     def __len__(self) -> int:
         return len(self._used)
+
+    def has(self, name: bytes, *, fetched: bool = False) -> bool:
+        """Return True if the store has the chunk, and mark it as used now. A transfer asks if `fetched`."""
+        with self._lock:
+            return self._touch(name, fetched)
 
     def put(self, chunk: bytes, name: bytes | None = None, *, fetched: bool = False) -> bytes:
         """Keep `chunk`, and return its name. It is durable once `settle` has returned. A peer sent it if `fetched`.
@@ -115,9 +121,7 @@ class ChunkStore:
             raise WrongChunk(f"chunk {name.hex()[:16]} came with other contents")
         name = found
         with self._lock:
-            if not fetched:
-                self._fetched.discard(name)
-            if self._touch(name):
+            if self._touch(name, fetched):
                 return name
             if self._spare and shutil.disk_usage(self._directory).free < self._spare + len(chunk):
                 raise DiskFull(self._directory, f"less than {self._spare >> 20} MiB are free on the disk")
@@ -174,33 +178,36 @@ class ChunkStore:
     def drop(self, keep: Container[bytes], idle_s: float, room: float = math.inf) -> int:
         """Limit the chunks that are not in `keep`, and return how many were removed. Raises StoreError.
 
-        Those unused for `idle_s` go, and the least recently used until the others fit into `room` bytes.
+        Those unused for `idle_s` go, and the least recently used until the others fit into `room` bytes. Opening the
+        store starts the grace of every chunk.
         """
-        now, cached, dropped = self._clock(), [], 0
+        now, wall, cached, dropped = self._clock(), self._wall(), [], 0
         with disk_errors(self._directory):
             for name, used in list(self._used.items()):
                 if name not in keep:
                     with suppress(FileNotFoundError):  # not settled yet, or removed meanwhile
                         size, modified = self._fs.status(self._path(name))
-                        cached.append((abs(now - max(used, modified)), name, size, used))  # clocks may be set back
+                        cached.append((max(now - used, abs(wall - modified)), name, size, used))  # dates may go back
             if self._spare:
                 free = shutil.disk_usage(self._directory).free - self._spare
                 room = min(room, (free + sum(size for _, _, size, _ in cached)) // FREE_SHARE)
         for age, name, size, used in sorted(cached):
             room -= size
             with self._lock:
-                grace_s = FETCHED_GRACE_S if name in self._fetched else OWN_GRACE_S
-                if (age >= idle_s or (room < 0 and age >= grace_s)) and self._used.get(name) == used:
+                grace_s = min(idle_s, FETCHED_GRACE_S if name in self._fetched else OWN_GRACE_S)
+                if (age >= idle_s or room < 0) and self._used.get(name) == used and now - used >= grace_s:
                     self._remove(name)
                     dropped += 1
         return dropped
 
-    def _touch(self, name: bytes) -> bool:
+    def _touch(self, name: bytes, fetched: bool) -> bool:
+        if not fetched:
+            self._fetched.discard(name)
         if name not in self._used:
             return False
-        now = self._used[name] = self._clock()
+        self._used[name] = self._clock()
         with suppress(OSError):  # not settled yet, so it is new anyway
-            self._fs.touch(self._path(name), now)
+            self._fs.touch(self._path(name), self._wall())
         return True
 
     def _read(self, name: bytes) -> bytes | None:
@@ -256,14 +263,15 @@ class ChunkStore:
 def missing(root: bytes, store: ChunkStore, most: int = 1024, limit: int = MAX_SIZE) -> list[bytes]:
     """Return up to `most` missing chunks of the directory `root`. Missing manifest pages are returned first.
     Raises StoreError, and DecodeError if `root` is no directory or its files exceed `limit` bytes."""
+    has = partial(store.has, fetched=True)
     try:
-        if root not in store:
+        if not has(root):
             return [root]
         top = read_root(store.get(root))
         if (size := top.size + top.git.size) > limit:
             raise DecodeError(f"it has {size / MIB:,.1f} MiB; at most {limit / MIB:,.0f} MiB are allowed")
         pages = top.page_hashes()
-        lacking = [page for page in pages if page not in store]
+        lacking = [page for page in pages if not has(page)]
         if lacking:
             return lacking[:most]
         found: dict[bytes, None] = {}
@@ -273,7 +281,7 @@ def missing(root: bytes, store: ChunkStore, most: int = 1024, limit: int = MAX_S
             left -= count
             if left < 0:
                 raise DecodeError("it lists more contents than it has")
-            found |= dict.fromkeys(name for name in names if name not in store)
+            found |= dict.fromkeys(name for name in names if not has(name))
             if len(found) >= most:
                 break
         return list(found)[:most]

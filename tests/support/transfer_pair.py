@@ -64,7 +64,7 @@ class Machine:
             swarm_of=lambda peer: None,
         )
         self.transfers = Transfers(context)
-        self.store = ChunkStore(PLACE, self.disk, lambda: self._nodes.now / SECOND)
+        self.store = ChunkStore(PLACE, self.disk, lambda: self._nodes.now / SECOND, wall=lambda: 0.0)
         self.worker = ChunkWorker(self.store, lambda body: None)
         self.do(self.transfers.begin)
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from chaos.disk import Crash, SimulatedDisk
-from mesh.storage.chunks import OWN_GRACE_S, UNSETTLED, ChunkStore, MissingChunk, missing
+from mesh.storage.chunks import FETCHED_GRACE_S, OWN_GRACE_S, UNSETTLED, ChunkStore, MissingChunk, missing
 from wire import cbor
 from wire.errors import DecodeError, DiskFull, StoreError
 from wire.manifest import CHUNK, VERSION, Entry, Kind, Page, Root
@@ -103,14 +103,37 @@ def test_what_nobody_keeps_or_asks_for_is_dropped(tmp_path: Path) -> None:
 
 def test_the_last_use_of_a_chunk_survives_a_restart(tmp_path: Path) -> None:
     now = time.time()
-    store = ChunkStore(tmp_path, clock=lambda: now)
+    store = ChunkStore(tmp_path, wall=lambda: now)
     fill(store)
-    now += 100
+    now += 8 * OWN_GRACE_S
     assert name(CHUNKS[0]) in store
     store.get(name(CHUNKS[1]))  # no use, or each sweep would renew the pages that it reads
-    store = ChunkStore(tmp_path, clock=lambda: now)
-    assert store.drop((), idle_s=60) == 2
+    store = ChunkStore(tmp_path, clock=lambda: now, wall=lambda: now)
+    assert store.drop((), idle_s=4 * OWN_GRACE_S, room=0) == 0  # a command may go on after the restart
+    now += OWN_GRACE_S
+    assert store.drop((), idle_s=4 * OWN_GRACE_S) == 2
     assert name(CHUNKS[0]) in store
+
+
+@pytest.mark.parametrize("days", [1, 30, -1])
+def test_a_sleep_or_a_jump_of_the_date_drops_no_chunk_that_was_just_stored(tmp_path: Path, days: int) -> None:
+    date = time.time()
+    store = ChunkStore(tmp_path, wall=lambda: date)
+    fill(store)
+    date += days * 24 * 3600
+    assert store.drop((), idle_s=7 * 24 * 3600, room=0) == 0
+
+
+def test_a_fetched_chunk_that_a_command_counts_on_stays_as_long_as_its_own(tmp_path: Path) -> None:
+    now = 0.0
+    store = ChunkStore(tmp_path, clock=lambda: now)
+    wanted, other = (store.put(chunk, fetched=True) for chunk in CHUNKS[:2])
+    store.settle()
+    assert wanted in store  # so the command does not store it
+    assert store.has(other, fetched=True)
+    now += FETCHED_GRACE_S
+    assert store.drop((), idle_s=9 * OWN_GRACE_S, room=0) == 1
+    assert store.get(wanted) == CHUNKS[0]
 
 
 @pytest.mark.parametrize(("room", "free", "left"), [(3, 99, "abcd"), (2, 99, "acd"), (3, 7, "ad"), (0, 99, "a")])
