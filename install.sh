@@ -177,7 +177,7 @@ install() {
   if [ "$upgrade" ]; then
     say "Restart relays, and nodes that run in a terminal: their files have changed."
   else
-    say "Next: \`zenmesh up --service --join TICKET\` joins a teammate. Without a ticket, it founds a federation."
+    say "Next: \`zenmesh up --service --join -\` asks for a teammate's ticket. Without --join, it founds a federation."
   fi
 }
 

@@ -46,7 +46,7 @@ def check_format(home: Path) -> int:
     """Return the layout's version, if it is supported. Raises ConfigError."""
     if not (home / FILE).exists():
         rule = f"not a zenmesh home (it has no `{FILE}` file); make one with `zenmesh up --home {home}`"
-        rule += ", and add `--join TICKET` if a teammate has invited you"
+        rule += ", and add `--join -` if a teammate has invited you"
         callers = _home_below_sudo()
         if (home / "keys").exists():
             rule = f"its `{FILE}` file is missing; {RESTORE}"

@@ -126,9 +126,9 @@ def _keys(subject: _Subject) -> Iterator[Check]:
             name="federation",
             state=State.WARNING,
             found="this home belongs to no federation yet",
-            advice="it asks to join one: see `zenmesh status`. `zenmesh join TICKET` replaces its ticket"
+            advice="it asks to join one: see `zenmesh status`. `zenmesh join -` replaces its ticket"
             if subject.home.pending_join()
-            else "`zenmesh federation create --name NAME`, or `zenmesh join TICKET`",
+            else "`zenmesh federation create --name NAME`, or `zenmesh join -` with a ticket",
         )
         return
     identity = membership.identity

@@ -83,7 +83,7 @@ def _show_init(result: Result) -> None:
     say(f"The root key is {result['root_key']}: whoever holds it owns the swarm.")
     say("Once this swarm belongs to a federation, move it offline. Only rare commands need it,")
     say("such as `zenmesh renew`, `zenmesh backup` and `zenmesh recover`.")
-    say("Next: `zenmesh federation create --name NAME`, or `zenmesh join TICKET`; then `zenmesh run`.")
+    say("Next: `zenmesh federation create --name NAME`, or `zenmesh join -` with a ticket; then `zenmesh run`.")
 
 
 def recover(
