@@ -10,12 +10,14 @@ digest.
 
 from __future__ import annotations
 
+import os
 import signal
+import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, as_completed, wait
 from dataclasses import dataclass
 from itertools import islice
-from multiprocessing import get_context
+from multiprocessing import get_context, parent_process
 
 from chaos.canaries import CANARIES
 from chaos.checkers import Violation
@@ -95,8 +97,15 @@ def _in_parallel(plan: Plan, seeds: Iterator[int], jobs: int, enough: Callable[[
 
 
 def _init_worker() -> None:
-    """Make Ctrl-C end a worker silently. The parent process reports it."""
+    """Make a worker end silently on Ctrl-C, which the parent process reports, and when the parent is killed."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)
+    threading.Thread(target=_end_with_parent, daemon=True).start()
+
+
+def _end_with_parent() -> None:
+    if (parent := parent_process()) is not None:
+        parent.join()
+        os._exit(1)
 
 
 def chase(name: str) -> tuple[str, Catch | None]:

@@ -5,6 +5,8 @@ time limit.
 from __future__ import annotations
 
 import itertools
+import subprocess
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -27,6 +29,14 @@ def test_seeds_without_end_end_in_time(jobs: int) -> None:
     verdicts = list(campaign(PLAN, itertools.count(), jobs=jobs, enough=lambda: True))
     assert 1 <= len(verdicts) <= 4 * jobs
     assert sorted(verdict.seed for verdict in verdicts) == list(range(len(verdicts)))
+
+
+def test_the_workers_end_when_their_parent_is_killed() -> None:
+    script = f"from chaos.campaign import Plan, campaign\nfor _ in campaign({PLAN}, range(10**6), jobs=2): print()"
+    with subprocess.Popen([sys.executable, "-uc", script], stdout=subprocess.PIPE) as parent:
+        assert parent.stdout.readline()
+        parent.kill()
+        parent.communicate(timeout=60)  # each worker holds the pipe open
 
 
 def failing(plan: Plan, seed: int) -> Verdict:
