@@ -117,7 +117,7 @@ class SimulatedDisk:
         return self.read(path)[offset : offset + size]
 
     def status(self, path: Path) -> tuple[int, float]:
-        return len(self.entries[path.name].data), 0.0
+        return len(self.read(path)), 0.0
 
     def touch(self, path: Path, when: float) -> None:
         """Do nothing: this disk keeps no times."""
