@@ -7,11 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from chaos.cheats import FORGED
 from chaos.checkers.base import Checker, PerProcess
 from chaos.checkers.convergence import forked
 from chaos.checkers.demands import allowed
-from chaos.coding import MAINTAINER
+from chaos.coding import CODER, MAINTAINER
 from chaos.host import Host, Running
 from chaos.workers import POOL, answer_to
 from chaos.world import World
@@ -81,8 +80,9 @@ def lenders_of(world: World, host: Host, core: Sequence[Host], task: Task | None
         hostile = any(one.byzantine for one in world.instances(PeerId(task.keeper)))
         if hostile or not task.has_history:
             lenders = [one for one in lenders if one.peer == task.keeper]
-    if task is not None and task.checkpoint and task.checkpoint.coding_agent == FORGED:
-        return []  # a hostile lender's checkpoint names an agent that nobody has, so the task must wait
+    agent = (POOL if type_ == POOL.type else CODER).coding_agent
+    if task is not None and task.checkpoint and task.checkpoint.coding_agent not in ("", agent):
+        return []  # a hostile lender's checkpoint names an agent that no pool of this type has, so the task must wait
     return [one for one in lenders if (borrows or one is host) and not _waits_for_absent(one, core)]
 
 
