@@ -273,7 +273,8 @@ class Replica(Namespace):
     def advances(self, author: Author, seq: int) -> bool:
         """Whether a state at `seq` is worth installing: it is newer than the held one, and not past the log's cut.
 
-        If nothing is held, even a state past the cut is better than none. It leaves a stranded log.
+        If this node holds nothing of the log, even a state past the cut is better than none. The log then extends
+        past its cut until a peer sends the valid state (`OwnerLog.stranded`).
         """
         log, cut = self.logs.get(author), self.cut_of(author)
         if log is None or log.head is None:

@@ -45,7 +45,7 @@ class View:
         self.screen.print(parts)
 
     def tell(self, text: str, style: str = "dim") -> None:
-        """Add a remark of zenmesh itself."""
+        """Print a note that comes from zenmesh, not from the agent."""
         self.print(BLANK, note(text, style))
 
     def give_back(self, text: str) -> None:

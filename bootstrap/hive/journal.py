@@ -42,7 +42,10 @@ class Journal:
         self._execute("INSERT OR REPLACE INTO answers VALUES (?, ?)", id_, json.dumps(answer))
 
     def prune(self, stored: Iterable[str], now: float) -> None:
-        """Forget requests that have been missing from `stored` for KEEP_S. Keep the others: they would run again."""
+        """Forget requests that have been missing from `stored` for KEEP_S.
+
+        The others are kept, because a stored request would run again if its answer were forgotten.
+        """
         self._execute("INSERT OR IGNORE INTO deleted SELECT id, ? FROM answers", now)
         self._execute("DELETE FROM deleted WHERE id IN (SELECT value FROM json_each(?))", json.dumps(list(stored)))
         self._execute("DELETE FROM answers WHERE id IN (SELECT id FROM deleted WHERE since < ?)", now - KEEP_S)

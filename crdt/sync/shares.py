@@ -29,7 +29,10 @@ def portion(logs: Sequence[T]) -> Sequence[T]:
 
 @dataclass(slots=True)
 class _Goal:
-    """The batches that a log lacks: after `begun`, up to `seq`. `staged` estimates staged entries in batches."""
+    """The range of batches that a log lacks: after `begun`, up to `seq`.
+
+    If the log arrives as a snapshot, `staged` is the received fraction of its entries times the length of the range.
+    """
 
     begun: int
     seq: int

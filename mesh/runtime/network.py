@@ -161,7 +161,7 @@ class Libp2pNetwork:
     # receiving
 
     async def receive(self) -> NetworkEvent:
-        """The next event, fairly between peers."""
+        """Wait for the next event and return it. The peers take turns."""
         return await self._inbox.get()
 
     def _handler(self, channel: Channel) -> Callable[[Any], Any]:
@@ -351,7 +351,10 @@ class Libp2pNetwork:
         self._nursery.start_soon(self._close, peer, link)
 
     async def _close_politely(self, peer: PeerId, link: _Link) -> None:
-        """Flush the link's lanes, then close it. Close at once if it has none, or a stranger would keep sending."""
+        """Flush the link's lanes, then close it.
+
+        A link without lanes is closed at once, because a delay would let a stranger keep sending.
+        """
         if link.lanes:
             with trio.move_on_after(FLUSH_S):
                 for channel in (Channel.PRIORITY, Channel.JOIN, Channel.MESH):
@@ -362,8 +365,9 @@ class Libp2pNetwork:
         await self._close(peer, link)
 
     async def _close(self, peer: PeerId, link: _Link) -> None:
-        """Close the connections of `link` one by one, but not those that the peer opens meanwhile: they are its next
-        link. The library would forget all of them, and leave them open.
+        """Close the connections of `link` one by one. Keep those that the peer opens meanwhile: they form a new link.
+
+        libp2p's `close_peer` is not used, because it would stop tracking the new connections and leave them open.
         """
         link.leaving = True
         if self._links.get(peer) is link:

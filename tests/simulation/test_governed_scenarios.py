@@ -178,7 +178,10 @@ class Rotten(CutShort):
 def test_all_go_on_after_the_power_was_cut_in_the_middle_of_their_writes(
     swarms: int, rules: type[Rules], decided: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A torn write was never sent, so it is no reason to abstain. Otherwise no node could vote again."""
+    """A queen keeps voting after a torn write, because a vote that was not fully written was never sent.
+
+    If queens abstained instead, a power cut at all nodes would stop all voting for good.
+    """
     with witnessed(monkeypatch) as (_, worlds):
         held(run(story(propose(5_000, "s1", 1), swarms=swarms), rules=rules))
     world = worlds[0]
@@ -253,7 +256,7 @@ def test_the_creator_hands_over_and_all_go_on(handover: bool) -> None:
 def test_certificates_end_while_queens_decide(
     ends: dict[str, int], expired: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As many queens lose their votes as the quorum allows. The rest keep deciding."""
+    """Certificates expire, and queens lose the right to vote while a quorum remains. The rest keep deciding."""
     size = 7 if "s7" in ends else 4
     motions = [propose(2_000 + 3_000 * number, f"s{1 + number % size}", number) for number in range(8)]
     scenario = story(*motions, swarms=size, expire_s=tuple(ends.items()))

@@ -50,7 +50,10 @@ def install(name: str, *packages: str, scripts: bool = False) -> str:
 
 
 def coding_agents() -> str:
-    """Install the agents of all presets, and return a PATH. Install scripts run: opencode's links its binary."""
+    """Install the agents of all presets, and return a PATH that finds them.
+
+    Install scripts are enabled, because opencode needs its script to link its binary.
+    """
     return install("coding-agents", *(f"{one.package}@{one.version}" for one in PRESETS.values()), scripts=True)
 
 

@@ -158,7 +158,7 @@ def pack_changes(
 def paths_in(
     directory: Path, baseline: Baseline, ignored: Callable[[bytes], object] = lambda path: None
 ) -> dict[bytes, bool]:
-    """Return all paths that may come back, each with False if it is a directory. Raises DirectoryError."""
+    """Map each path that may be sent to the borrower to True, or to False for a directory. Raises DirectoryError."""
     paths: dict[bytes, bool] = {}
 
     def was_sent(path: bytes, _status: os.stat_result) -> bool:

@@ -1,8 +1,8 @@
 """Takes over from a creator that was lost before its handover. Root keys sign the block offline.
 
-    `zenmesh takeover request` ── draft ──► a block, from the chain's end and the support that members have told
-    root keys, offline         ── sign ───► signatures beside that block
-    `zenmesh takeover submit`  ── submit ─► appended, durable, and told to all members
+    `zenmesh takeover request` ── draft ──► the next block, with the queens' signed support for governing
+    root keys, offline         ── sign ───► detached signatures of that block
+    `zenmesh takeover submit`  ── submit ─► the block is appended, persisted, and announced to all members
 
 Any member's node can draft or submit, and needs no key for it. `consensus.takeover` validates a takeover; this module
 has the commands and their refusals. A node cannot tell a lost creator from one that is cut off, but it refuses both

@@ -1,4 +1,4 @@
-"""Every attempt of a coding agent leaves its changes and its history, and the next one goes on from them."""
+"""Every attempt of a coding agent saves its changes and its history, and the next attempt resumes from them."""
 
 from __future__ import annotations
 

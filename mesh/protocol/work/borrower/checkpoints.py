@@ -1,8 +1,9 @@
 """Receives the checkpoints that arrive in the middle of a turn, or after the task has ended.
 
-One rule keeps a late checkpoint from replacing a newer one. It counts only if it comes from the last lender of the
-task's last attempt, and has a higher number than those before it (`Task.takes`). A later turn is another task, and
-has its own copy of the checkpoint that it began with: it takes a late one only before its first attempt.
+A late checkpoint must not replace a newer one. So a task accepts a checkpoint only if it comes from the last lender
+of the task's last attempt, and has a higher number than those before it (`Task.takes`). A later turn is another task,
+with its own copy of the checkpoint that it starts from. A late checkpoint updates that copy only before the turn's
+first attempt.
 """
 
 from __future__ import annotations
