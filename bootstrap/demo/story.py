@@ -271,6 +271,7 @@ def _run(swarm: Swarm, line: str, *, aloud: bool = False, status: int = 0) -> No
         "PATH": os.pathsep.join([os.path.dirname(sys.executable), *os.get_exec_path()]),
         "ZENMESH_HOME": str(swarm.path),
         "XDG_STATE_HOME": str(swarm.path.with_name("state")),
+        "TMPDIR": str(swarm.path.parent),  # a command is killed when the demo ends, and cannot clean up
         "GIT_CONFIG_GLOBAL": os.devnull,
         "GIT_CONFIG_NOSYSTEM": "1",
         "GIT_PAGER": "cat",
