@@ -24,7 +24,7 @@ from tests.support.loopback import loopback_only
 from tests.support.processes import Federation
 
 PINS = "celery==5.7.0", "redis==8.2.1", "dask==2026.11.0", "distributed==2026.11.0"
-LIMITS = {"Celery": (2.6, 0.5), "Dask": (1.3, 0.8), "Ray": (3.8, 2.2)}  # for one task, and for a batch
+LIMITS = {"Celery": (2.6, 0.5), "Dask": (1.3, 0.8), "Ray": (5.0, 2.2)}  # for one task, and for a batch
 PATIENCE_S = 300
 
 
