@@ -97,9 +97,7 @@ def bearer(token: str | None) -> dict[str, str]:
     return {"Authorization": f"Bearer {token}"} if token else {}
 
 
-def statuses(
-    server: Server, file: Path | None, token: str | None, paths: list[str], methods: tuple[str, ...] = METHODS
-) -> dict[int, list[str]]:
+def statuses(server: Server, file: Path | None, token: str | None, paths: list[str]) -> dict[int, list[str]]:
     """Request each path with each method. Return the requests, grouped by response status."""
     address, found = ("127.0.0.1", server.site.port), {}
     line = (
@@ -108,7 +106,7 @@ def statuses(
         else http.client.HTTPConnection(*address)
     )
     for path in paths:
-        for method in methods:
+        for method in METHODS:
             line.request(method, path, headers=bearer(token))
             answer = line.getresponse()
             answer.read()
@@ -136,16 +134,14 @@ def test_every_route_and_method_refuses_every_bad_login(server: Server, tmp_path
         "no certificate": (None, token),
         "nothing, on loopback": (None, None),
     }
-    guarded = [path for path in PATHS if path not in (LOGIN, TOKEN)]
-    for number, (case, (file, bad)) in enumerate(cases.items()):
-        assert set(statuses(server, file, bad, guarded, ("POST",))) == {401}, case
-        assert set(statuses(server, file, bad, guarded[number :: len(cases)])) == {401}, case
+    for case, (file, bad) in cases.items():
+        assert set(statuses(server, file, bad, [path for path in PATHS if path not in (LOGIN, TOKEN)])) == {401}, case
         if file != good:  # these two paths accept a good certificate as the login
             assert set(statuses(server, file, bad, [LOGIN, TOKEN])) == {401, 405}, case
     for scope, wider in (("read", ("tasks", "admin")), ("tasks", ("admin",))):
         narrow = server.grant(scope, scope)
         paths = [f"/v1/{name}" for name, needed in SCOPES.items() if needed in wider]
-        assert set(statuses(server, narrow, token_of(url, narrow), paths, ("GET", "POST"))) == {403}, scope
+        assert set(statuses(server, narrow, token_of(url, narrow), paths)) == {403}, scope
         assert set(statuses(server, narrow, token, ["/v1/status"])) == {401}, "another certificate's token"
     assert set(statuses(server, good, token, sorted(NOT_SERVED))) == {404}
 
