@@ -203,6 +203,7 @@ def test_a_plan_of_a_thousand_steps_is_explored_step_by_step(scene: Scene) -> No
     bob.page.get_by_title("s57: queued").click()
     expect(bob.card("Step s57").locator("strong")).to_have_text(["s5", "s57", "s571", "s572", "s573", "s574"])
     bob.page.get_by_role("link", name="queued 999").click()
+    expect(bob.page.locator("tbody strong").first).to_have_text("s1")
     bob.page.get_by_role("link", name="Next").press("Enter")
     expect(bob.page.locator("tbody strong").first).to_have_text("s51")
     bob.page.get_by_role("link", name="Show").first.press("Enter")
