@@ -10,6 +10,7 @@ from tests.support.git_talk import Talk
 from tests.support.trees import MemoryChunks, exactly, repository, sh, write
 from zenmesh import files
 from zenmesh._manifest import read_root
+from zenmesh.files.borrower.history import pack_history
 from zenmesh.files.lender.git_lending import receive_git, stamp_of_refs
 from zenmesh.files.trees.node import GET, MISSING, NodeChunks
 
@@ -436,9 +437,7 @@ def test_history_is_sent_by_a_git_whose_default_hash_is_sha256(talk, tmp_path, m
     assert talk.turn("git rev-parse HEAD", history=True) == talk.at_home("git rev-parse HEAD")
 
 
-def test_a_later_send_reuses_the_packs_and_brings_no_commit_that_is_gone(cloned):
-    memory = MemoryChunks()
-
+def node_of(memory):
     def call(operation, body):
         if operation == MISSING:
             return b"".join(
@@ -446,8 +445,14 @@ def test_a_later_send_reuses_the_packs_and_brings_no_commit_that_is_gone(cloned)
             )
         return memory.get(body) if operation == GET else memory.put(body)
 
+    return NodeChunks(call)
+
+
+def test_a_later_send_reuses_the_packs_and_brings_no_commit_that_is_gone(cloned):
+    memory = MemoryChunks()
+
     def send():
-        talk = Talk(cloned.home, NodeChunks(call))
+        talk = Talk(cloned.home, node_of(memory))
         subjects = talk.turn("git cat-file --batch-all-objects --batch | grep -a topic", history=True).split()
         return subjects, read_root(memory.get(talk.sent)).git.pages
 
@@ -457,3 +462,18 @@ def test_a_later_send_reuses_the_packs_and_brings_no_commit_that_is_gone(cloned)
     cloned.at_home("git reset -q HEAD~; git commit -q --amend -m topic3")
     subjects, third = send()
     assert (subjects, third[:32]) == (["topic3"], first[:32])
+
+
+def test_large_packs_are_made_once_although_she_amends_and_commits_without_a_remote(talk, monkeypatch):
+    monkeypatch.setattr("zenmesh.files.borrower.history.MAX_LAYERS", 6)
+    store = node_of(MemoryChunks())
+
+    def after(script):
+        return pack_history(talk.home, talk.at_home(f"{script}; git rev-parse HEAD").strip(), store)[1]
+
+    first, _ = after("git commit -q --allow-empty -m second")
+    kept = after("seq 100000 > large; git add large; git commit -q --amend -m large")
+    later = [after("git commit -q --allow-empty -m small") for _ in range(5)]
+    assert kept[0] == first
+    assert all(layers[:2] == kept for layers in later)
+    assert [len(layers) for layers in later] == [3, 4, 5, 6, 3]

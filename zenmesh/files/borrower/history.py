@@ -25,6 +25,7 @@ from zenmesh.files.trees.node import NodeChunks
 from zenmesh.files.trees.store import Chunks
 
 MAX_LAYERS = 16
+RECENT = 32  # commits of a branch that may still be rewritten, if no remote has them
 _DELETED = b"0" * 40
 _AS_STORED = {"GIT_NO_REPLACE_OBJECTS": "1", "GIT_GRAFT_FILE": os.devnull + "/none"}
 _USUAL_DEFAULTS = "refs/remotes/origin/main", "refs/remotes/origin/master", "refs/heads/main", "refs/heads/master"
@@ -73,8 +74,12 @@ def pack_history(top: Path, head: str, store: Chunks) -> tuple[History, list[Lis
     shallow = tuple(boundary.read_text().split()) if boundary.exists() else ()
     note = origins.state_directory() / "history" / origins.name_of(top).hex()
     layers = _reusable(note, top, tips, shallow, store)
-    # The commits that are not on the default branch are often rewritten, so they get a layer of their own.
-    for wanted in filter(None, (list(branches.values())[:1], tips)):
+    default = next((name for name in branches if name.startswith("refs/remotes/")), "")
+    # The commits that are not on the default branch are often rewritten, so they get a layer of their own. Without a
+    # remote, that holds for its recent commits too.
+    main = list(branches.values())[:1]
+    settled = [] if default or layers else _settled(top, (main or tips)[0])
+    for wanted in filter(None, (settled, main, tips)):
         known = [tip for layer in layers for tip in layer.tips]
         if _run(top, "rev-list", "-1", "--stdin", stdin=_commits(wanted, known)):
             listing = _pack(top, _commits(wanted, known), store)
@@ -86,7 +91,6 @@ def pack_history(top: Path, head: str, store: Chunks) -> tuple[History, list[Lis
     sections = [layer.listing for layer in layers]
     if tags:
         sections.append(_pack(top, _commits(tags.values(), tips), store))
-    default = next((name for name in branches if name.startswith("refs/remotes/")), "")
     return History(branches | tags, default, shallow), sections
 
 
@@ -106,6 +110,11 @@ def _branches(top: Path) -> dict[str, str]:
     return {first: found[first]} | {name: tip for name, tip in _refs(top, local).items() if name == local}
 
 
+def _settled(top: Path, tip: str) -> list[str]:
+    """Return the commit before the recent ones of `tip`, or its first commit."""
+    return _run(top, "rev-list", "--first-parent", f"-{RECENT + 1}", tip, "--").decode().split()[-1:]
+
+
 def _refs(top: Path, *arguments: str) -> dict[str, str]:
     rows = _run(top, "for-each-ref", "--format=%(refname) %(objectname)", *arguments).splitlines()
     return {name.decode("latin-1"): tip.decode() for name, tip in map(bytes.split, rows)}
@@ -116,13 +125,19 @@ def _reusable(note: Path, top: Path, tips: list[str], shallow: tuple[str, ...], 
     layers: list[_Layer] = []
     with suppress(OSError, msgspec.DecodeError, DirectoryError, ManifestError):
         old = msgspec.msgpack.decode(note.read_bytes(), type=list[_Layer])
-        for layer in old[:1] if len(old) >= MAX_LAYERS else old:
+        for layer in old[: _large(old)] if len(old) >= MAX_LAYERS else old:
             if not isinstance(store, NodeChunks) or layer.shallow != shallow or store.missing(layer.chunks):
                 break
             if _run(top, "rev-list", "-1", "--stdin", stdin=_commits(layer.tips, tips)):
                 break
             layers.append(layer)
     return layers
+
+
+def _large(layers: list[_Layer]) -> int:
+    """Return how many layers stay when there are too many: the first, and those that outweigh all after them."""
+    sizes = [layer.listing.size for layer in layers]
+    return next((at for at in range(1, MAX_LAYERS // 2) if sizes[at] < sum(sizes[at + 1 :])), MAX_LAYERS // 2)
 
 
 def _pack(top: Path, revisions: bytes, store: Chunks) -> Listing:
