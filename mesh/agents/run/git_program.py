@@ -1,6 +1,7 @@
 """Runs in the sandbox, at the top of a task's repository. It turns git data into that repository, and back.
 
     restore   makes the history, the base, and the agent's earlier commits, branches, stashes and worktrees
+    update    makes a used repository what it is in a new tree, except for its objects and its index, and restores it
     collect   writes down what the agent did with git. It takes no lock and changes nothing that git reads
 
 The data is in `.git/zenmesh`; `zenmesh.files.git.commits` describes it. This program imports only the standard
@@ -24,7 +25,8 @@ BASE, BASE_REF = "base", "refs/zenmesh/base"
 MAX_COMMITS, MAX_SIZE = 1000, 1 << 30
 
 _IMPORT = "refs/zenmesh/import"
-_SUBMODULE, _GONE = "160000", "000000"
+_SUBMODULE, _LINK, _GONE = "160000", "120000", "000000"
+_EMPTY = "e69de29bb2d1d6434b8b29ae775ad8c2e48c5391"  # the id of an empty file
 _SETTINGS = "core.hooksPath=/dev/null", "core.fsmonitor=", "core.splitIndex=false", "log.showSignature=false"
 _FIXED = {"NAME": "agent", "EMAIL": "agent@localhost", "DATE": "946684800 +0000"}
 
@@ -74,7 +76,7 @@ def _restore() -> None:
     """Turn the one-commit repository into the full one: the borrower's history, and the agent's earlier work."""
     sent, work = _read("sent.json"), _read("work.json")
     history, branch = sent.get("history"), sent.get("branch", "refs/heads/main")
-    base = _add_history(sent["head"], history) if history else _older_base(sent.get("base", ()))
+    base = _add_history(sent["head"], history) if history else _first_commit(sent.get("base", ()))
     refs = {BASE_REF: base, **(history["refs"] if history else {}), **({branch: base} if branch else {})}
     _git("update-ref", "-d", "refs/heads/main")
     _git("update-ref", "--stdin", stdin="".join(f"update {name} {tip}\n" for name, tip in refs.items()))
@@ -83,10 +85,11 @@ def _restore() -> None:
         if work.get("commits") or work.get("refs"):
             _add_work(work, base)
     finally:
-        _git("reset", "-q")
+        _git("read-tree", "--reset", "HEAD")  # `git reset` would read old entries, whose objects may be dropped
+        _git("update-index", "-q", "--refresh")
         if history:
             _adjust_index(history)
-    if forced := set(work.get("forced", ())).intersection(_names(_git("ls-files", "-z", "--deleted"))):
+    if work.get("forced") and (forced := set(work["forced"]) & set(_names(_git("ls-files", "-z", "--deleted")))):
         _git("checkout-index", "-u", "-z", "--stdin", stdin=_joined(forced))
 
 
@@ -103,8 +106,8 @@ def _add_history(head: str, history: Record) -> str:
     return head
 
 
-def _older_base(changes: list[list[str]]) -> str:
-    """Return the first commit of the conversation, which differs from this turn's files by `changes`."""
+def _first_commit(changes: list[list[str]]) -> str:
+    """Return a first commit that differs from HEAD by `changes`."""
     if not changes:
         return _git("rev-parse", "HEAD")
     first = _parse_commit(_git("cat-file", "commit", "HEAD") + "\n")
@@ -167,7 +170,7 @@ def _import_commits(commits: list[Record], base: str) -> dict[str, str]:
         yield from (f"M {_SUBMODULE} {one} {_quoted(path)}" for path, one in commit.get("submodules", ()))
         for path, mode, file in commit["changes"]:
             if mode != _GONE:
-                yield from (f"M {mode} inline {_quoted(path)}", _data((DATA / file).read_bytes().decode("latin-1")))
+                yield from (f"M {mode} inline {_quoted(path)}", _data(_content(path, mode, file)))
 
     stream = [line for number, commit in enumerate(commits, 1) for line in lines(f":{number}", commit)]
     stream += [f"get-mark {mark}" for mark in marks.values()]
@@ -176,12 +179,46 @@ def _import_commits(commits: list[Record], base: str) -> dict[str, str]:
     return dict(zip(marks, ids, strict=True))
 
 
+def _content(path: str, mode: str, file: str) -> str:
+    """Return what a change writes: a `file` of the git data, or else what the working tree has."""
+    if not file and mode == _LINK:
+        return os.readlink(path.encode("latin-1")).decode("latin-1")
+    return (DATA / file if file else _on_disk(path)).read_bytes().decode("latin-1")
+
+
 def _data(text: str) -> str:
     return f"data {len(text)}\n{text}"
 
 
 def _quoted(path: str) -> str:
     return '"' + path.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n") + '"'
+
+
+# update
+
+
+def _update() -> None:
+    """Follow `update.json`. The working tree has the new files already, and `changes` take `commit` to them."""
+    orders, top, packs = _read("update.json"), Path(".git"), Path(".git/objects/pack")
+    used = [path for path in top.iterdir() if path.name not in ("objects", "index", DATA.name)]
+    used += [path for name in (*orders["dropped"], "multi-pack-index") for path in packs.glob(f"{name}*")]
+    for path in (*used, *top.glob("objects/info/*")):
+        (shutil.rmtree if path.is_dir() and not path.is_symlink() else os.unlink)(path)
+    for directory in ("info", "refs/heads"):
+        (top / directory).mkdir(parents=True)
+    for name, text in orders["settings"].items():
+        (top / name).write_bytes(text.encode("latin-1"))
+    for file in (main := top / "refs/heads/main", DATA / "commit"):
+        file.write_text(orders["commit"] + "\n")
+    if orders["changes"]:
+        commit = _first_commit(orders["changes"])
+        for file in (main, DATA / "commit"):
+            file.write_text(commit + "\n")
+    # An unchanged entry keeps its marks: skip-worktree, assume-unchanged, and intent-to-add, which looks empty.
+    rows = _names(_git("ls-files", "-z", "-v", "--stage"))
+    if marked := [row.partition("\t")[2] for row in rows if row[0] != "H" or row.startswith(_EMPTY, 9)]:
+        _git("update-index", "-z", "--force-remove", "--stdin", stdin=_joined(marked))
+    _restore()
 
 
 # collect
@@ -324,6 +361,6 @@ if __name__ == "__main__":
     os.environ |= {"GIT_NO_REPLACE_OBJECTS": "1", "LC_ALL": "C"}
     try:
         os.chdir(sys.argv[2])
-        {"restore": _restore, "collect": _collect}[sys.argv[1]]()
+        {"restore": _restore, "update": _update, "collect": _collect}[sys.argv[1]]()
     except (GitFailed, OSError) as failure:
         sys.exit(str(failure))

@@ -6,9 +6,11 @@ and only its files come back.
 
 from __future__ import annotations
 
+import re
 import shutil
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
@@ -18,14 +20,20 @@ from mesh.agents.context import AgentContext
 from mesh.agents.run.steps import run_step
 from mesh.agents.sandbox.program import keeps_process
 from mesh.agents.threads import in_thread
-from zenmesh.files import has_history
-from zenmesh.files.lender.git_lending import has_in_git, receive_git, stamp_of_refs
+from zenmesh.files import DirectoryError, has_history
+from zenmesh.files.lender.git_lending import LentRepository, has_in_git, receive_git, stamp_of_refs
+from zenmesh.files.lender.updating import Difference
 
-RESTORE_S, COLLECT_S = 300.0, 60.0
+RESTORE_S, UPDATE_S, COLLECT_S = 300.0, 60.0, 60.0
 MAX_OUTPUT = 400  # bytes of an error
 
 ONE_COMMIT = (
     "This repository is a copy without the project's history: its first commit holds the files as the user sent them."
+)
+
+# Coding agents read their instructions, skills and settings when they start.
+_READ_AT_START = re.compile(
+    rb"(^|/)((CLAUDE|AGENTS|GEMINI)(\.\w+)?\.md|\.mcp\.json|opencode\.jsonc?|\.(claude|codex|agents|gemini|opencode)/.*)$"
 )
 
 
@@ -37,25 +45,46 @@ class GitSteps:
         # Running git adds no risk in such a pool, because it runs the borrowers' code anyway.
         self._may_run = context.pool.closed and not keeps_process(context.pool) and shutil.which("git") is not None
         self._collected: int | None = None  # the stamp of the refs when the git data was last up to date
+        self._repository: LentRepository | None = None  # None if it cannot be updated in place
         self._last_note = ""
         self._lock = trio.Lock()
 
     async def restore(self, sent: bytes, changes: bytes | None) -> bool:
         """Make the repository from the git data, and return whether it has the history. Raises ZenmeshError."""
-        task, store = self._context.workspace.task, self._context.host.chunks
+        space, task, store = self._context.workspace, self._context.workspace.task, self._context.host.chunks
         history = await in_thread(has_history, sent, store)
         if not self._may_run:
             self._note(["this agent sees no history: that needs a closed pool, and git at its lender"] * history)
             return False
         needed = await in_thread(receive_git, sent, changes, store, task)
+        with suppress(DirectoryError):
+            self._repository = await in_thread(LentRepository, task, sent, store, space.baseline.made)
         if why := needed and await self._run("restore", RESTORE_S):
             self._note([f"the agent lacks the history or its earlier commits, but has all files: {why}"])
+            self._repository = None
         self._collected = await in_thread(stamp_of_refs, task)
         return history and not why
 
+    async def follow(self, sent: bytes, difference: Difference) -> None:
+        """Take the repository to the next turn, whose files are in place. Raises ZenmeshError if it cannot."""
+        space, repository = self._context.workspace, self._repository
+        if repository is not None:
+            repository.stale |= difference.kinds
+        if not difference.in_git:
+            return
+        if repository is None:
+            raise DirectoryError("its repository was not made here, or not completely")
+        if any(map(_READ_AT_START.search, repository.stale)):
+            raise DirectoryError("the project's instructions or settings for agents have changed")
+        await in_thread(repository.receive, sent, space.baseline.made)
+        if await self._run("update", UPDATE_S):  # git's message may name the borrower's files, so it is not logged
+            raise DirectoryError("git cannot update its repository in place")
+        await in_thread(repository.note_update)
+        self._collected = await in_thread(stamp_of_refs, space.task)
+
     def take_over(self, last: GitSteps) -> None:
         """Continue in the previous turn's repository without restoring it."""
-        self._collected = last._collected
+        self._collected, self._repository = last._collected, last._repository
 
     async def collect(self) -> None:
         """Bring the git data up to date, for `pack_changes`. The agent may still be working. This raises nothing."""

@@ -250,7 +250,7 @@ class Run:
         """Reuse the files of the warm run `last`, if this is its next turn. On False, call `last.put_away`."""
         try:
             await self._complete_order()
-            if not await self._files.take_over(last._files):
+            if not await self._files.take_over(last._files, last._git):
                 return False
         except (ZenmeshError, OSError) as error:
             LOGGER.info("agent %s restarts for task %s: %s", self._context.name, self.order.task, error)

@@ -16,6 +16,7 @@ from contextlib import suppress
 from functools import partial
 
 from mesh.agents.context import SPARE_DISK, AgentContext
+from mesh.agents.run.git_steps import GitSteps
 from mesh.agents.sandbox.packages import is_installed
 from mesh.agents.sandbox.program import keeps_process
 from mesh.agents.sandbox.sandbox import wants_closed
@@ -46,6 +47,10 @@ OTHER_WORKSPACE = (
     "This workspace was left by another turn. Your edits are here, but files that git ignores, such as installed "
     "packages and build output, may be missing or out of date."
 )
+OTHER_COMMIT = (
+    "The user has committed or changed branches since your last turn, and this repository has followed. Its files, "
+    "commits and `git status` may differ from what you saw before."
+)
 
 
 class RunFiles:
@@ -63,6 +68,7 @@ class RunFiles:
         self._tree: tuple[TreeKey, int] | None = None  # the key and size of a repository that is kept afterwards
         self.ignored: list[bytes] = []  # in `task`, at the last packing
         self._installed: list[bytes] = []  # in `state`
+        self._has_other_commit = False  # than its warm process has seen
         pool = context.pool
         self._has_workspace = bool(order.borrower) and wants_closed(pool) and not keeps_process(pool)
 
@@ -83,6 +89,8 @@ class RunFiles:
     @property
     def news(self) -> str:
         """A note that tells the agent how the workspace differs from how it left it; empty if it does not."""
+        if self._has_other_commit:
+            return OTHER_COMMIT
         if not self.is_warm:
             return NEW_WORKSPACE if self.goes_on else ""
         return "" if self.about.state in (None, self._order.state) else OTHER_WORKSPACE
@@ -120,8 +128,11 @@ class RunFiles:
         if about is not None:
             await in_thread(self.add_kept)
 
-    async def take_over(self, last: RunFiles) -> bool:
-        """Reuse and update the files of `last`. Return False unless this run continues exactly its checkpoint."""
+    async def take_over(self, last: RunFiles, git: GitSteps | None = None) -> bool:
+        """Reuse and update the files of `last`, and its repository with its `git`.
+
+        Return False unless this run continues exactly its checkpoint.
+        """
         order, ended, hold = self._order, last._ended, last.hold
         if ended is None or ended.files is None or hold is None or hold.is_recalled:
             return False
@@ -132,9 +143,14 @@ class RunFiles:
         space, old = self._space, last._order.files
         if order.changes is None:
             await in_thread(self.check_room, order.files, order.state)
-            await in_thread(update, space.task, self._store, space.baseline, old, ended.files, order.files)
+            found = await in_thread(update, space.task, self._store, space.baseline, old, ended.files, order.files)
+            if git is not None and order.files is not None:
+                await git.follow(order.files, found)
+            elif found.in_git:
+                return False
             if not await in_thread(await_tick, space.side):  # this disk could hide what the agent changes
                 return False
+            self._has_other_commit = found.in_head
         elif (order.files, order.changes) != (old, ended.files):
             return False
         self._context.host.trash.take_contents(space.sockets)  # the attachments of the last turn

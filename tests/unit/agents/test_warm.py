@@ -8,6 +8,7 @@ from dataclasses import replace
 import msgspec
 import psutil
 
+from mesh.agents.run.run_files import OTHER_COMMIT
 from mesh.protocol.agent_io import AgentGone, AllowWarm, Project
 from tests.support.agents import bubblewrap, eventually, working
 from tests.support.coding import git, repository
@@ -77,8 +78,23 @@ async def test_the_next_turns_get_the_same_process_with_the_edits_of_both_sides(
         assert await talk.turn() == "4 person lib mine"
         assert [entry.path for entry in files.entries_of(talk.last[1].files, talk.driver.chunks)] == [b"seen"]
         git(talk.source, "commit", "-qam", "hers")
-        assert (await talk.turn()).startswith("1 person lib The files")  # her commit replaces the agent's
+        assert (await talk.turn()).startswith("5 person lib The files")  # her commit replaces the agent's
+        assert OTHER_COMMIT in talk.last[1].value.decode()
+        (talk.source / "CLAUDE.md").write_text("Be brief.\n")
+        assert (await talk.turn()).startswith("6 ")
+        git(talk.source, "add", "CLAUDE.md")
+        git(talk.source, "commit", "-qm", "instructions")
+        assert (await talk.turn()).startswith("1 person lib The files")  # only a new process reads them
     assert not paused()
+
+
+async def test_a_repository_that_git_cannot_update_is_made_anew(tmp_path):
+    async with talking(tmp_path) as talk:
+        await talk.turn(f"{BEGIN}\n$ echo damaged > .git/index")
+        (talk.source / "b").write_text("b\n")
+        git(talk.source, "add", "b")
+        git(talk.source, "commit", "-qm", "hers")
+        assert (await talk.turn()).startswith("1 a agent lib ")
 
 
 async def test_a_turn_after_a_cancel_or_a_failed_check_is_warm(tmp_path):

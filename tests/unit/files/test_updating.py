@@ -71,9 +71,7 @@ def test_no_link_is_followed_that_the_agent_makes_after_its_turn(tmp_path, link)
     assert exactly(decoy) == before
 
 
-@pytest.mark.parametrize(("script", "rules"), [("git commit -qam more", {}), ("true", {"exclude": ["secret"]})])
-def test_another_base_needs_another_repository(tmp_path, script, rules):
+def test_a_file_that_she_excludes_later_needs_another_repository(tmp_path):
     turns = Turns(tmp_path, {"a": "1", "secret": "1"})
-    sh(turns.source, f"echo 2 > a; {script}")
-    with pytest.raises(files.DirectoryError, match="other commits, branches or rules"):
-        turns.next(**rules)
+    with pytest.raises(files.DirectoryError, match="withdrawn a file"):
+        turns.next(exclude=["secret"])

@@ -5,14 +5,19 @@ Only a program in the sandbox opens the repository (`mesh.agents.run.git_program
 
 from __future__ import annotations
 
+import json
 import os
+import re
 import stat
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
 from zenmesh._manifest import Entry, Kind, Listing, ManifestError, check_path
-from zenmesh.files.git.commits import FILE_NAME, MAX_RECORD, SENT, WORK, GitData, Work, decode
-from zenmesh.files.trees.disk import CREATE, READ, opened, parent_of, read_pieces, stamp, walk, write_pieces
+from zenmesh.files.git.commits import FILE_NAME, MAX_RECORD, MODES, WORK, GitData, Work, decode
+from zenmesh.files.git.git_writer import PACKS
+from zenmesh.files.git.ignoring import rule_for
+from zenmesh.files.trees.disk import CREATE, READ, names_in, opened, parent_of, read_pieces, stamp, walk, write_pieces
 from zenmesh.files.trees.errors import Tell, explained
 from zenmesh.files.trees.packer import ListingWriter
 from zenmesh.files.trees.paths import in_git
@@ -21,6 +26,8 @@ from zenmesh.files.trees.unpacking import contents_in_order
 
 _DATA = b".git/zenmesh/"
 _OF_REFS = (b"HEAD", b"packed-refs", b"refs", b"logs")
+_EXCLUDE = "info/exclude"
+_SETTINGS = ("HEAD", "config", "info/attributes", _EXCLUDE)
 
 
 def receive_git(sent: bytes, changes: bytes | None, store: Chunks, directory: Path) -> bool:
@@ -35,12 +42,82 @@ def receive_git(sent: bytes, changes: bytes | None, store: Chunks, directory: Pa
             entries = entries | {name: entry for name, entry in later.items() if _is_work(name)}
         if record is None:
             return False
-        contents = contents_in_order(store)
-        with opened(directory) as top, parent_of(top, _DATA + SENT.encode(), made=[]) as (parent, _):
-            for entry in entries.values():
-                with opened(entry.path, parent, CREATE) as handle:
-                    write_pieces(handle, contents(entry))
+        with opened(directory) as top, parent_of(top, _DATA, made=[]) as (parent, _):
+            _write(parent, entries.values(), store)
     return bool(record.history or record.base or WORK in entries)
+
+
+class LentRepository:
+    """Remembers how a task's `.git` began, so that the step `update` can take it to a later turn in place.
+
+    That step makes `.git` what it is in a new tree, but keeps the objects and the index. So nothing that the agent
+    has set there counts. Create this before any program has run in `directory`. `made` is as in `Baseline`.
+    Methods raise DirectoryError.
+    """
+
+    def __init__(self, directory: Path, sent: bytes, store: Chunks, made: Iterable[bytes]) -> None:
+        self._directory, self._store = directory, store
+        self.stale: dict[bytes, Kind] = {}  # the new kind of each path that differs from `_commit`
+        with explained("the task's repository"):
+            self._packs = _packs_in(GitData(sent, store).entries)  # of the history
+            self._commit = self._read_id("refs/heads/main")  # the only one of a new tree
+            self._settings = {name: self._read(name) for name in _SETTINGS}
+        rules, added = self._settings[_EXCLUDE].splitlines(keepends=True), set(map(rule_for, made))
+        self._settings[_EXCLUDE] = b"".join(rule for rule in rules if rule not in added)
+
+    def receive(self, sent: bytes, made: Iterable[bytes]) -> None:
+        """Replace the git data by that of `sent`, without the packs that git has. Add the orders for `update`."""
+        with explained("the repository's history"), opened(self._directory) as top:
+            data = GitData(sent, self._store)
+            record, packs = data.sent(), _packs_in(data.entries)
+            settings = self._settings | {_EXCLUDE: b"".join([self._settings[_EXCLUDE], *sorted(map(rule_for, made))])}
+            stale = {} if record and record.history else self.stale  # the history takes the place of the commit
+            orders = {
+                "settings": {name: text.decode("latin-1") for name, text in settings.items()},
+                "dropped": sorted(self._packs - packs),
+                "commit": self._commit,
+                "changes": [(path.decode("latin-1"), MODES.get(kind, "000000"), "") for path, kind in stale.items()],
+            }
+            with parent_of(top, _DATA) as (parent, _):
+                for name in names_in(parent):
+                    os.unlink(name, dir_fd=parent)
+                _write(parent, (entry for entry in data.entries.values() if not _is_held(entry, top)), self._store)
+                with opened(b"update.json", parent, CREATE) as handle:
+                    write_pieces(handle, [json.dumps(orders).encode()])
+            self._packs = packs
+
+    def note_update(self) -> None:
+        """Learn the commit that the step `update` has made of the files."""
+        with explained("the task's repository"):
+            if (commit := self._read_id("zenmesh/commit")) != self._commit:
+                self._commit, self.stale = commit, {}
+
+    def _read_id(self, name: str) -> str:
+        if not re.fullmatch(rb"[0-9a-f]{40}\n", text := self._read(name)):
+            raise ManifestError(f"its {name} is damaged")
+        return text.decode().strip()
+
+    def _read(self, name: str) -> bytes:
+        with opened(self._directory) as top, parent_of(top, b".git/" + name.encode()) as (parent, file):
+            return _read(parent, file)
+
+
+def _packs_in(entries: Mapping[str, Entry]) -> set[str]:
+    return {name.removesuffix(".pack") for name in entries if name.endswith(".pack")}
+
+
+def _is_held(entry: Entry, top: int) -> bool:
+    """Return True if `entry` is a pack or its index, and git has it. `git gc` removes them."""
+    with suppress(FileNotFoundError), parent_of(top, PACKS + entry.path) as (parent, name):
+        return entry.path.startswith(b"pack-") and os.lstat(name, dir_fd=parent).st_size == entry.size
+    return False
+
+
+def _write(parent: int, entries: Iterable[Entry], store: Chunks) -> None:
+    contents = contents_in_order(store)
+    for entry in entries:
+        with opened(entry.path, parent, CREATE) as handle:
+            write_pieces(handle, contents(entry))
 
 
 def has_in_git(directory: Path, name: bytes) -> bool:

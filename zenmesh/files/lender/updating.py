@@ -2,6 +2,7 @@
 
 Only paths that the agent changed, or that the two manifests list differently, are looked at. A file that is right
 already keeps its inode and its time. Any other gets the present time, as if a person had saved it there.
+`.git` is not touched here: the caller learns whether it must follow (`git_lending.LentRepository`).
 
 The agent's process is paused, but it is not trusted to stay so. Every step is one name relative to an open directory,
 and follows no link.
@@ -10,16 +11,33 @@ and follows no link.
 from __future__ import annotations
 
 import errno
+import heapq
 import os
 import stat
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from itertools import chain, filterfalse, groupby
+from operator import itemgetter
 from pathlib import Path
+from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from zenmesh._manifest import Entry, Kind, ManifestError, Root, hashes_of, order, read_root
+from zenmesh._manifest import (
+    FILES,
+    MAX_ENTRIES,
+    Entry,
+    Kind,
+    Listing,
+    ManifestError,
+    Root,
+    hashes_of,
+    order,
+    read_page,
+    read_root,
+)
 from zenmesh.files.git.base_tree import BaseTree
+from zenmesh.files.git.commits import Work
 from zenmesh.files.lender.git_lending import has_in_git
 from zenmesh.files.lender.lending import Baseline
 from zenmesh.files.trees.blobs import Blob
@@ -27,31 +45,44 @@ from zenmesh.files.trees.disk import CREATE, READ, kind_of_file, opened, parent_
 from zenmesh.files.trees.errors import explained
 from zenmesh.files.trees.memo import remembering
 from zenmesh.files.trees.paths import in_git
-from zenmesh.files.trees.store import WRONG_SIZE, Caps, Chunks, Entries, page_of
+from zenmesh.files.trees.store import WRONG_SIZE, Caps, Chunks, Entries
 from zenmesh.files.trees.unpacking import contents_in_order
 
-MAX_READ = Caps(entries=50_000)  # limits the differing pages of two manifests, which the node holds in memory
+MAX_READ = Caps(entries=50_000)  # limits the paths that differ, since the node holds their entries in memory
 
 Contents = Callable[[Entry], Iterable[bytes]]
+Item = TypeVar("Item")
+
+
+class Difference(NamedTuple):
+    """How the files of a turn differ from those that were sent for the turn before."""
+
+    kinds: dict[bytes, Kind]  # the new kind of each path with other contents
+    in_git: bool = False  # the repository must follow: it needs another base, other refs or other work
+    in_head: bool = False  # the borrower is on another commit or branch
 
 
 def update(
     directory: Path, store: Chunks, baseline: Baseline, old: bytes | None, changes: bytes, new: bytes | None
-) -> None:
+) -> Difference:
     """Change `directory` from the files `old` with the agent's `changes` to `new`, and update `baseline`.
 
     Raises DirectoryError if that cannot be done in place. Then the directory is of no more use to an agent.
     """
     with explained("the task's directory"), opened(directory) as top, remembering():
         before, after = _root(old, store), _root(new, store)
-        gone, came = _only_in(before, after, store), _only_in(after, before, store)
-        differing = {path for path in gone.keys() | came.keys() if gone.get(path) != came.get(path)}
-        paths = differing | _only_in(_root(changes, store), _root(None, store), store).keys()
+        differing = list(_limited(_differing(before, after, store)))
+        difference = Difference({entry.path: entry.kind for entry, in_contents in differing if in_contents})
+        came = {entry.path: entry for entry, _ in differing}
+        edited = _limited(_only_in(_root(changes, store), _root(None, store), store))
+        paths = came.keys() | (entry.path for entry in edited)
         if baseline.checkout is not None and old and new:
-            _check_repository(directory, store, old, changes, new, paths)
+            if any(map(in_git, paths)):
+                raise ManifestError("a repository travels without .git")
+            difference = _with_repository(difference, directory, store, old, changes, new)
             baseline.root = new
         listed = Entries(new, store) if new else {}
-        wanted = [came.get(path) or (None if path in gone else listed.get(path)) for path in paths]
+        wanted = [came.get(path) or listed.get(path) for path in paths]
         entries = {entry.path: entry for entry in wanted if entry and entry.kind is not Kind.DELETED}
         if sum(entry.size for entry in entries.values()) > after.size:
             raise ManifestError(WRONG_SIZE)
@@ -62,42 +93,81 @@ def update(
         for entry in sorted(entries.values(), key=order):
             baseline.stamps[entry.path] = stamp(_place(top, entry, contents))
         baseline.made -= entries.keys()
+        return difference
 
 
 def _root(name: bytes | None, store: Chunks) -> Root:
     return Root(1, 0, 0, b"") if name is None else read_root(store.get(name))
 
 
-def _only_in(one: Root, other: Root, store: Chunks) -> dict[bytes, Entry]:
-    """Return the entries of those pages of `one` that `other` does not have."""
-    entries, count = {}, 0
-    for page in set(hashes_of(one.pages + one.extra.pages)) - set(hashes_of(other.pages + other.extra.pages)):
-        part = page_of(page, store)
-        MAX_READ.check(count := count + len(part), 0)
-        entries.update({entry.path: entry for entry in part})
-    if count > one.entries + one.extra.entries:
-        raise ManifestError(WRONG_SIZE)
-    return entries
+def _only_in(one: Root, other: Root, store: Chunks) -> Iterator[Entry]:
+    """Yield the entries of those pages of `one` that `other` does not have, in order, page by page."""
+    shared = set(hashes_of(other.pages + other.extra.pages))
+
+    def entries(listing: Listing) -> Iterator[Entry]:
+        pages = (read_page(store.get(page)) for page in hashes_of(listing.pages) if page not in shared)
+        for count, entry in enumerate(chain.from_iterable(pages), 1):
+            if count > min(listing.entries, MAX_ENTRIES):
+                raise ManifestError(WRONG_SIZE)
+            yield entry
+
+    return heapq.merge(*map(entries, one.listings[:2]), key=order)
 
 
-def _check_repository(
-    directory: Path, store: Chunks, old: bytes, changes: bytes, new: bytes, paths: set[bytes]
-) -> None:
-    """Raise ManifestError unless `new` describes the agent's current repository, since its `.git` is not updated."""
+def _differing(before: Root, after: Root, store: Chunks) -> Iterator[tuple[Entry, bool]]:
+    """Yield the new entry of each path that differs, and whether more differs than its mode.
+
+    Contents are compared, since small files share a chunk: an edit of one changes the entries of all.
+    """
+    readers = contents_in_order(store), contents_in_order(store)
+    gone = ((order(entry), 0, entry) for entry in _only_in(before, after, store))
+    came = ((order(entry), 1, entry) for entry in _only_in(after, before, store))
+    for _, rows in groupby(heapq.merge(gone, came, key=itemgetter(0)), itemgetter(0)):
+        sides = {side: entry for _, side, entry in rows}
+        old, new = sides.get(0), sides.get(1) or Entry(sides[0].path, Kind.DELETED)
+        if old is None or (old != new and _blob(old, readers[0]) != _blob(new, readers[1])):
+            yield new, True
+        elif old.mode != new.mode:
+            yield new, False
+
+
+def _limited(items: Iterable[Item]) -> Iterator[Item]:
+    for count, item in enumerate(items, 1):
+        MAX_READ.check(count, 0)
+        yield item
+
+
+def _blob(entry: Entry, contents: Contents) -> Blob:
+    if entry.kind in FILES:
+        return Blob(entry.kind, entry.size, lambda: contents(entry))
+    return Blob.of(entry.kind, entry.target or entry.content)
+
+
+def _with_repository(
+    difference: Difference, directory: Path, store: Chunks, old: bytes, changes: bytes, new: bytes
+) -> Difference:
+    """Add how the repository of `new` differs from the agent's. Raises ManifestError if only a new one will do."""
     before, after = BaseTree(old, store), BaseTree(new, store)
     if before.record is None or after.record is None or not has_in_git(directory, b"zenmesh"):
         raise ManifestError("its git data is missing")
-    if any(map(in_git, paths)):
-        raise ManifestError("a repository travels without .git")
+    if before.tree.checkout != after.tree.checkout:
+        raise ManifestError("the borrower's repository has other submodules or ignore rules by now")
     work = before.latest(changes).work()
+    if work is not None and work.problem:
+        raise ManifestError("the agent's commits could not be read")
+    paths = sorted({*difference.kinds, *before.older, *after.older})
     if (
-        before.tree.checkout != after.tree.checkout
-        or replace(before.record, base=after.record.base, dirty=after.record.dirty) != after.record
-        or work != after.git.work()
-        or (work is not None and work.problem)
-        or any(before.base(path) != after.base(path) for path in sorted({*paths, *before.older, *after.older}))
+        replace(before.record, base=after.record.base, dirty=after.record.dirty) == after.record
+        and work == after.git.work()
+        and all(before.base(path) == after.base(path) for path in paths)
     ):
-        raise ManifestError("the borrower's repository has other commits, branches or rules by now")
+        return difference
+    if _root(old, store).rules != _root(new, store).rules and any(map(before.base, filterfalse(after.base, paths))):
+        raise ManifestError("new rules may have withdrawn a file, which would stay among git's objects")
+    if (work or Work()).worktrees:
+        raise ManifestError("the agent may be in one of its worktrees, which have to be made anew")
+    in_head = (before.record.head, before.record.branch) != (after.record.head, after.record.branch)
+    return difference._replace(in_git=True, in_head=in_head)
 
 
 def _remove(top: int, path: bytes) -> None:
@@ -142,7 +212,7 @@ def _is_there(parent: int, name: bytes, entry: Entry, contents: Contents) -> boo
             yield from read_pieces(handle, entry.size)
 
     found = Blob(kind_of_file(status.st_mode), status.st_size, pieces)
-    return stat.S_ISREG(status.st_mode) and found == Blob(entry.kind, entry.size, lambda: contents(entry))
+    return stat.S_ISREG(status.st_mode) and found == _blob(entry, contents)
 
 
 def _create(parent: int, name: bytes, entry: Entry, contents: Contents) -> None:
