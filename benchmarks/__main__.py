@@ -15,11 +15,11 @@ from benchmarks.report import Figure
 QUICK = (
     *("commands", "federations", "meeting", "idle", "growth", "detection", "under_attack", "consensus"),
     *("full_sync", "newcomers", "transfers", "relay", "lending", "task_queues", "plans", "moves"),
-    *("repositories", "workspaces", "coding", "images", "talking"),
+    *("repositories", "workspaces", "coding", "images", "talking", "turns"),
 )
 LONG = (
     *("hundred", "long_run", "ended_tasks", "ageing", "false_alarms", "healing", "applying", "many_voters"),
-    *("world", "month", "web_page", "targets"),
+    *("world", "month", "web_page", "large_turns", "targets"),
 )
 MODULES = (*QUICK, *LONG)
 

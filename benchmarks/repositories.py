@@ -22,7 +22,7 @@ from benchmarks.report import Figure, lacks, left_out
 from bootstrap.home.socket_path import find_socket
 from mesh.api.client import Client
 from tests.support.processes import Federation, Home
-from tests.support.trees import repository, write
+from tests.support.trees import sh, write
 from zenmesh import files
 
 AIMS = {5_000: ("", "under 1 s"), 30_000: ("2 × rsync", "2 × rsync")}  # the first time, and after an edit
@@ -53,7 +53,10 @@ def make_repository(top: Path, count: int) -> Path:
     names = (f"part{number // 400}/module{number // 20}/file{number}.py" for number in range(count))
     for name in names:
         write(top, {name: draw.randbytes(int(draw.expovariate(2 / MEAN_SIZE))).hex()})
-    return repository(top, {"README": ""})
+    write(top, {"README": ""})
+    # With this threshold git writes one pack, as a clone has, and no file for each object.
+    sh(top, "git init -q --template=; git -c core.bigFileThreshold=1 add -A; git -c gc.auto=0 commit -qm first")
+    return top
 
 
 def _turns(home: Home, top: Path, count: int) -> Iterator[Figure]:
