@@ -4,6 +4,7 @@ process works on the task at a time.
 
 from __future__ import annotations
 
+import fcntl
 import os
 import subprocess
 import sys
@@ -206,13 +207,15 @@ def test_the_link_is_away_for_a_while(tmp_path: Path, how: str, step: Step) -> N
 @pytest.mark.parametrize("how", [pytest.param("silent", marks=pytest.mark.soak), "closed"])
 def test_the_link_stays_away(tmp_path: Path, how: str) -> None:
     """If the link stays down, the move is aborted and the task continues at the source."""
-    with scene(tmp_path) as it:
+    with (tmp_path / "end").open("w") as end, scene(tmp_path) as it:
+        fcntl.flock(end, fcntl.LOCK_EX)  # so that the task cannot end before the move does
         it.destination.pause()  # so that the move cannot end before the link does
         it.move(Step.PREPARE)
         it.change(BROKEN[how])
         it.destination.resume()
         moved = it.moved()
         assert (moved["state"], moved["cause"]) == ("ABORTED", f"the link to {it.destination.name} broke")
+        fcntl.flock(end, fcntl.LOCK_UN)
         it.check()
         assert it.shown()["swarm"] == it.source.name
 

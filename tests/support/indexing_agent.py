@@ -4,6 +4,7 @@
 
 `DIRECTORY/booked` lists the files, one a line. The agent locks `DIRECTORY/runner` while it works, and creates
 `DIRECTORY/twice` if another process has that lock. It saves its partial results, and exits when told to drain.
+It does not answer while a test locks `DIRECTORY/end`.
 """
 
 from __future__ import annotations
@@ -63,6 +64,8 @@ def main() -> None:
             kept = Path("kept")
             kept.mkdir(exist_ok=True)
             value = index(Path(task["dir"]), tell, kept)
+        with (place / "end").open("w") as end:
+            fcntl.flock(end, fcntl.LOCK_SH)
         say(op="result", task=task["id"], value=value)
 
 
