@@ -31,7 +31,7 @@ step = echo "$(1)"; $(1) || { echo "FAILED $(1)" >>"$${ZENMESH_FAILURES:-/dev/nu
 together = : >"$(FAILURES)"; ZENMESH_FAILURES="$(FAILURES)" $(MAKE) --no-print-directory --keep-going --jobs=2 $(1) \
 	|| { echo; sort -u "$(FAILURES)"; exit 1; }
 
-.PHONY: help run test test-fast test-real-time test-rest test-core test-pure test-root interop check lint bench bench-long targets soak mutants clean
+.PHONY: help run test test-fast test-real-time test-rest test-core test-pure test-root downloads interop check lint bench bench-long targets soak mutants clean
 
 help:
 	@echo "make run      the main job on this machine: a failing test goes to a lent coding agent, and a branch comes back"
@@ -100,6 +100,9 @@ test-pure: $(READY)
 test-root: $(READY)
 	$(BIN)/pytest -q -n $$((2 * $(JOBS))) --dist loadfile --no-skips -m "(root or netns) and not soak" \
 		tests --ignore=tests/interop
+
+downloads: $(READY)
+	$(BIN)/python -m tests.support.downloads
 
 # Fifteen nodes that watch each other need both cores, so they run alone.
 interop: $(READY)

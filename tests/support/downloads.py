@@ -1,0 +1,16 @@
+"""`python -m tests.support.downloads` fills the cache with the programs that take longest to install.
+
+A test installs what it lacks, so this is never needed. CI runs it beside other tests.
+"""
+
+from __future__ import annotations
+
+from tests.support import claude_flow, npm, pypi, registry, small_model
+
+if __name__ == "__main__":
+    npm.coding_agents()
+    for program in claude_flow.PROGRAMS:
+        claude_flow.install(program)
+    pypi.ray()
+    registry.tools()
+    small_model.weights()
