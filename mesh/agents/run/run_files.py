@@ -122,7 +122,8 @@ class RunFiles:
         about = self._context.host.workspaces.take(self._workspace, space.kept) if self._has_workspace else None
         if about is not None:
             self.about, self.is_warm = about, True
-            await in_thread(lambda: space.touch([*self._edited_since(), *self.about.changed]))
+            if about.pages:  # else the last turn left no build output that an edit would have to be newer than
+                await in_thread(lambda: space.touch([*self._edited_since(), *self.about.changed]))
         if order.changes is not None:
             await in_thread(space.apply, order.changes)
         if about is not None:
@@ -280,7 +281,7 @@ class RunFiles:
         ):
             with suppress(OSError, ZenmeshError):
                 self.about.state, self.about.owner = ended.state, self._order.owner
-                if self.ignored:
+                if self.ignored or self._installed:
                     await in_thread(self._note_sources, ended.files)
                 self._left = recovery.KeptPaths(self._workspace, self.about, self.ignored, self._installed)
         if not in_place:

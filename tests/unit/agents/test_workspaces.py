@@ -72,6 +72,13 @@ async def test_a_file_that_was_edited_during_a_build_is_newer_than_its_output(tm
         assert (ended.value, changed(driver, ended)) == (b'"./src/a.c"', [])
 
 
+@pytest.mark.parametrize("first", ["true", "mkdir -p $XDG_CACHE_HOME; touch $XDG_CACHE_HOME/a.o"])
+async def test_a_later_turn_finds_unedited_files_with_their_own_times(tmp_path, first):
+    async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
+        await driver.printed(first, **turn(driver, tmp_path))
+        assert await driver.printed("stat -c %Y src/a.c", **turn(driver, tmp_path)) == "1000000002"
+
+
 async def test_the_oldest_workspaces_of_one_borrower_go_at_its_quota(tmp_path):
     fill = "mkdir -p deps; ls deps; head -c 1200000 /dev/urandom > deps/big"
     async with working(tmp_path, replace(POOL, keep_mib=4), sandbox=bubblewrap(tmp_path)) as driver:
