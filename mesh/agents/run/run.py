@@ -46,6 +46,7 @@ from zenmesh.files.project.starting import Unusable
 
 MEASURE_S = 0.25  # between two measurements of an agent's files, at least
 MEASURE_SHARE = 10  # the interval is also at least this many times the duration of the last measurement
+ENTRY_S = 5e-6  # the estimate for one file, until there is a measurement
 FIX_THE_CAUSE = "Fix the cause, and do not weaken the check. Then answer the whole request again."
 
 
@@ -585,7 +586,7 @@ class Run:
         return await self._context.changes.within(left_s, lambda: self.reason or self.deadline != deadline)
 
     async def _watch_disk(self) -> None:
-        took = 0.0
+        took = ENTRY_S * len(self._context.workspace.baseline.stamps)  # so it does not slow the agent's start
         while not self.aborted:
             await trio.sleep(max(MEASURE_S, MEASURE_SHARE * took))
             began = trio.current_time()
