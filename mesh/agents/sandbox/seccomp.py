@@ -2,6 +2,7 @@
 
 - Keyrings: no namespace hides the keys of the lender's session, such as Kerberos tickets.
 - Preallocation: one call could fill the node's disk between two measurements. The C library then writes instead.
+- Exchanging the blocks of two files: it changes their contents and no ctime, by which a kept tree is checked.
 - io_uring: it can preallocate, and its operations bypass this filter.
 - Sockets, except the families that programs need and a network namespace confines. It does not confine AF_VSOCK, for
   one, which leads from a virtual machine to its host.
@@ -28,6 +29,7 @@ _MAKING_SOCKETS = (1, 8)  # its SYS_SOCKET and SYS_SOCKETPAIR
 _IO_URING_SETUP = 425
 _X32 = 0x40000000  # from here on, x86-64 has second numbers for its calls
 _PREALLOCATING = (0x5828, 0x582A, 0x5839)  # FS_IOC_RESVSP, RESVSP64 and ZERO_RANGE, without size and direction
+_EXCHANGING = (0x660F, 0x586D, 0xF509)  # EXT4_IOC_MOVE_EXT, XFS_IOC_SWAPEXT and F2FS_IOC_MOVE_RANGE, likewise
 
 _LOAD, _AND, _IF_EQUAL, _IF_AT_LEAST, _RETURN = 0x20, 0x54, 0x15, 0x35, 0x06  # classic BPF
 _NUMBER, _ARCH, _FIRST_ARGUMENT, _SECOND_ARGUMENT = 0, 4, 16, 24  # offsets in seccomp_data
@@ -39,7 +41,8 @@ _STEP = struct.Struct("=HBBI")
 def closed_filter() -> bytes:
     """Return the compiled filter."""
     program, allow = _step(_LOAD, _ARCH), _step(_RETURN, _ALLOW)
-    requests = _step(_LOAD, _SECOND_ARGUMENT), _step(_AND, 0xFFFF), _refuse(errno.EOPNOTSUPP, *_PREALLOCATING), allow
+    refused = _refuse(errno.EOPNOTSUPP, *_PREALLOCATING, *_EXCHANGING)
+    requests = _step(_LOAD, _SECOND_ARGUMENT), _step(_AND, 0xFFFF), refused, allow
     first, unsupported = _step(_LOAD, _FIRST_ARGUMENT), _step(_RETURN, _ERRNO | errno.EAFNOSUPPORT)
     families = first, *(_when(family, allow) for family in _FAMILIES), unsupported
     socketcall = _when(_SOCKETCALL, first, _refuse(errno.ENOSYS, *_MAKING_SOCKETS), allow)

@@ -63,7 +63,7 @@ class KeptTrees:
     def __init__(self, directory: Path, trash: Trash, pool: Pool, cache: Cache | None = None) -> None:
         self._directory = directory
         self._trash = trash
-        self._type = pool.type
+        self._type, self._is_closed = pool.type, pool.closed
         self._cache = cache or Cache(directory, trash, [pool])
         self._limit = Limit(directory, MAX_TREES, min(MAX_SIZE, pool.disk_mib << 20 or MAX_SIZE), FREE_SHARE)
         self._in_background = trio.Lock()
@@ -123,7 +123,7 @@ class KeptTrees:
         """Leave only untouched files in a tree that is in use. Drop it and return False if that fails."""
         if not tree.is_checked:
             try:
-                await in_thread(check, tree.path, self._trash)
+                await in_thread(check, tree.path, self._trash, self._is_closed)
                 tree.is_checked = True
             except (OSError, ZenmeshError, msgspec.DecodeError) as error:
                 _LOGGER.debug("the repository of an ended task is not kept: %s", error)

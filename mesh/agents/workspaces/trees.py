@@ -17,7 +17,7 @@ from mesh.agents.workspaces.side_process import in_process
 from mesh.agents.workspaces.trash import Trash
 from mesh.storage.chunks import ChunkStore, MissingChunk
 from zenmesh._manifest import Entry, read_root
-from zenmesh.files.lender.inventory import Inventory, await_tick, prune
+from zenmesh.files.lender.inventory import Inventory, await_tick, notes_mapped_writes, prune
 from zenmesh.files.lender.lending import Baseline, receive_repository
 from zenmesh.files.lender.repository import PackJob, Packs, UsedTree, write_packs_in
 from zenmesh.files.trees.errors import explained
@@ -45,13 +45,17 @@ def write(
         raise
 
 
-def check(kept: Path, trash: Trash) -> None:
-    """Leave only untouched files in a kept tree. Raises OSError, ZenmeshError and msgspec.DecodeError."""
+def check(kept: Path, trash: Trash, was_closed: bool = False) -> None:
+    """Leave only untouched files in a kept tree. Raises OSError, ZenmeshError and msgspec.DecodeError.
+
+    If its agent's sandbox `was_closed`, the agent could not exchange the blocks of files (`sandbox/seccomp.py`).
+    """
+    work = partial(_check, kept, trash, was_closed and notes_mapped_writes(kept))
     if _is_large(kept / "unchecked"):
-        in_process(partial(_check, kept, trash))
+        in_process(work)
         trash.filled = True
     else:
-        _check(kept, trash)
+        work()
 
 
 def _is_large(inventory: Path) -> bool:
@@ -83,7 +87,7 @@ def _write(
     return baseline, None
 
 
-def _check(kept: Path, trash: Trash) -> None:
+def _check(kept: Path, trash: Trash, by_ctime: bool) -> None:
     inventory = Inventory.load(kept / "unchecked")
-    prune(kept / "tree", inventory, trash.take)
+    prune(kept / "tree", inventory, trash.take, by_ctime)
     inventory.save(kept / "inventory")

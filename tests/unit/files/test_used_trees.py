@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import mmap
 import os
 import random
 import shutil
+import tempfile
+from pathlib import Path
 
 import pytest
 
 from tests.support.trees import MemoryChunks, exactly, repository, scramble, sh, write
 from zenmesh import files
 from zenmesh.files.borrower import stat_cache
-from zenmesh.files.lender.inventory import await_tick, prune
+from zenmesh.files.lender.inventory import await_tick, notes_mapped_writes, prune
 from zenmesh.files.lender.lending import receive_repository
 from zenmesh.files.lender.repository import UsedTree
 
@@ -21,7 +24,8 @@ TEXTS = {f"{one}/{two}/{name}": one + two + name for one in ("lib", "src") for t
 class Lender:
     """A lender that unpacks `source` for each task, and reuses the tree of the previous task."""
 
-    def __init__(self, top):
+    def __init__(self, top, was_closed=False):
+        self.by_ctime = was_closed and notes_mapped_writes(top)
         self.source, self.task, self.kept, self.fresh = (top / name for name in ("source", "task", "kept", "fresh"))
         self.store, self.used = MemoryChunks(), None
         repository(self.source, TEXTS)
@@ -35,7 +39,7 @@ class Lender:
     def end(self):
         files.remove(self.kept)
         self.used = UsedTree(self.task.rename(self.kept), self.inventory)
-        prune(*self.used, files.remove)
+        prune(*self.used, files.remove, self.by_ctime)
 
     def next_task(self):
         self.end()
@@ -59,10 +63,10 @@ def seen(top):
     }
 
 
-@pytest.fixture
-def lender(tmp_path, monkeypatch):
+@pytest.fixture(params=[False, True], ids=["by contents", "by ctime"])
+def lender(tmp_path, monkeypatch, request):
     monkeypatch.setattr(stat_cache, "SECTION_ENTRIES", 4)
-    return Lender(tmp_path)
+    return Lender(tmp_path, request.param)
 
 
 def test_only_what_changed_is_written(lender):
@@ -102,6 +106,7 @@ def test_extended_attributes_do_not_stay(lender):
     assert not any("user.note" in os.listxattr(path) for path in paths)
 
 
+@pytest.mark.parametrize("lender", [False], indirect=True)
 def test_a_write_that_changes_no_time_is_found(lender):
     for group in (*lender.inventory.pages.values(), *lender.inventory.packs.values()):
         for item in (item for item in group if item.digest):
@@ -109,6 +114,17 @@ def test_a_write_that_changes_no_time_is_found(lender):
             path.write_bytes(bytes(path.stat().st_size))
             item.note(path.stat())
     lender.next_task()
+
+
+@pytest.mark.parametrize("disk", [None, "/dev/shm"])
+def test_a_write_through_mmap_is_found_on_any_disk(disk):
+    if disk and not os.path.isdir(disk):
+        pytest.skip("this system has no tmpfs")
+    with tempfile.TemporaryDirectory(dir=disk) as top:
+        lender = Lender(Path(top), was_closed=True)
+        with (lender.task / "lib/x/f").open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
+            mapped[:] = mapped[:].upper()
+        lender.next_task()
 
 
 def test_a_file_that_is_no_longer_sent_is_not_in_git_either(lender):

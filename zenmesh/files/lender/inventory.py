@@ -1,16 +1,19 @@
 """Records the files written for a task on a repository, and finds those that the agent left untouched.
 
 The agent is not trusted. A file is untouched only if its inode, its ctime and its contents are the same. No agent can
-set a ctime, and a new mode, owner, extended attribute or hard link changes it. Contents can change without it, for
-example through `mmap` on tmpfs, so they are read again.
+set a ctime, and a new mode, owner, extended attribute or hard link changes it. Contents can change without it in two
+ways: through `mmap` on some file systems, such as tmpfs, and by the ioctls that exchange the blocks of two files.
+Unless the caller rules out both, the contents are read again.
 """
 
 from __future__ import annotations
 
+import mmap
 import os
 import stat
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from hashlib import sha1
 from pathlib import Path
 
@@ -19,7 +22,7 @@ import msgspec
 from zenmesh._manifest import Entry, Kind
 from zenmesh._structs import prepare
 from zenmesh.files.git.git_writer import PACKS, index_stamp
-from zenmesh.files.trees.disk import READ, Found, opened, read_pieces, stamp, walk
+from zenmesh.files.trees.disk import CREATE, READ, Found, opened, read_pieces, stamp, walk
 from zenmesh.files.trees.errors import explained
 from zenmesh.files.trees.paths import parents
 
@@ -75,15 +78,38 @@ def await_tick(directory: Path) -> bool:
     return False
 
 
-def prune(directory: Path, inventory: Inventory, discard: Callable[[Path], None]) -> None:
-    """Mark the untouched items, and discard other files. No agent may reach `directory`. Raises DirectoryError."""
+def notes_mapped_writes(directory: Path) -> bool:
+    """Return True if a write through `mmap` changes the ctime of a file in `directory`. No agent may reach it."""
+    with suppress(OSError), opened(directory) as top, opened(b"probe", top, CREATE & ~os.O_WRONLY | os.O_RDWR) as file:
+        os.unlink(b"probe", dir_fd=top)
+        os.write(file, b"a")
+        with mmap.mmap(file, 1) as mapped:
+            letter = mapped[0]  # tmpfs maps a page for writing when it is read, and never hears of the write
+            before = os.fstat(file).st_ctime_ns
+            if await_tick(directory):
+                mapped[0] = letter + 1
+                return os.fstat(file).st_ctime_ns > before
+    return False
+
+
+def prune(directory: Path, inventory: Inventory, discard: Callable[[Path], None], by_ctime: bool = False) -> None:
+    """Mark the untouched items, and discard other files. No agent may reach `directory`. Raises DirectoryError.
+
+    With `by_ctime` no file is read.
+    """
     groups = *inventory.pages.values(), *inventory.packs.values()
     items = {item.entry.path: item for group in groups for item in group if item.index_stamp}
     for item in items.values():
         item.untouched = False
     above_packs, changed = set(parents(PACKS)), set[bytes]()
+
+    def stays_unread(path: bytes, status: os.stat_result) -> bool:
+        if (item := items.get(path)) is not None:
+            item.untouched = _has_status(item, status)
+        return item is not None and item.untouched
+
     with explained(directory), opened(directory) as top:
-        for found in walk(top):
+        for found in walk(top, skip=stays_unread if by_ctime else None):
             known = items.get(found.path)
             if found.is_directory:  # it must be writable, or no file can be moved out of it
                 stays = found.status.st_mode & stat.S_IRWXU == stat.S_IRWXU and not found.problem
@@ -103,9 +129,12 @@ def prune(directory: Path, inventory: Inventory, discard: Callable[[Path], None]
         items[path].untouched = False
 
 
+def _has_status(item: Item, status: os.stat_result) -> bool:
+    return stamp(status) == item.stamp and index_stamp(item.entry.kind, status) == item.index_stamp
+
+
 def _is_untouched(item: Item, found: Found) -> bool:
-    status = found.status
-    if stamp(status) != item.stamp or index_stamp(item.entry.kind, status) != item.index_stamp:
+    if not _has_status(item, status := found.status):
         return False
     if not stat.S_ISREG(status.st_mode):
         return True
