@@ -39,6 +39,7 @@ from mesh.protocol.agent_io import (
     DropRun,
     EffectAsked,
     EffectDone,
+    ExpectRun,
     FreezeRun,
     KeptDeleted,
     LimitRun,
@@ -257,7 +258,7 @@ class Workers:
                 site.tell(BasesCompared(request=request))  # a simulated base never moves
             case DeleteKept():
                 site.later(_DISK, partial(site.tell, KeptDeleted()))
-            case AllowWarm():
+            case AllowWarm() | ExpectRun():
                 pass  # a simulated agent starts anew for each turn
             case CheckDependencies(check=check, type=type_, dependencies=needed):
                 here = [f"variable:{name}" for pool in self._pools if pool.type == type_ for name in pool.environment]

@@ -65,6 +65,7 @@ from mesh.protocol.agent_io import (
     DependenciesChecked,
     DropRun,
     Engine,
+    ExpectRun,
     FreezeRun,
     KeptDeleted,
     LimitRun,
@@ -147,6 +148,7 @@ class Agents:
         return {
             ReportAgents: self._report_agents,
             CheckDependencies: self._check_dependencies,
+            ExpectRun: self._expect_run,
             RunTask: self._run_task,
             DeleteKept: self._delete.send_nowait,
             AllowWarm: lambda order: self._host.warm.allow(order.allowed),
@@ -425,6 +427,13 @@ class Agents:
             missing = generation.shared.setup.missing(missing)
         self._report(DependenciesChecked(check=order.check, missing=missing))
 
+    def _expect_run(self, order: ExpectRun) -> None:
+        generation, agent = self._wanted.get(order.agent), self._agents.get(order.agent)
+        if generation is not None and generation.shared.gateway is not None:
+            generation.shared.gateway.expect(order.run, comes=order.comes)
+        if isinstance(agent, LinesAgent):
+            agent.expect(order)
+
     def _run_task(self, order: RunTask) -> None:
         agent = self._agents.get(order.agent)
         if agent is None:
@@ -441,8 +450,11 @@ class Agents:
             self._epochs[order.agent] = order.epoch
             agent.context.log.flush()
             agent.context.log.owner = order.owner
+            if agent.context.shared.gateway is not None:
+                agent.context.shared.gateway.expect(order.run)
             agent.begin(order)
             return
+        self._expect_run(ExpectRun(agent=order.agent, run=order.run, comes=False))
         self._report(RunEnded(run=order.run, error=error, lost=True))
         if agent is not None and agent.ready:  # the node expects a ready report after each run
             self._report(agent.ready)

@@ -354,6 +354,18 @@ class ReportAgents(msgspec.Struct, frozen=True, kw_only=True):
     """Repeat `AgentReady` for each free agent, and `AgentGone` for each broken one. Sent when the node starts."""
 
 
+class ExpectRun(msgspec.Struct, frozen=True, kw_only=True):
+    """The files of a run for a coding agent are on their way, so its processes can start. This has no answer.
+
+    `RunTask` follows, or else this order with `comes` unset.
+    """
+
+    agent: str
+    run: str
+    on_image: bool = False
+    comes: bool = True
+
+
 class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     """Have the free agent `agent` work on a task. Ends with `RunEnded`, whatever happens."""
 

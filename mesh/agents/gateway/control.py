@@ -1,8 +1,13 @@
-"""The node's side of the gateway: it keeps the gateway process alive, and asks it for a socket for each run."""
+"""The node's side of the gateway: it keeps the gateway process alive, and asks it for a socket for each run.
+
+The gateway of coding agents runs only from the time that a run is expected until `warm_s` after the last one. Its end
+loses nothing: the node has booked what was spent, and each `Open` brings the borrower's quota.
+"""
 
 from __future__ import annotations
 
 import logging
+import math
 import os
 import subprocess
 import sys
@@ -21,6 +26,7 @@ from mesh.agents.gateway.messages import (
     Closed,
     Failed,
     HostRefused,
+    Learned,
     Limit,
     Open,
     Opened,
@@ -42,6 +48,7 @@ LOGGER = logging.getLogger("zenmesh.agents")
 
 ANSWER_S = 60.0  # for the process to answer an order, its own start included
 RESTART_S = 1.0
+LINGER_S = 3.0  # the least time that it stays after a run, which may open it again for a check
 _STOPPED = UpstreamError(reason="the lender's model gateway stopped")
 
 
@@ -90,13 +97,17 @@ class Gateway:
         self.refused = RefusedHosts(pool)
         self._pool = pool
         self._runs: dict[str, _Run] = {}
+        self._expected: set[str] = set()  # runs that are not open yet
+        self._needed_until = -math.inf if pool.coding_agent else math.inf
+        self._need_changed = trio.Event()
+        self._learned = Learned()
         self._orders, self._unsent = trio.open_memory_channel[Order](float("inf"))
 
     async def serve(self) -> None:
-        """Keep the process alive until cancelled. Runs fail when it dies, because their token counts are lost."""
+        """Keep the process alive while it is needed. Runs fail when it dies, because their token counts are lost."""
         while True:
             try:
-                await self._run_process()
+                await self._serve_on_demand()
             except OSError as error:
                 LOGGER.error("the gateway of %s cannot start: %s", self._pool.type, error)
             finally:
@@ -111,6 +122,11 @@ class Gateway:
             for run in working:
                 run.on_trouble(_STOPPED)
             await trio.sleep(RESTART_S)
+
+    def expect(self, run: str, *, comes: bool = True) -> None:
+        """Have the process ready for `run`, until that is closed or no longer `comes`."""
+        (self._expected.add if comes else self._expected.discard)(run)
+        self._need_changed.set()
 
     async def open(
         self,
@@ -144,18 +160,20 @@ class Gateway:
             max_micro_usd=max_micro_usd,
             quota=quota,
             allowed=allowed,
+            learned=self._learned,
         )
         state = self._runs[run] = _Run(
             on_usage, on_spent, on_trouble, on_refused, on_wait, error="the lender's model gateway does not answer"
         )
         self._orders.send_nowait(order)
+        self._need_changed.set()
         try:
             with trio.move_on_after(ANSWER_S):
                 await state.opened.wait()
             if state.error:
                 raise OSError(state.error)
         except BaseException:
-            self._runs.pop(run, None)
+            self._forget(run)
             self._orders.send_nowait(Close(run=run))
             raise
 
@@ -169,14 +187,20 @@ class Gateway:
     async def close(self, run: str) -> UpstreamError | None:
         """Abort the requests of `run` and report their usage. Return the error that fails the run, if any."""
         if (state := self._runs.get(run)) is None:
+            self.expect(run, comes=False)
             return None
         self._orders.send_nowait(Close(run=run))
         try:
             with trio.move_on_after(ANSWER_S):
                 await state.closed.wait()
         finally:
-            self._runs.pop(run, None)
+            self._forget(run)
         return state.trouble if state.closed.is_set() else _STOPPED
+
+    def _forget(self, run: str) -> None:
+        self._runs.pop(run, None)
+        self._needed_until = max(self._needed_until, trio.current_time() + max(self._pool.warm_s, LINGER_S))
+        self.expect(run, comes=False)
 
     def _access(self, chosen: str) -> Access:
         pool = self._pool
@@ -206,7 +230,25 @@ class Gateway:
             indexes=indexes,
         )
 
-    async def _run_process(self) -> None:
+    async def _serve_on_demand(self) -> None:
+        """Start the process whenever it is needed. Return when one has died."""
+        while True:
+            await self._until_needed(needed=True)
+            with trio.CancelScope() as running:
+                await self._run_process(running)
+                return
+
+    async def _until_needed(self, *, needed: bool) -> None:
+        while bool(self._runs or self._expected or trio.current_time() < self._needed_until) != needed:
+            self._need_changed = trio.Event()
+            with trio.move_on_at(math.inf if needed or self._runs or self._expected else self._needed_until):
+                await self._need_changed.wait()
+
+    async def _end_when_idle(self, running: trio.CancelScope) -> None:
+        await self._until_needed(needed=False)
+        running.cancel()  # later orders stay in the channel, for the next process
+
+    async def _run_process(self, running: trio.CancelScope) -> None:
         """Run the gateway process until it exits. It exits when its stdin closes, so it never outlives the node."""
         process = await trio.lowlevel.open_process(
             [sys.executable, "-P", "-m", "mesh.agents.gateway"],
@@ -218,6 +260,7 @@ class Gateway:
         try:
             async with process.stdio, trio.open_nursery() as nursery:
                 nursery.start_soon(self._send_orders, process.stdio)
+                nursery.start_soon(self._end_when_idle, running)
                 async for line in json_lines(process.stdio):
                     self._on_report(msgspec.json.decode(line, type=Report))
                 nursery.cancel_scope.cancel()
@@ -256,6 +299,7 @@ class Gateway:
                 run.closed.set()
 
     def _remember(self, closed: Closed) -> None:
+        self._learned = closed.learned
         if (failure := closed.trouble) and failure.remedy:
             LOGGER.warning("agents of type %s: %s", self._pool.type, failure)
         if failure and failure.remedy and not failure.of_task:

@@ -60,6 +60,13 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
     indexes: tuple[PrivateIndex, ...] = ()
 
 
+class Learned(msgspec.Struct, frozen=True, kw_only=True):
+    """What a gateway has found out about its model server. The node keeps it for the gateway's next process."""
+
+    tokens_per_s: float = 0  # see `OutputRate`
+    other_key_header: bool = False  # see `KeyHeader`
+
+
 class Open(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """Listen in `directory` for this run. The answer is `Opened`."""
 
@@ -71,6 +78,7 @@ class Open(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     max_micro_usd: int | None = None
     quota: Quota | None = None
     allowed: Limits = NO_LIMITS
+    learned: Learned = Learned()
 
 
 class Limit(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -126,6 +134,7 @@ class Closed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     run: str
     trouble: UpstreamError | None = None
     accepted: bool = False  # the model server has answered a request
+    learned: Learned = Learned()
 
 
 Order = Open | Limit | Close

@@ -27,6 +27,7 @@ from mesh.agents.gateway.messages import (
     Closed,
     Failed,
     HostRefused,
+    Learned,
     Limit,
     Open,
     Opened,
@@ -69,7 +70,7 @@ async def serve() -> None:
     """Follow the node's orders until its pipe closes."""
     runs: dict[str, _Run] = {}
     accounts: defaultdict[str, Account] = defaultdict(Account)  # one for each borrower
-    pace, key_header = OutputRate(), KeyHeader()
+    pace, key_header, has_opened = OutputRate(), KeyHeader(), False
 
     def account_of(quota: Quota | None) -> Account:
         if quota is None:
@@ -83,6 +84,9 @@ async def serve() -> None:
         async for line in json_lines(trio.lowlevel.FdStream(os.dup(0))):
             match order := msgspec.json.decode(line, type=Order):
                 case Open(run=run):
+                    if not has_opened:
+                        pace.tokens_per_s = order.learned.tokens_per_s
+                        key_header.is_other, has_opened = order.learned.other_key_header, True
                     runs[run] = _Run(order, account_of(order.quota))
                     nursery.start_soon(_serve_run, runs[run], pace, key_header)
                 case Limit(run=run) if run in runs:
@@ -128,7 +132,8 @@ async def _serve_run(state: _Run, pace: OutputRate, key_header: KeyHeader) -> No
                 await free.acquire()
                 nursery.start_soon(_serve_connection, await listener.accept(), model, proxy, free, relay)
     model.waits.close()
-    _report(Closed(run=run, trouble=model.trouble, accepted=model.progress.accepted))
+    learned = Learned(tokens_per_s=pace.tokens_per_s, other_key_header=key_header.is_other)
+    _report(Closed(run=run, trouble=model.trouble, accepted=model.progress.accepted, learned=learned))
 
 
 def _relay_for(state: _Run) -> Relay | None:

@@ -30,6 +30,7 @@ from mesh.agents.threads import in_thread
 from mesh.protocol.agent_io import (
     DeleteKept,
     Engine,
+    ExpectRun,
     Pool,
     ReportAgents,
     RunEnded,
@@ -131,9 +132,13 @@ class Worker:
     async def _follow_orders(self, agents: Agents) -> None:
         """Carry out the node's orders in turn. A run waits for its files, and later orders wait behind it."""
         async for order in self._due:
-            if isinstance(order, RunTask) and (ended := await self._fetch(order)):
-                self._channel.send(ended)
-                order = ReportAgents()
+            if isinstance(order, RunTask):
+                on_image = bool(order.project and order.project.image)
+                agents.workers[ExpectRun](ExpectRun(agent=order.agent, run=order.run, on_image=on_image))
+                if ended := await self._fetch(order):
+                    self._channel.send(ended)
+                    agents.workers[ExpectRun](ExpectRun(agent=order.agent, run=order.run, comes=False))
+                    order = ReportAgents()
             elif isinstance(order, TellRun) and order.words is not None:
                 self._roots += order.words.attachments
                 with suppress(ZenmeshError):  # the run reports missing attachments itself

@@ -6,6 +6,9 @@ that used up its process. A run that outlives this phase is resumed by the next 
 
 A coding agent's process is paused at the end of a turn instead, and stays for the next one (`workspaces/warm.py`).
 
+A coding agent *rests* from `warm_s` after its last run: it is free, but has no process until a run is expected. It
+rests only after a process has said that it is ready, so an agent that cannot start is still reported.
+
 A process that waits for any borrower is never on an image. It gives way to a new one when a run needs an image.
 It also gives way when a run has services, since these need the run's files: the new process starts behind them. Only
 the adapter of coding agents starts services itself.
@@ -30,12 +33,13 @@ from mesh.agents.sandbox.program import keeps_process
 from mesh.agents.services import script
 from mesh.agents.threads import in_thread
 from mesh.agents.workspaces.interrupted import attempt_name
-from mesh.protocol.agent_io import AgentGone, AgentReady, AnswerEffect, RunCopied, RunTask
+from mesh.protocol.agent_io import AgentGone, AgentReady, AnswerEffect, ExpectRun, RunCopied, RunTask
 from wire.errors import ZenmeshError
 from zenmesh import files
 
 LOAD_S = 30.0  # a program that is not ready by then may not be an agent
 PROVED_S = 10.0  # a process that was ready this long counts as healthy when it exits
+FIRST_IDLE_S = 3.0  # the first process of a coding agent waits this long, since tasks may be queued for it
 QUICK_S = 0.01  # limits and live output start only after this time, which saves work for very short tasks
 DRAIN_S = 2.0
 MOVE_DRAIN_S = 10.0  # for an agent that goes on elsewhere to end its step
@@ -68,13 +72,25 @@ class LinesAgent:
         self._gives_way = False  # the latest process was ended, because the run needs another root or services
         self._held_input: bytes | None = None  # of the open run, for a process behind its services
         self._move = Move.NONE
+        self._expected: ExpectRun | None = None
+        self._proof: AgentReady | None = None  # of a coding agent's last process, unless that has failed
+        self._rests_at = -math.inf if place.pool.coding_agent else math.inf
+        self._begins_rest = False  # the latest process was ended, because it got no run
         self._until, self._within = place.changes.until, place.changes.within
 
     # orders
 
+    def expect(self, order: ExpectRun) -> None:
+        """Have a process ready for a run, or forget that run."""
+        if order.comes:
+            self._expected = order
+        elif self._expected is not None and self._expected.run == order.run:
+            self._expected = None
+        self.context.changes.notify()
+
     def begin(self, order: RunTask) -> None:
         """Start a task. The agent must be free."""
-        self.run, self.ready = Run(order, self.context), None
+        self.run, self.ready, self._expected = Run(order, self.context), None, None
         self.context.log.begin()
         self._set_move(Move.NONE)
 
@@ -120,14 +136,19 @@ class LinesAgent:
         if context.pool.coding_agent:
             await Run.recover(context)
         await in_thread(context.workspace.reset)
-        while self.run is not None or not context.retired:
-            began, self._dialogue, self._gives_way = trio.current_time(), None, False
+        while await self._await_need():
+            began, self._dialogue = trio.current_time(), None
+            self._gives_way = self._begins_rest = False
             held, self._held_input = self._held_input, None
-            failure = context.setup.obstacle() or await self._run_process(held)
+            failure = context.setup.obstacle()
+            if not failure and await self._needs_process():
+                failure = await self._run_process(held)
             if failure:
                 context.log.note(failure)
-            if self._last is not None:  # a warm process ended; the agent stays free, and a new run waits
-                await self._last.put_away()
+                self._proof = None
+            if self._last is not None or self._begins_rest:  # the agent stays free, and a new run waits
+                if self._last is not None:
+                    await self._last.put_away()
                 self._last = None
                 await in_thread(context.workspace.reset)
                 continue
@@ -147,6 +168,30 @@ class LinesAgent:
             await in_thread(context.workspace.reset if self.run is None else context.workspace.mend)
             if failure:
                 await context.pause(pause)
+
+    async def _await_need(self) -> bool:
+        """Rest until the agent needs a process. Return False if it is retired instead."""
+        context = self.context
+
+        def is_over() -> object:
+            return self.run or context.retired or (self._expected and not self._expected.on_image)
+
+        is_idle = not is_over() and trio.current_time() >= self._rests_at
+        if is_idle and self._proof is not None and not context.setup.obstacle():
+            self._report_free(self._proof)
+            await self._until(is_over)
+        return self.run is not None or not context.retired
+
+    async def _needs_process(self) -> bool:
+        """Put a coding agent on the image of its run. Return False if a new process would only have to end again."""
+        if self.run is None or self._proof is None:
+            return True
+        return not self.run.is_arriving and await self.run.enter_image()
+
+    def _report_free(self, ready: AgentReady) -> None:
+        if self.ready is None:
+            self.ready = ready
+            self.context.report(ready)
 
     def _was_ready(self) -> bool:
         return self._dialogue is not None and self._dialogue.ready is not None
@@ -214,6 +259,10 @@ class LinesAgent:
         if image is not None and not await dialogue.process.pause():  # no code of the image runs while files come
             return
         self._uses_state = dialogue.uses_state
+        if context.pool.coding_agent:
+            if self._proof is None:
+                self._rests_at = max(self._rests_at, trio.current_time() + FIRST_IDLE_S)
+            self._proof = dialogue.ready
         dialogue.say("start", resume=self.run is not None, agent=context.name)
         while (run := await self._next_run(dialogue)) is not None and not run.is_arriving:
             if await run.enter_image() and context.setup.image != image:
@@ -239,7 +288,7 @@ class LinesAgent:
                 await in_thread(space.clear)
                 if space.has_guest or not space.is_clean:
                     break
-        if not dialogue.process.is_paused:
+        if not (dialogue.process.is_paused or self._begins_rest):
             await self._drain(dialogue)
 
     async def _serve_behind_services(self, dialogue: Dialogue, run: Run, value: bytes) -> None:
@@ -290,11 +339,11 @@ class LinesAgent:
             return self.run or dialogue.ended or self.context.retired or (self._last and not self._last.is_warm)
 
         if dialogue.ready is not None and not is_over():
-            if self.ready is None:
-                self.ready = dialogue.ready
-                self.context.report(self.ready)
-            await self._within(math.inf if self._last is None else self.context.pool.warm_s, is_over)
-            if self._last is None:
+            self._report_free(dialogue.ready)
+            await self._within(self._rests_at - trio.current_time(), is_over)
+            await self._until(lambda: is_over() or self._expected is None)
+            self._begins_rest = not is_over()
+            if self._last is None and not self._begins_rest:
                 self.ready = None
         return None if dialogue.ended else self.run
 
@@ -410,6 +459,8 @@ class LinesAgent:
         if self._move is Move.FREEZING:
             self.context.report(RunCopied(run=run.order.run, error=RUN_ENDED, final=True))
         self.run = None
+        if self.context.pool.coding_agent:
+            self._rests_at = trio.current_time() + self.context.pool.warm_s
         self._set_move(Move.NONE)
 
     async def _copy_early(self, run: Run) -> None:

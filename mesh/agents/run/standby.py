@@ -3,13 +3,14 @@
 A process says that it is ready once it has loaded and before it touches anything, so it can still become any agent of
 its type. It waits in directories of its own. The agent's files move into those, and then it hears "start".
 
-A pool of coding agents keeps a standby from the time that an agent stays warm until that agent's process ends.
+A pool of coding agents keeps a standby from the time that an agent stays warm until it is taken, or for `warm_s`.
 That standby is on the image of the agent's turn, and serves only a run on the same image. An image can run code of
 its own in any process, so such a standby waits paused, and is not started again if it ends.
 """
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
 
 import trio
@@ -54,12 +55,14 @@ class Standbys:
         self._name = f"{shared.setup.pool.type}-standby"
         self._waiting: list[Standby] = []
         self._is_asked = False  # one standby is wanted, although the pool's settings ask for none
+        self._asked_until = -math.inf
         self._image: Root | None = None  # of that standby
         self._changes = Notifier()
 
     def ask(self, image: Root | None = None) -> None:
-        """Keep one standby on `image` ready until it is taken."""
+        """Keep one standby on `image` ready until it is taken, or for the pool's `warm_s`."""
         self._is_asked, self._image = True, image
+        self._asked_until = trio.current_time() + self._shared.setup.pool.warm_s
         self._drop_others(image)
         self._changes.notify()
 
@@ -108,10 +111,13 @@ class Standbys:
                 top, side = host.directory / self._name / number, self._shared.directory / number
                 nursery.start_soon(self._keep, Workspace(top, side, host.chunks, host.trash, Retention.NOTHING))
 
+    def _is_wanted(self) -> bool:
+        return bool(self._shared.setup.pool.standby) or (self._is_asked and trio.current_time() < self._asked_until)
+
     async def _keep(self, workspace: Workspace) -> None:
         backoff = Backoff()
         while True:
-            await self._changes.until(lambda: self._shared.setup.pool.standby or self._is_asked)
+            await self._changes.until(self._is_wanted)
             if (image := self._image) is not None:
                 self._is_asked = False
             try:
@@ -148,7 +154,7 @@ class Standbys:
                     nursery.start_soon(self._hear, standby)
                     if standby.context.setup.image is not None:
                         nursery.start_soon(self._pause, standby)
-                    ended = await standby.process.wait()
+                    ended = await self._until_ended(standby)
         finally:
             standby.settled.set()
             if standby.watched.cancel_called:
@@ -159,6 +165,16 @@ class Standbys:
                 self._waiting.remove(standby)
                 await standby.process.close()
         return ended
+
+    async def _until_ended(self, standby: Standby) -> Ended:
+        """Wait for the end of a standby, and end one that was asked for when its time is over."""
+        while not self._shared.setup.pool.standby:
+            if trio.current_time() >= self._asked_until:
+                standby.drop()
+                break
+            with trio.move_on_at(self._asked_until):
+                return await standby.process.wait()
+        return await standby.process.wait()
 
     async def _hear(self, standby: Standby) -> None:
         async for part in standby.process.output:

@@ -3,6 +3,7 @@
     TASK ──its directories are here, its agent is ready──► RunTask ──RunEnded──► TASK_RESULT, kept until TASK_ACK
 
 Meanwhile this service relays between agent and borrower: progress, live output, tokens, effects, calls and remarks.
+A coding agent gets ExpectRun first, and starts its processes while the directories travel.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from mesh.protocol.agent_io import (
     AgentReady,
     EffectAsked,
     EffectDone,
+    ExpectRun,
     Pool,
     Project,
     RunCall,
@@ -234,6 +236,7 @@ class Runs(Service):
             if run.order.allowance is not None:  # the last raise may have gone to the source
                 self._tell_progress(run, now, out)
         self.start(run, now, out)
+        _expect(run, out, comes=True)
 
     def start(self, run: Run, now: Instant, out: Outbox) -> None:
         """Start the run once its directories are here and its agent has finished tidying up after the last task."""
@@ -657,6 +660,7 @@ class Runs(Service):
         """Release all that a run holds, however it left this node."""
         run.row.update(ended_ms=self._context.wall_ms(now), outcome=outcome)
         self._lender.history.ended(run, outcome, error, now, out)
+        _expect(run, out, comes=False)
         self._context.timers.cancel(("on its way", run.name))
         self._output.close(run, now, out)
         self._withdraw_saved(run, 0)
@@ -667,6 +671,13 @@ class Runs(Service):
 
     def _needed(self, now: Instant) -> list[bytes]:
         return [root for run in self._roster.runs.values() for root in _directories(run.order)]
+
+
+def _expect(run: Run, out: Outbox, *, comes: bool) -> None:
+    """Tell a coding agent of a run that has not started, since the agent may be at rest."""
+    if run.pool.coding_agent and not run.started:
+        order = ExpectRun(agent=run.loan.agent.name, run=run.name, on_image=bool(run.order.image), comes=comes)
+        out.add(Instruct(order=order))
 
 
 def _own_limit(run: Run) -> str:

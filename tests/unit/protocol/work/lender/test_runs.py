@@ -11,10 +11,12 @@ from mesh.protocol.agent_io import (
     AnswerCall,
     AnswerEffect,
     EffectAsked,
+    ExpectRun,
     RunCall,
     RunEnded,
     RunOutput,
     RunProgress,
+    RunTask,
     RunUsage,
 )
 from mesh.protocol.call_io import CallExecuted, ExecuteCall
@@ -34,6 +36,7 @@ from tests.support.lenders import (
     Row,
     Tap,
     ask,
+    coder,
     ended,
     forge,
     lenders,
@@ -45,6 +48,7 @@ from tests.support.lenders import (
     tell,
     traced,
 )
+from tests.support.small_world import Host
 from wire import cbor
 from wire.ids import sha256
 from wire.time import SECOND
@@ -179,3 +183,22 @@ def test_no_copy_is_kept_after_a_task(end: str) -> None:
     ended(sim, task)
     sim.world.run(SECOND)
     assert needed(sim, "beta") | needed(sim, "gamma") == set()
+
+
+@pytest.mark.parametrize("comes", [True, False])
+def test_a_coding_agent_expects_a_run_while_its_files_travel(comes: bool) -> None:
+    sim, agents = lenders(beta=coder())
+    orders: list[Struct] = []
+
+    def instruct(host: Host, order: Struct) -> None:
+        orders.append(order)
+        if comes or isinstance(order, ExpectRun):  # else the chunk store never answers
+            agents.take(host, order)
+
+    sim.world.instruct = instruct
+    task = submit(sim, files=sha256(b"sent").hex())
+    sim.world.run(3 * SECOND)
+    ask(sim, "alpha", TaskStop(task=task["id"]))
+    sim.world.run(SECOND)
+    told = [getattr(one, "comes", "run") for one in orders if isinstance(one, ExpectRun | RunTask)]
+    assert told == [True, "run" if comes else False]

@@ -1,0 +1,58 @@
+"""An idle coding agent has no process and no gateway. They start when a run is expected."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import psutil
+import pytest
+
+from mesh.agents.gateway import control
+from mesh.agents.run import lines
+from mesh.protocol.agent_io import AgentGone, AgentReady, ExpectRun
+from tests.support.agents import eventually
+from tests.unit.agents.test_warm import BEGIN, talking
+
+
+@pytest.fixture(autouse=True)
+def _rest_at_once(monkeypatch):
+    monkeypatch.setattr(lines, "FIRST_IDLE_S", 0)
+    monkeypatch.setattr(control, "LINGER_S", 0)
+
+
+def running(before=()):
+    """Return the kinds of processes below this one."""
+    found = set()
+    for child in set(psutil.Process().children(recursive=True)) - set(before):
+        with suppress(psutil.NoSuchProcess):
+            words = " ".join(child.cmdline())
+            found |= {kind for kind in ("acp.adapter", "agents.gateway") if kind in words}
+    return found
+
+
+async def test_an_agent_wakes_for_an_expected_run_and_rests_afterwards(tmp_path):
+    before = psutil.Process().children(recursive=True)
+    async with talking(tmp_path, warm_s=1, allow_hosts=("localhost:1",)) as talk:
+        await talk.driver.heard(AgentReady)
+        await eventually(lambda: not running(before))
+        talk.driver.order(ExpectRun(agent="test-1", run="cancelled"))
+        await eventually(lambda: len(running(before)) == 2)
+        talk.driver.order(ExpectRun(agent="test-1", run="cancelled", comes=False))
+        await eventually(lambda: not running(before))
+        assert await talk.turn(BEGIN) == "1 a agent lib mine"
+        await eventually(lambda: not running(before))  # also the spare process
+        assert await talk.turn() == "1 a agent lib mine"
+        assert not [one for one in talk.driver.history if isinstance(one, AgentGone)]
+
+
+async def test_an_agent_that_can_no_longer_start_is_reported(tmp_path):
+    (program := tmp_path / "program").touch(0o700)
+    before = psutil.Process().children(recursive=True)
+    async with talking(tmp_path, command=(str(program),)) as talk:
+        await talk.driver.heard(AgentReady)
+        await eventually(lambda: not running(before))
+        program.unlink()
+        talk.driver.order(ExpectRun(agent="test-1", run="next"))
+        assert "there is no program" in (await talk.driver.heard(AgentGone)).reason
+        program.touch(0o700)
+        await talk.driver.heard(AgentReady)
