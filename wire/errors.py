@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import errno
 import re
-from enum import StrEnum
+from enum import IntEnum, StrEnum
 from pathlib import PurePath
 
 from zenmesh.errors import Busy as Busy
@@ -23,6 +23,19 @@ from zenmesh.errors import UsageError as UsageError
 from zenmesh.errors import ZenmeshError as ZenmeshError
 
 _PASSING = (errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.ENETDOWN, errno.ENOBUFS)
+
+
+class FailureKind(IntEnum):
+    """The cause of a failed operation; the value is the CLI's exit code."""
+
+    FAILED = 1
+    USAGE = 2
+    NOT_RUNNING = 3
+    NOT_MEMBER = 4
+    NO_QUORUM = 5
+    REJECTED = 6
+    STORAGE = 7
+    BUSY = 8
 
 
 class ConfigError(ZenmeshError):

@@ -102,7 +102,7 @@ class Client:
         text: str | None = None,
         data: bytes | BinaryIO | None = None,
         key: str | None = None,
-        continues: str | None = None,
+        continues: str | Task | None = None,
         keep_limits: bool = False,
         settings_of: str | None = None,
         **options: Unpack[TaskOptions],
@@ -110,8 +110,8 @@ class Client:
         """Give a task to an agent of `type`. Returns once the task is on the node's disk.
 
         The agent gets one of `input` (JSON), `text` and `data` (exact bytes). The same `key` returns the same task,
-        unless that failed. `continues` is a conversation's id, its last turn's id, or "last" for the last
-        conversation of `repo` or of the current directory. `type` is optional then. With `keep_limits`, the turn
+        unless that failed. `continues` is a conversation's id, its last turn or that turn's id, or "last" for the
+        last conversation of `repo` or of the current directory. `type` is optional then. With `keep_limits`, the turn
         has the last turn's `max_usd`, `max_tokens` and `deadline_s`, unless it names its own. `settings_of` begins
         a new conversation with all that such a turn after that task would inherit, except for files and history.
 
@@ -153,12 +153,16 @@ class Client:
         return preview_of(self._session, options, self._continued(continues, options))
 
     def _continued(
-        self, continues: str | None, options: TaskOptions, key: str | None = None
+        self, continues: str | Task | None, options: TaskOptions, key: str | None = None
     ) -> results.TaskInfo | None:
         if continues is None:
             return None
-        directory = options.get("repo") or options.get("dir")
-        return self.task(listing.turn_to_continue(self._session, continues, directory, key)).wait_for_checkpoint()
+        if isinstance(continues, str):
+            directory = options.get("repo") or options.get("dir")
+            continues = listing.turn_to_continue(self._session, continues, directory, key)
+        elif continues.info["state"] not in ENDED:
+            continues.refresh()
+        return continues.wait_for_checkpoint()
 
     def task(self, id: str) -> Task:
         """Find a task by its id, or by the beginning of it. "last" is the last turn in the current directory."""
@@ -197,7 +201,7 @@ class Client:
         """
         if id == listing.LAST:
             id = listing.last_in(self._session, directory)["id"]
-        found = self._session.retry("conversation/show", given(conversation=id, after=after))
+        found = listing.show(self._session, id, after=after)
         return listing.with_notes(self._session, cast("results.ConversationTurns", found))
 
     def export_conversation(

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Unpack
 
 from zenmesh._client import Client
-from zenmesh._conversation_list import LAST, last_of_branch
+from zenmesh._conversation_list import LAST, last_of_branch, show
 from zenmesh._submission import Patterns, TaskOptions, is_rewind, several, work_of
 from zenmesh._target import StrPath
 from zenmesh._task import ENDED, Task, _path, printable
@@ -72,16 +72,16 @@ class Conversation:
 
         Returns the task in which the agent gets the message. With `plan`, it changes nothing until you approve.
         """
-        if self.task is not None and (last := self.info()["last_turn"])["state"] not in ENDED:
-            if plan and not last.get("plan"):
+        last = self._last_turn()
+        if self.task and last and last.info["state"] not in ENDED:
+            if plan and not last.info.get("plan"):
                 raise UsageError("a turn runs, and cannot change to plan mode: wait for its end, or cancel it")
-            self.task = self.task.say(text, attach)
+            self.task = (self.task if self.task.id == last.id else last).say(text, attach)
             return self.task
         options = self.options.copy()
         options.update({"attach": attach, "plan": plan})
-        continues = None if self.task is None else self.task.id
         self.task = self._client.submit(
-            self.type, text=text, continues=continues, keep_limits=True, settings_of=self._replaced, **options
+            self.type, text=text, continues=last, keep_limits=True, settings_of=self._replaced, **options
         )
         self.id, self._replaced = self.id or self.task.id, None
         return self.task
@@ -236,6 +236,13 @@ class Conversation:
         self.task.wait_for_checkpoint()
         found = self.info()["last_work"]
         return None if found is None else self._client.task(found["id"])
+
+    def _last_turn(self) -> Task | None:
+        """Fetch the last turn, without its result. Another client may have sent it."""
+        if self.id is None or self.task is None:
+            return None
+        session = self._client._session
+        return Task(session, show(session, self.id, after=self.task.id, results=False)["last_turn"])
 
     def _go_back_to(self, turn: Turn) -> None:
         from zenmesh.files.borrower import origins

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from zenmesh._session import Session, given
 from zenmesh._submission import work_of
 from zenmesh._target import StrPath
+from zenmesh._task import Task
 from zenmesh.errors import Rejected, UsageError, ZenmeshError
 
 if TYPE_CHECKING:
@@ -85,21 +86,31 @@ def last_of_branch(session: Session, directory: StrPath | None) -> ConversationI
     return last
 
 
-def turn_to_continue(session: Session, name: str, directory: StrPath | None, key: str | None = None) -> str:
-    """Return the id of the turn that `continues=name` refers to. A repeated `key` gives the same turn again.
+def turn_to_continue(session: Session, name: str, directory: StrPath | None, key: str | None = None) -> Task:
+    """Return the turn that `continues=name` refers to, perhaps without its result. A repeated `key` gives the same.
 
     A conversation has the id of its first turn. That id refers to the first turn while all later turns failed or were
     cancelled, and otherwise to the last turn.
     """
-    last = last_in(session, directory)["last_turn"]["id"] if name == LAST else None
+    id_ = last_in(session, directory)["last_turn"]["id"] if name == LAST else name
     with suppress(UsageError, Rejected):  # an older node, a task's socket, or a task that is no turn
-        found = session.retry("conversation/show", {"conversation": last or name, "results": False})
+        found = show(session, id_, results=False)
         good = [turn for turn in found["turns"] if turn["state"] not in ("FAILED", "CANCELLED")]
         stays = found["turns"][0]["id"] == found["id"] and all(turn["id"] == found["id"] for turn in good)
-        if last or (found["id"].startswith(name) and not stays):
+        if name == LAST or (found["id"].startswith(name) and not stays):
             again = (turn["continues"] for turn in good if turn["key"] == key and turn["continues"])
-            return str(next(again, found["last_turn"]["id"]))
-    return last or name
+            id_ = next(again, found["last_turn"]["id"])
+        for turn in found["turns"]:
+            if turn["id"].startswith(id_):
+                return Task(session, turn)
+    return Task(session, session.retry("task/show", {"task": id_}))
+
+
+def show(session: Session, id_: str, **fields: object) -> dict[str, Any]:
+    """Send `conversation/show`. Its answer also names the node's features, unless the node is older."""
+    found = session.retry("conversation/show", given(conversation=id_, **fields))
+    session.features = found.pop("features", ())
+    return found
 
 
 def with_notes(session: Session, row: Info) -> Info:

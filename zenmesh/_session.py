@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from zenmesh._transport import Transport
@@ -40,6 +40,7 @@ class Session:
         self.warn = warn
         self._reconnect_s = reconnect_s
         self._on_transfer = on_transfer
+        self.features: Sequence[str] = ()  # as the node has last named them
         self._reached = False
         self._long_polls = threading.Semaphore(LONG_POLLS)
 
@@ -72,6 +73,12 @@ class Session:
         while True:
             yield self._reconnecting(ask, deadline)
             deadline.pause(_LAST_SECOND_S if deadline.left_s < 1 else 0)
+
+    def has(self, feature: str) -> bool:
+        """Return True if the node has a feature. One that it lacked is asked for again: it may have been upgraded."""
+        if feature not in self.features:
+            self.features = self.retry("status").get("features", ())
+        return feature in self.features
 
     def chunks(self) -> NodeChunks:
         from zenmesh.files import NodeChunks

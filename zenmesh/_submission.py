@@ -132,7 +132,7 @@ def _personal(session: Session, options: TaskOptions) -> str | None:
         session.warn(f"warning: {remarks[0]}{more}")
     if not personal.files:
         return None
-    if "personal" not in session.retry("status").get("features", ()):
+    if not session.has("personal"):
         raise UsageError("your node is too old for personal files: restart it with this version of zenmesh")
     return personal.pack(session.chunks()).hex()
 
@@ -140,7 +140,7 @@ def _personal(session: Session, options: TaskOptions) -> str | None:
 def can_steer(session: Session) -> bool:
     """Return True if the node supports steering. An older node and the socket of a task do not."""
     with suppress(Rejected):
-        return "steering" in session.retry("status").get("features", ())
+        return session.has("steering")
     return False
 
 
@@ -197,7 +197,7 @@ def _project_fields(session: Session, repo: StrPath | None, own_check: bool) -> 
     from zenmesh._project import project_fields
 
     fields = project_fields(Path(repo).expanduser(), session.warn, own_check)
-    if "services" in fields and "services" not in session.retry("status").get("features", ()):
+    if "services" in fields and not session.has("services"):
         raise UsageError("your node is too old for [services]: restart it with this version of zenmesh")
     return fields
 
@@ -274,7 +274,7 @@ def _repository_fields(
 ) -> dict[str, object]:
     from zenmesh.files import add_git, has_history
 
-    if "history" not in session.retry("status").get("features", ()):  # an older node passes on no git data
+    if not session.has("history"):  # an older node passes on no git data
         if options.get("history"):
             raise UsageError("your node is too old for --history: restart it with this version of zenmesh")
         return {"files": root.hex(), "repo": True, "want_files": True}

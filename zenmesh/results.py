@@ -351,6 +351,7 @@ class ConversationTurns(ConversationInfo):
     """A conversation with its turns."""
 
     turns: Annotated[list[Turn], _doc("the oldest first; the newest that fit into 16 MiB")]
+    features: NotRequired[Annotated[list[str], _doc("as in `status`")]]
 
 
 class ExportedConversation(TypedDict):

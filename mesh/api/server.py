@@ -28,6 +28,7 @@ from mesh.api import files, metrics, process, routes, sockets
 from mesh.api.metrics import Metrics
 from mesh.protocol.commands import Failure, FailureKind, GetStatus, Operation, Outcome, Success
 from mesh.protocol.features import FEATURES
+from mesh.protocol.work.talk.conversation_list import ShowConversation
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ConfigError, ZenmeshError, no_listening
 
@@ -252,6 +253,8 @@ class Api:
         if isinstance(operation, GetStatus) and isinstance(outcome, Success):
             own = {"rss_bytes": process.resident_bytes(), "cpu_s": process.cpu_seconds(), "features": list(FEATURES)}
             return Success(result={**outcome.result, **own})
+        if isinstance(operation, ShowConversation) and isinstance(outcome, Success):  # a next turn asks nothing else
+            return Success(result={**outcome.result, "features": list(FEATURES)})
         return outcome
 
     def _metrics(self) -> Answer:

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from enum import IntEnum
 from typing import Annotated, Any, TypeVar
 
 from msgspec import Meta
+
+from wire.errors import FailureKind as FailureKind
 
 GRACE_S = 60.0  # a request that waits for a decision may exceed its deadline by this long
 MAX_EXPIRY_S = 366 * 24 * 3600
@@ -48,19 +49,6 @@ _FEDERATION = rule(
 _PROPOSAL = rule(
     "proposal is not the id of a proposal, or its beginning: 1 to 32 hexadecimal digits", pattern=r"^[0-9a-f]{1,32}\Z"
 )
-
-
-class FailureKind(IntEnum):
-    """The cause of a failed operation; the value is the CLI's exit code."""
-
-    FAILED = 1
-    USAGE = 2
-    NOT_RUNNING = 3
-    NOT_MEMBER = 4
-    NO_QUORUM = 5
-    REJECTED = 6
-    STORAGE = 7
-    BUSY = 8
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -92,7 +92,7 @@ def with_image(
     setting, last = rest.pop("image", None), (last_turn or {}).get("image") or ""
     if not setting and last_turn is not None and not last:  # no tools change unasked in a conversation
         return rest
-    if setting and not last and FEATURE not in session.retry("status").get("features", ()):
+    if setting and not last and not session.has(FEATURE):
         raise UsageError("your node is too old for an image: restart it with this version of zenmesh")
 
     def may_use(name: str) -> bool:

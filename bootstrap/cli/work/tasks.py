@@ -29,14 +29,14 @@ from bootstrap.cli.work.task_questions import how_to_answer
 from bootstrap.cli.work.task_reviews import check_own_files, tell_review
 from bootstrap.cli.work.usage import cost_text
 from bootstrap.cli.work.user_settings import NoSettingsOption, user_settings, with_defaults
-from mesh.protocol.commands import FailureKind
+from wire.errors import FailureKind
 from wire.text import counted, dump_json
 from zenmesh import Client, NotRunning, Task, TaskOptions, UsageError
 from zenmesh._batch import MAX_KEY
+from zenmesh._conversation_list import turn_to_continue
 from zenmesh._session import given
 from zenmesh._settings import Derived
 from zenmesh._submission import text_bytes
-from zenmesh._target import StrPath
 
 if TYPE_CHECKING:
     from zenmesh.results import TaskEvent
@@ -142,8 +142,8 @@ def submit(
     sent = options["repo"] or options["dir"]
     with ExitStack() as opened, Bar() as bar:
         node = node_of(home, credentials, bar.transfer)
-        before = _continued(node, continues, options["repo"]) if continues and takes_files else None
-        if before is not None:
+        before = None if continues is None else turn_to_continue(node._session, continues, sent, key)
+        if before is not None and takes_files:
             check_own_files(before)
         if apply and not (sent or (before and before.info.get("sent_files"))):
             raise UsageError("--apply needs files that the agent can change: add --repo DIR")
@@ -152,7 +152,7 @@ def submit(
         elif branch is not None and key is None:  # with a key, the task and its branch may exist already
             check_branch(branch, options["repo"], before)
         value, data = _json_input(input_), _exact_input(text, input_file, opened)
-        task = node.submit(types, value, data=data, key=key, continues=continues, **options)
+        task = node.submit(types, value, data=data, key=key, continues=before, **options)
         bar.hide()
         if task.info.get("comparison") and options["repo"]:
             warn_of_checker(home, [(Path(options["repo"]).expanduser(), options)])
@@ -160,11 +160,6 @@ def submit(
             return _deliver(task, delivery, bar, str(sent) if sent else None)
     hand_over(task.info, as_json, task_text.show_submitted)
     return 0
-
-
-def _continued(node: Client, id_: str, repo: StrPath | None) -> Task:
-    """Return the task that `--continue` names. "last" means the last turn in `repo`, if that is given."""
-    return node.task(node.conversation(directory=repo)["last_turn"]["id"] if id_ == "last" else id_)
 
 
 def wait(

@@ -12,6 +12,7 @@ from tests.support import workshop
 from tests.support.commands import Machine
 from tests.support.processes import Home
 from tests.support.trees import repository, sh
+from zenmesh._transport import SocketTransport
 from zenmesh.files import Conflict
 
 pytestmark = pytest.mark.processes
@@ -51,6 +52,22 @@ def test_a_conversation_is_continued_by_its_id_and_as_the_last_one_here(
     assert node.submit(text="four", continues=first).wait()["conversation"] == first
     assert "ended already" in cli("task", "cancel", "last").err
     assert (cli.json("task", "rm", "last")["removed"], node.task("last").id) == (1, third["id"])
+
+
+@pytest.mark.parametrize(("is_old", "asked"), [(False, []), (True, ["/v1/status"])])
+def test_a_later_turn_asks_its_node_once_before_it_submits(
+    alpha: Home, node: zenmesh.Client, repo: Path, monkeypatch: pytest.MonkeyPatch, is_old: bool, asked: list[str]
+) -> None:
+    first, request, targets = node.submit("coder", text="one", repo=repo).wait(), SocketTransport.request, []
+
+    def noting(self: SocketTransport, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
+        targets.extend([target] * ("/files/" not in target))
+        status, answer = request(self, method, target, body)
+        return status, answer.replace(b'"features"', b'"other"') if is_old and "conversation" in target else answer
+
+    monkeypatch.setattr(SocketTransport, "request", noting)
+    Machine(HomeOnDisk(alpha.directory)).json("task", "submit", "--continue", first["id"], "--text", "x", "--apply")
+    assert targets[: targets.index("/v1/task/submit")] == ["/v1/conversation/show", *asked]
 
 
 def test_pages_name_each_conversation_once_while_its_turns_are_archived(node: zenmesh.Client, repo: Path) -> None:

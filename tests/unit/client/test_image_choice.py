@@ -79,8 +79,8 @@ def choose(tmp_path, monkeypatch):
         (tmp_path / ".zenmesh.toml").write_text(toml)
         (tmp_path / ".devcontainer.json").write_text(json.dumps(container) if container else "")
         offers = [{"swarm": "alice", "type": "coder", "images": allowed}]
-        answer, warnings = {"features": ["root-images"], "offers": offers, "agents": []}, []
-        session = SimpleNamespace(retry=lambda _: answer, warn=warnings.append)
+        answer, warnings = {"offers": offers, "agents": []}, []
+        session = SimpleNamespace(retry=lambda _: answer, has="root-images".__eq__, warn=warnings.append)
         fields = with_image(session, project_fields(tmp_path, warnings.append), tmp_path, [("coder", to)], last)
         return fields.get("image"), "".join(warnings)
 
