@@ -6,7 +6,7 @@ import re
 import shlex
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import Literal, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Literal, NamedTuple, TypeVar
 
 from prompt_toolkit.completion import CompleteEvent, Completer, Completion, PathCompleter
 from prompt_toolkit.document import Document
@@ -23,7 +23,10 @@ from wire.text import counted, shortened
 from zenmesh import OperationFailed, UsageError
 from zenmesh._async import in_thread
 from zenmesh._submission import MAX_ATTACHMENTS
-from zenmesh.files import Branch, Change, Conflict
+from zenmesh.files import Conflict
+
+if TYPE_CHECKING:
+    from zenmesh.files import Branch, Change
 
 Result = TypeVar("Result")
 

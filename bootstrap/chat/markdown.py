@@ -4,53 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from itertools import dropwhile
-from typing import ClassVar
 
-from markdown_it import MarkdownIt
-from rich import markdown
 from rich.console import Console, ConsoleOptions, RenderResult
-from rich.padding import Padding
-from rich.syntax import Syntax
-from rich.table import Table
 
 from bootstrap.cli.console import harmless
 
 MAX_LINES = 200  # of one block; a longer one is shown in parts
 MAX_CHARACTERS = 20_000
-
-_PARSER = MarkdownIt("commonmark", {"html": False}).enable(["strikethrough", "table"]).disable(["image", "reference"])
-
-
-class _Heading(markdown.Heading):
-    LEVEL_ALIGN: ClassVar = {}
-
-
-class _Code(markdown.CodeBlock):
-    def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        code = Syntax("", self.lexer_name, theme="ansi_dark").highlight(str(self.text).rstrip())
-        code.rstrip()
-        code.no_wrap, code.overflow = False, "fold"
-        yield Padding(code, (0, 0, 0, 2))
-
-
-class _Table(markdown.TableElement):
-    def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        for table in super().__rich_console__(console, options):
-            assert isinstance(table, Table)
-            table.show_edge = False
-            for column in table.columns:
-                column.overflow = "fold"
-            yield table
-
-
-class _Document(markdown.Markdown):
-    elements: ClassVar = {
-        **markdown.Markdown.elements,
-        "heading_open": _Heading,
-        "fence": _Code,
-        "code_block": _Code,
-        "table_open": _Table,
-    }
 
 
 @dataclass(frozen=True)
@@ -60,8 +20,10 @@ class Markdown:
     text: str
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        document = _Document("", hyperlinks=False)
-        document.parsed = _PARSER.parse("\n".join(map(harmless, self.text.split("\n"))))
+        from bootstrap.chat.markdown_parser import PARSER, Document
+
+        document = Document("", hyperlinks=False)
+        document.parsed = PARSER.parse("\n".join(map(harmless, self.text.split("\n"))))
         for token in document.parsed:
             for child in token.children or ():
                 if child.type == "softbreak":
@@ -85,7 +47,9 @@ class Blocks:
         too_long = len(lines) > MAX_LINES or sum(map(len, lines)) > MAX_CHARACTERS
         if not (too_long or (len(lines) > 2 and line[:1].strip() and not lines[-2].strip())):
             return ""
-        blocks = [token for token in _PARSER.parse("\n".join(lines)) if not token.level and token.map]
+        from bootstrap.chat.markdown_parser import PARSER
+
+        blocks = [token for token in PARSER.parse("\n".join(lines)) if not token.level and token.map]
         start = blocks[-1].map[0] if blocks and blocks[-1].map else 0
         if start or not too_long:
             done, self._lines = lines[:start], lines[start:]

@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import NamedTuple, cast
+from typing import TYPE_CHECKING, NamedTuple, cast
 
 from rich.text import Text
 
@@ -26,7 +26,9 @@ from zenmesh._async import in_thread
 from zenmesh._settings import SETTINGS
 from zenmesh._submission import several
 from zenmesh.files.borrower.switching import Switch, branch_text, current_branch
-from zenmesh.results import ConversationInfo
+
+if TYPE_CHECKING:
+    from zenmesh.results import ConversationInfo
 
 ONLY_WORDS = "It changes its lender's project, and the lender reviews that. None of your files are sent"
 RESUMABLE = 200  # conversations in the list

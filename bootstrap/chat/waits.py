@@ -7,13 +7,12 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from bootstrap.chat.talk import Talk
 from bootstrap.chat.transcript import Transcript
-from mesh.protocol.task_events import FETCHING
 from zenmesh._times import time_text
 
 if TYPE_CHECKING:
     from zenmesh.results import TaskInfo
 
-_FETCHING = re.compile(FETCHING + r"(?:: (100|[0-9]{1,2})%)?")
+_PERCENT = r"(?:: (100|[0-9]{1,2})%)?"
 
 
 class Wait(NamedTuple):
@@ -48,11 +47,13 @@ def wait_of(talk: Talk) -> Wait | None:
 
 def wait_of_turn(turn: TaskInfo, transcript: Transcript) -> Wait:
     """Return what a turn that has not ended waits for."""
+    from mesh.protocol.task_events import FETCHING
+
     since, reason, lender = turn["submitted_ms"] / 1000, turn["reason"] or "", turn["swarm"]
     if turn["state"] == "QUEUED":
         expected = f": the next is free by {time_text(at_ms)}" if (at_ms := turn.get("expected_ms")) else ""
         return Wait(f"Waiting for an agent{expected}", since, reason)
-    if fetching := _FETCHING.fullmatch(turn["note"] or ""):
+    if fetching := re.fullmatch(FETCHING + _PERCENT, turn["note"] or ""):
         return Wait(f"Sending your files to {lender}", since, reason, int(fetching[1] or 0) / 100)
     if awaited := transcript.waits_for():
         return Wait(awaited.capitalize(), since)

@@ -24,10 +24,10 @@ import sys
 from dataclasses import dataclass
 
 from bootstrap.cli.asking import print_json
-from mesh.protocol.commands import FailureKind
 from wire.errors import (
     Busy,
     ConfigError,
+    FailureKind,
     NoQuorum,
     NotMember,
     NotRunning,

@@ -21,7 +21,7 @@ from bootstrap.cli import failures
 from bootstrap.cli.helping import Command, Group
 from bootstrap.cli.misuse import misuse_of
 from bootstrap.streams import keep_open, write_out
-from mesh.protocol.commands import FailureKind
+from wire.errors import FailureKind
 
 NAME = "zenmesh"
 COMPLETE = "_ZENMESH_COMPLETE"  # set by shells that ask for completions

@@ -7,7 +7,7 @@ import re
 from typer.exceptions import TyperException
 
 from bootstrap.cli.failures import Complaint
-from mesh.protocol.commands import FailureKind
+from wire.errors import FailureKind
 
 _OF_COMMANDS = ("--home", "--json")  # users may wrongly put these before the command, as other programs allow
 # The validator's phrases, and ours. It puts the first before the messages of our own checks.

@@ -22,8 +22,7 @@ from bootstrap.cli import failures
 from bootstrap.cli.node.start_screen import StartScreen
 from bootstrap.run_options import LogFormat, RunOptions
 from bootstrap.streams import keep_open, write_out
-from mesh.protocol.commands import FailureKind
-from wire.errors import ZenmeshError
+from wire.errors import FailureKind, ZenmeshError
 
 INTERRUPTED = 130  # as shells count it: 128 + SIGINT
 CRASH = "crash.txt"

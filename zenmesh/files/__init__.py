@@ -8,26 +8,16 @@
 Neither side trusts the other's manifests, and the lender does not trust what an agent leaves on the disk.
 
 This package is internal, except for the types and errors that docs/reference/stability.md lists.
+
+Names load on first use, because a command or a node needs only some of them.
 """
 
 import sys
+from importlib import import_module
+from typing import TYPE_CHECKING
 
-from zenmesh.files.borrower.applying import apply, undo
-from zenmesh.files.borrower.borrowing import download, send_directory, send_repository
-from zenmesh.files.borrower.branch import Branch, check_branch, make_branch
-from zenmesh.files.borrower.git_sending import add_git, has_history
-from zenmesh.files.borrower.patch import Change, changes, diff
 from zenmesh.files.borrower.preview import Preview, preview
-from zenmesh.files.borrower.turns import send_next_turn
-from zenmesh.files.git.git import repository_paths
-from zenmesh.files.lender.lending import Baseline, pack_changes, receive
-from zenmesh.files.trees.disk import disk_usage, empty, remove
 from zenmesh.files.trees.errors import Conflict, DirectoryError, Tell
-from zenmesh.files.trees.node import NodeChunks, Progress
-from zenmesh.files.trees.packer import pack_file
-from zenmesh.files.trees.packing import pack, snapshot
-from zenmesh.files.trees.store import Caps, Chunks, deleted, entries_of, read_file, size_of
-from zenmesh.files.trees.unpacking import check_out, restore, unpack
 
 Skip = Tell  # its name in `pack`
 # The old name of a module. If its import had to load it, that would replace the function `preview` here.
@@ -76,3 +66,46 @@ __all__ = [
     "undo",
     "unpack",
 ]
+
+_DEFINED_IN = {
+    "borrower.applying": ("apply", "undo"),
+    "borrower.borrowing": ("download", "send_directory", "send_repository"),
+    "borrower.branch": ("Branch", "check_branch", "make_branch"),
+    "borrower.git_sending": ("add_git", "has_history"),
+    "borrower.patch": ("Change", "changes", "diff"),
+    "borrower.turns": ("send_next_turn",),
+    "git.git": ("repository_paths",),
+    "lender.lending": ("Baseline", "pack_changes", "receive"),
+    "trees.disk": ("disk_usage", "empty", "remove"),
+    "trees.node": ("NodeChunks", "Progress"),
+    "trees.packer": ("pack_file",),
+    "trees.packing": ("pack", "snapshot"),
+    "trees.store": ("Caps", "Chunks", "deleted", "entries_of", "read_file", "size_of"),
+    "trees.unpacking": ("check_out", "restore", "unpack"),
+}
+
+if TYPE_CHECKING:
+    from zenmesh.files.borrower.applying import apply, undo
+    from zenmesh.files.borrower.borrowing import download, send_directory, send_repository
+    from zenmesh.files.borrower.branch import Branch, check_branch, make_branch
+    from zenmesh.files.borrower.git_sending import add_git, has_history
+    from zenmesh.files.borrower.patch import Change, changes, diff
+    from zenmesh.files.borrower.turns import send_next_turn
+    from zenmesh.files.git.git import repository_paths
+    from zenmesh.files.lender.lending import Baseline, pack_changes, receive
+    from zenmesh.files.trees.disk import disk_usage, empty, remove
+    from zenmesh.files.trees.node import NodeChunks, Progress
+    from zenmesh.files.trees.packer import pack_file
+    from zenmesh.files.trees.packing import pack, snapshot
+    from zenmesh.files.trees.store import Caps, Chunks, deleted, entries_of, read_file, size_of
+    from zenmesh.files.trees.unpacking import check_out, restore, unpack
+else:
+
+    def __getattr__(name: str) -> object:
+        for module, names in _DEFINED_IN.items():
+            if name in names:
+                return getattr(import_module(f"{__name__}.{module}"), name)
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+    def __dir__() -> list[str]:
+        return list(__all__)

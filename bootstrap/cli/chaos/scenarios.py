@@ -21,8 +21,7 @@ from bootstrap.cli.chaos.files import command, read, write_new
 from bootstrap.cli.chaos.screen import meter
 from bootstrap.cli.console import facts, table
 from bootstrap.cli.options import JsonOption, between
-from mesh.protocol.commands import FailureKind
-from wire.errors import UsageError
+from wire.errors import FailureKind, UsageError
 
 if TYPE_CHECKING:
     from chaos.checkers import Violation

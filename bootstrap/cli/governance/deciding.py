@@ -12,8 +12,7 @@ from bootstrap.cli.asking import Result, hand_over, node_of
 from bootstrap.cli.console import facts, say
 from bootstrap.cli.governance.decision_text import Names, decision_facts, is_swarm_id, names_in, names_of_swarms
 from bootstrap.cli.work.memories import parsed
-from mesh.protocol.commands import FailureKind
-from wire.errors import NoQuorum, NotRunning, UsageError, ZenmeshError
+from wire.errors import FailureKind, NoQuorum, NotRunning, UsageError, ZenmeshError
 from zenmesh import Client
 
 GRACE_S = 30.0  # extra wait after the deadline; a proposal that is still open then has no quorum

@@ -11,8 +11,7 @@ import typer
 from bootstrap.cli.asking import Result, hand_over, node_of
 from bootstrap.cli.console import clean, facts, say, table
 from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption
-from mesh.protocol.commands import FailureKind
-from wire.errors import UsageError
+from wire.errors import FailureKind, UsageError
 
 LOOK_S = 0.5  # between two polls of the node, while it moves agents
 _VERBS = {"MOVING": "moves to", "DONE": "has moved to", "UNCERTAIN": "is not confirmed by"}

@@ -9,7 +9,7 @@ import typer
 from bootstrap.cli.asking import Result, hand_over
 from bootstrap.cli.console import say
 from bootstrap.cli.options import HomeOption, JsonOption
-from mesh.protocol.commands import FailureKind
+from wire.errors import FailureKind
 
 _MARKS = {"ok": "ok  ", "warning": "note", "failed": "FAIL"}
 _ModelsOption = Annotated[bool, typer.Option("--models", help="Also try each lent model. That costs a few tokens.")]

@@ -20,8 +20,7 @@ from bootstrap.cli.work.checker import lacks_of
 from bootstrap.cli.work.task_changes import has_changes
 from bootstrap.cli.work.task_progress import Bar, follow
 from bootstrap.cli.work.tasks import SILENT_S
-from mesh.protocol.commands import FailureKind
-from wire.errors import ZenmeshError
+from wire.errors import FailureKind, ZenmeshError
 from zenmesh import NotRunning, Task, UsageError
 from zenmesh._checker import CHECKER
 from zenmesh._project import FILE, project_fields

@@ -26,8 +26,7 @@ from bootstrap.cli.work.task_options import ToOption
 from bootstrap.cli.work.task_progress import Bar
 from bootstrap.cli.work.usage import usd_text
 from bootstrap.client.offers import coding_offers
-from mesh.protocol.commands import FailureKind
-from wire.errors import UsageError
+from wire.errors import FailureKind, UsageError
 from zenmesh import NotRunning, Plan
 from zenmesh._plan_file import PlanFile
 from zenmesh._plan_steps import works_on

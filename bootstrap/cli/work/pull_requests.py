@@ -14,13 +14,14 @@ import typer
 from bootstrap.cli.asking import Result, warn
 from bootstrap.cli.console import say
 from bootstrap.cli.work.task_branches import branch_row
-from zenmesh import OperationFailed, Plan, Task, UsageError, ZenmeshError
+from zenmesh import OperationFailed, Task, UsageError, ZenmeshError
 from zenmesh._target import StrPath
 from zenmesh._task import _path
 
 if TYPE_CHECKING:
     from bootstrap.pulls.destination import Wishes
     from bootstrap.pulls.pull import Pull, PullRequest
+    from zenmesh import Plan
     from zenmesh._plan_file import PlanFile
     from zenmesh.files import Branch
     from zenmesh.results import Review

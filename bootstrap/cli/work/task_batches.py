@@ -23,7 +23,7 @@ from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption
 from bootstrap.cli.work import task_options as shared
 from bootstrap.cli.work.memories import parsed
 from bootstrap.cli.work.task_progress import Bar
-from mesh.protocol.commands import FailureKind
+from wire.errors import FailureKind
 from wire.text import saved_text
 from zenmesh import TaskFailed, TaskOptions, UsageError
 

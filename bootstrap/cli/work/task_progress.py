@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
     from rich.progress import Progress
 
-from zenmesh.results import TaskEvent
+    from zenmesh.results import TaskEvent
 
 _QUIET = ("stdout", "stderr", "thought")  # a plain program's output is its result, and comes at the end
 _BAR = 12  # columns

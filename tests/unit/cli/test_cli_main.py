@@ -194,6 +194,13 @@ def test_submitting_a_task_loads_no_pydantic(tmp_path: Path) -> None:
     line = "task submit --type=coder --text=work --repo=. --exclude=a --apply"
     modules = imported_by(*line.split(), "--home", str(tmp_path))
     assert modules & {"bootstrap.cli.work.tasks", "pydantic"} == {"bootstrap.cli.work.tasks"}
+    assert not modules & {"mesh.protocol.commands", "zenmesh.results", "zenmesh._plan"}
+
+
+def test_the_chat_loads_for_its_prompt_only_what_that_needs() -> None:
+    watch = "import sys, bootstrap.cli.first_steps.chat, bootstrap.chat.app; print(*sys.modules)"
+    modules = subprocess.run([sys.executable, "-c", watch], capture_output=True, text=True, check=True).stdout.split()
+    assert {*modules}.isdisjoint({"markdown_it", "mesh.protocol", "zenmesh.results", "zenmesh.files.borrower.patch"})
 
 
 def test_the_version_is_that_of_the_package() -> None:
