@@ -25,10 +25,12 @@ from pathlib import Path
 import msgspec
 import trio
 
+from mesh.agents.acp.vendor import PRELOAD
 from mesh.agents.calls import CallServer
 from mesh.agents.gateway.control import Gateway, uses_gateway
 from mesh.agents.gateway.private.tokens import trust_variables
 from mesh.agents.log import AgentLog
+from mesh.agents.presets import PRESETS
 from mesh.agents.sandbox.images import store
 from mesh.agents.sandbox.launch import GATEWAY_DIR
 from mesh.agents.sandbox.processes import READ_BYTES, Launcher, Process
@@ -180,6 +182,7 @@ class AgentContext:
         self.trust = trust_variables(self.pool.index_tokens, GATEWAY_DIR)  # for all its processes
         self.changes = Notifier()  # notified by this context, its agent, its process and its run
         self.retired = False  # it takes no more runs
+        self.is_loading = False  # its process starts while a run's files are written
 
     async def use_image(self, name: str, tell: Callable[[str], None]) -> None:
         """Start all later processes on this image, until `leave_image`. Raises ZenmeshError and OSError."""
@@ -199,6 +202,21 @@ class AgentContext:
     async def pause(self, seconds: float) -> None:
         """Sleep, unless the agent is retired."""
         await self.changes.within(seconds, lambda: self.retired)
+
+    async def until_loaded(self) -> None:
+        """Wait until the agent's home may be filled.
+
+        A process that starts could load the borrower's code from there. No such code may run while files are written.
+        """
+        await self.changes.until(lambda: not self.is_loading)
+
+    async def start_preloaded(self) -> Process:
+        """Start the pool's command, and with it the vendor's agent if its preset allows that. Raises OSError.
+
+        The agent's directories must be empty.
+        """
+        preloads = self.pool.preset and PRESETS[self.pool.preset].preloads
+        return await self.start((), ZENMESH_EPOCH="1", **({PRELOAD: str(self.view.task)} if preloads else {}))
 
     async def start(self, prefix: tuple[str, ...] = (), **variables: str) -> Process:
         """Start the pool's command here, behind `prefix`. Raises OSError."""

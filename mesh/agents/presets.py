@@ -32,6 +32,7 @@ class Preset:
     mode: str = ""  # the mode of its sessions, if the default does not fit
     choose: Callable[[Pool], Environment] = lambda pool: {}  # the variables for the model and context window
     takes_window: bool = True
+    preloads: bool = False  # it reads neither its project nor its home before its first message
     aliases: Collection[str] = ()  # its short names for models, which the vendor's server does not know
     calls_home: Collection[str] = ()  # hosts that it contacts by itself, but does not need
     settings: Mapping[str, str] = field(default_factory=dict)  # files by path; their directories are read-only
@@ -129,6 +130,7 @@ PRESETS: Mapping[str, Preset] = {
         },
         apis=("anthropic",),
         choose=_claude,
+        preloads=True,
         aliases=("default", "best", "fable", "opus", "opusplan", "sonnet", "haiku"),
         mode="acceptEdits",  # the default mode spends tokens on asking a model for permissions
         settings={"/etc/claude-code/managed-settings.json": '{"useAutoModeDuringPlan": false}'},  # in plan mode too

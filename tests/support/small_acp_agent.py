@@ -196,7 +196,7 @@ def answer(call):
 
 
 def main():
-    for call in map(json.loads, sys.stdin):
+    for call in map(json.loads, filter(str.strip, sys.stdin)):
         if "id" not in call or "method" not in call:
             continue
         if (result := answer(call)) is None:

@@ -6,15 +6,17 @@ import asyncio
 import os
 import signal
 import sys
-import tempfile
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from string import Template
-from typing import IO, cast
+from subprocess import Popen
+from typing import cast
 
 import acp
 from acp.client.connection import ClientSideConnection
+
+from mesh.agents.acp.vendor import Spawned
 
 LINGER_S = 0.3  # the time to exit after its input closes, before SIGTERM
 EXIT_S = 2.0  # the time to save its history after SIGTERM, before SIGKILL
@@ -50,13 +52,23 @@ class Agent:
 
 @asynccontextmanager
 async def started(
-    agent: Agent, transcript: object, work: str, home: str, model: str = ""
+    agent: Agent, transcript: object, work: str, home: str, model: str = "", preloaded: Spawned | None = None
 ) -> AsyncIterator[ClientSideConnection]:
-    """Run the agent's process, with `transcript` as its ACP client. Raises TurnFailed if the agent fails."""
+    """Run the agent's process, with `transcript` as its ACP client. Raises TurnFailed if the agent fails.
+
+    A `preloaded` process is used if it still runs and has the right environment, and is killed otherwise.
+    """
     environment = {**os.environ, **agent.variables(model), "HOME": home, "PWD": work}
-    with tempfile.TemporaryFile() as log:  # agents print much that matters only when they fail
+    if preloaded is not None and (preloaded.environment != environment or preloaded.process.poll() is not None):
+        preloaded.kill()
+        preloaded = None
+    try:
+        spawned = preloaded or Spawned(agent.command, environment)
+    except OSError as error:
+        raise TurnFailed(f"{agent.command[0]} cannot start in the sandbox: {error.strerror}") from None
+    with spawned.log as log:
         try:
-            async with _connected(agent, cast(acp.Client, transcript), environment, log) as connection:
+            async with _connected(agent, cast(acp.Client, transcript), spawned.process) as connection:
                 yield connection
         except TurnFailed:
             log.seek(max(0, log.seek(0, os.SEEK_END) - LOG_BYTES))
@@ -66,24 +78,16 @@ async def started(
 
 
 @asynccontextmanager
-async def _connected(
-    agent: Agent, client: acp.Client, environment: Mapping[str, str], log: IO[bytes]
-) -> AsyncIterator[ClientSideConnection]:
+async def _connected(agent: Agent, client: acp.Client, process: Popen[bytes]) -> AsyncIterator[ClientSideConnection]:
+    loop, reader = asyncio.get_running_loop(), asyncio.StreamReader(limit=MAX_MESSAGE)
     try:
-        process = await asyncio.create_subprocess_exec(
-            *agent.command,
-            stdin=asyncio.subprocess.PIPE,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=log,
-            cwd=environment["PWD"],
-            env=environment,
-            limit=MAX_MESSAGE,
-            process_group=0,
-        )
-    except OSError as error:
-        raise TurnFailed(f"{agent.command[0]} cannot start in the sandbox: {error.strerror}") from None
-    assert process.stdin is not None, "it is a pipe"
-    connection = acp.connect_to_agent(client, process.stdin, process.stdout, use_unstable_protocol=True)
+        reading, _ = await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), process.stdout)
+        writing, flow = await loop.connect_write_pipe(asyncio.streams.FlowControlMixin, process.stdin)
+    except asyncio.CancelledError:
+        await _end_group(process)
+        raise
+    writer = asyncio.StreamWriter(writing, flow, None, loop)
+    connection = acp.connect_to_agent(client, writer, reader, use_unstable_protocol=True)
     try:
         yield connection
     except acp.RequestError as error:
@@ -98,20 +102,22 @@ async def _connected(
     except TimeoutError:
         raise TurnFailed("the agent does not answer in the Agent Client Protocol") from None
     finally:
-        process.stdin.close()
-        await _end_group(process.pid)
+        writer.close()
+        await _end_group(process)
         with suppress(ConnectionError):
             await connection.close()
+        reading.close()
 
 
-async def _end_group(group: int) -> None:
+async def _end_group(process: Popen[bytes]) -> None:
     """Wait for all processes of the agent, because a child may still write the history. Signal those that stay."""
     with suppress(ProcessLookupError):
         for patience, number in ((LINGER_S, signal.SIGTERM), (EXIT_S, signal.SIGKILL)):
             for _ in range(round(patience / _POLL_S)):
-                os.killpg(group, 0)
+                process.poll()  # until it is reaped, it counts as a member of its group
+                os.killpg(process.pid, 0)
                 await asyncio.sleep(_POLL_S)
-            os.killpg(group, number)
+            os.killpg(process.pid, number)
 
 
 def explained(error: acp.RequestError) -> str:

@@ -17,6 +17,7 @@ from mesh.agents.acp.options import Opened, Options
 from mesh.agents.acp.process import EXIT_S, Agent, TurnFailed, explained, started
 from mesh.agents.acp.prompts import Commands, McpServer, new_session
 from mesh.agents.acp.record import Record
+from mesh.agents.acp.vendor import Spawned
 
 START_S = 120.0  # until the agent has a session
 
@@ -49,8 +50,9 @@ class Session:
     options: Options
     _hello: schema.InitializeResponse
 
-    def __init__(self, agent: Agent) -> None:
+    def __init__(self, agent: Agent, preloaded: Spawned | None = None) -> None:
         self.agent = agent
+        self._preloaded = preloaded  # for the first turn
         self.id = ""  # empty while it is closed
         self.is_new = False  # True if the current turn started a new history
         self.commands = Commands()
@@ -168,7 +170,9 @@ class Session:
 
     async def _open(self, record: Record, work: str, home: str, model: str) -> None:
         self.commands = Commands()
-        self.connection = await self._stack.enter_async_context(started(self.agent, self, work, home, model))
+        preloaded, self._preloaded = self._preloaded, None
+        process = started(self.agent, self, work, home, model, preloaded)
+        self.connection = await self._stack.enter_async_context(process)
         async with asyncio.timeout(START_S):
             self._hello = await self.connection.initialize(acp.PROTOCOL_VERSION, client_capabilities=_CLIENT)
             servers = [self._serve_memory(record.memory_prefix)] if record.memory_prefix and self.takes_tools else []

@@ -235,11 +235,14 @@ class LinesAgent:
 
     async def _next_process(self) -> tuple[Process, bytes]:
         """Return a standby process with its output so far, or else start a new one."""
-        space, image = self.context.workspace, self.context.setup.image
-        standby = await self._standbys.take(space, image) if self._standbys else None
-        if standby is None:
-            return await self.context.start(ZENMESH_EPOCH="1"), b""
-        return standby.process, standby.heard
+        context = self.context
+        has_files = bool(context.pool.coding_agent) and self.run is not None and self.run.has_files
+        standbys, image = self._standbys, context.setup.image
+        if standbys and (standby := await standbys.take(context.workspace, image, loaded=has_files)):
+            return standby.process, standby.heard
+        if has_files or not (self._proof or self.run):  # a process that only proves the agent needs no preloading
+            return await context.start(ZENMESH_EPOCH="1"), b""
+        return await context.start_preloaded(), b""
 
     def _failure(self, dialogue: Dialogue) -> str:
         ended, last = dialogue.ended, self.context.log.last
@@ -253,8 +256,8 @@ class LinesAgent:
     async def _serve(self, dialogue: Dialogue, image: Root | None) -> None:
         """Give the process on `image` one run after another. Return when it has ended, or is to be killed."""
         context, space = self.context, self.context.workspace
-        await self._load(dialogue)
-        if dialogue.ready is None:
+        await (self._load_beside_files if context.pool.coding_agent and image is None else self._load)(dialogue)
+        if dialogue.ready is None or (image is None and dialogue.process.is_paused):
             return
         if image is not None and not await dialogue.process.pause():  # no code of the image runs while files come
             return
@@ -308,6 +311,24 @@ class LinesAgent:
             await self._finish(run, in_place=True)
             if self._standbys is not None:
                 self._standbys.ask(image)  # so that another task does not wait for a process to start
+
+    async def _load_beside_files(self, dialogue: Dialogue) -> None:
+        """Like `_load`, but write the repository of a run meanwhile. A process that does not get ready is paused."""
+        context = self.context
+
+        async def load() -> None:
+            await self._load(dialogue)
+            if dialogue.ready is None and self.run is not None:
+                await dialogue.process.pause()
+            context.is_loading = False
+            context.changes.notify()
+
+        context.is_loading = True
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(load)
+            await self._until(lambda: self.run or not context.is_loading)
+            if self.run is not None and context.is_loading:
+                await self.run.fill_early()
 
     async def _load(self, dialogue: Dialogue) -> None:
         """Wait until the process is ready, has ended, or is not needed any more."""

@@ -268,6 +268,17 @@ class Run:
         """Release the run's hold on its workspace, so that no other agent waits for it."""
         self._files.release()
 
+    async def fill_early(self) -> None:
+        """Fill the directories while the agent's process loads, unless the run needs another one, or more steps."""
+        order = self.order
+        needs_more = order.works_on or order.checkpoint or (order.project and order.project.image)
+        if order.repo and order.files and not (needs_more or self.has_files or self.outcome or self.talk.refusal):
+            self._context.workspace.owner = order.owner
+            try:
+                self._filled(await self._receive())
+            except (ZenmeshError, OSError) as error:
+                self.cannot_begin(error)
+
     async def open(self) -> bool:
         """Prepare all that the agent needs. Return False, with the outcome set, if it cannot begin."""
         order, context = self.order, self._context

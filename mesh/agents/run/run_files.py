@@ -167,6 +167,7 @@ class RunFiles:
             async with context.shared.trees.take(key) as used:
                 size = await in_thread(self._space.receive_to_keep, sent, used)
             self._tree, sent = (key, size) if size else None, None
+        await context.until_loaded()
         await in_thread(partial(self._space.receive, sent, order.state, repo=order.repo))
 
     def _drop_installs(self) -> None:

@@ -66,14 +66,19 @@ class Standbys:
         self._drop_others(image)
         self._changes.notify()
 
-    async def take(self, workspace: Workspace, image: Root | None = None) -> Standby | None:
-        """Return a standby with the files of `workspace`: a loaded one, else one that is loading, else None."""
+    async def take(self, workspace: Workspace, image: Root | None = None, *, loaded: bool = False) -> Standby | None:
+        """Return a standby with the files of `workspace`: a loaded one, else one that is loading, else None.
+
+        With `loaded`, one that is loading does not count.
+        """
         self._is_asked = False
         self._drop_others(image)
         for loading in list(self._waiting) if image else ():
             await loading.settled.wait()
         fitting = [one for one in self._waiting if one.context.setup.image == image and not one.is_dropped]
-        standby = next((one for one in fitting if _READY in one.heard), fitting[0] if fitting else None)
+        standby = next(
+            (one for one in fitting if _READY in one.heard), fitting[0] if fitting and not loaded else None
+        )
         if standby is None:
             return None
         self._waiting.remove(standby)
@@ -141,7 +146,7 @@ class Standbys:
         context.setup = replace(context.setup, image=image) if image else context.setup
         # never abandoned: after a reload another standby uses this directory
         await trio.to_thread.run_sync(workspace.reset)
-        return Standby(await context.start(ZENMESH_EPOCH="1"), context)
+        return Standby(await context.start_preloaded(), context)
 
     async def _offer(self, standby: Standby) -> Ended | None:
         """Offer a standby to the agents. Return how it ended, or None once an agent has taken it."""

@@ -31,8 +31,9 @@ _BRIDGE = _AGENTS / "gateway" / "bridge.py"
 # Python runs isolated: the working directory and the home hold the borrower's files.
 _PYTHON = (os.path.realpath(sys.executable), "-I", "-S")
 _ADAPTER = (
-    "import sys; sys.path += {!r}; from mesh.agents.acp.library import import_acp_lean; import_acp_lean(); "
-    "from mesh.agents.acp.adapter import main; main()"
+    "import sys; sys.path += {!r}; from mesh.agents.acp.vendor import preload; preloaded = preload(); "
+    "from mesh.agents.acp.library import import_acp_lean; import_acp_lean(); "
+    "from mesh.agents.acp.adapter import main; main(preloaded)"
 )
 
 

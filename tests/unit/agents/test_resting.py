@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 
 import psutil
 import pytest
 
 from mesh.agents.gateway import control
+from mesh.agents.presets import PRESETS
 from mesh.agents.run import lines
 from mesh.protocol.agent_io import AgentGone, AgentReady, ExpectRun
 from tests.support.agents import eventually
+from tests.unit.agents.test_saved_work import POOL
 from tests.unit.agents.test_warm import BEGIN, talking
 
 
@@ -56,3 +59,15 @@ async def test_an_agent_that_can_no_longer_start_is_reported(tmp_path):
         assert "there is no program" in (await talk.driver.heard(AgentGone)).reason
         program.touch(0o700)
         await talk.driver.heard(AgentReady)
+
+
+async def test_a_preloaded_agent_starts_beside_the_files_and_with_an_empty_home(tmp_path, monkeypatch):
+    monkeypatch.setitem(PRESETS, "claude", replace(PRESETS["claude"], mode=""))
+    loads = 'until [ -e /task/a ]; do sleep 0.01; done; sleep 0.3; echo "home: $(ls ~)" > /tmp/load; exec "$@"'
+    command = "/bin/sh", "-c", loads, "sh", *POOL.command
+    before = psutil.Process().children(recursive=True)
+    async with talking(tmp_path, preset="claude", command=command, warm_s=0) as talk:
+        await talk.driver.heard(AgentReady)
+        for _ in range(2):  # the second turn brings a history
+            await eventually(lambda: not running(before))
+            assert await talk.turn("$ cp /tmp/load seen") == "home:"

@@ -1,0 +1,70 @@
+"""Spawns the process of a vendor's agent. Some presets are *preloaded*: they start before their task has come.
+
+Such an agent reads nothing of its project or its home until it gets its first message. The adapter starts it before
+its own imports, so this module imports little.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+import termios
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+
+PRELOAD = "ZENMESH_PRELOAD"  # the variable with the directory of the coming task
+LOAD_S = 10.0
+_POLL_S = 0.01
+
+
+class Spawned:
+    """An agent's process, in a process group of its own. The constructor may raise OSError."""
+
+    def __init__(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
+        self.environment = environment
+        self.log = tempfile.TemporaryFile()  # noqa: SIM115  # agents print much that matters only when they fail
+        self.process = subprocess.Popen(
+            command,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=self.log,
+            bufsize=0,
+            cwd=environment["PWD"],
+            env=environment,
+            process_group=0,
+        )
+
+    def await_load(self) -> bool:
+        """Wait until it reads its input, which it shows by taking an empty line. If it does not, kill it."""
+        assert self.process.stdin is not None, "it is a pipe"
+        deadline = time.monotonic() + LOAD_S
+        with suppress(BrokenPipeError):
+            self.process.stdin.write(b"\n")
+            while self.process.poll() is None and time.monotonic() < deadline:
+                if not any(fcntl.ioctl(self.process.stdin, termios.FIONREAD, bytes(4))):
+                    return True
+                time.sleep(_POLL_S)
+        self.kill()
+        return False
+
+    def kill(self) -> None:
+        """End a process that has had no message, with all that it has started."""
+        with suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGKILL)
+        with self.process, self.log:
+            pass  # this closes their files, and waits for the exit
+
+
+def preload() -> Spawned | None:
+    """Start the agent on the adapter's command line, if the node asks for it. If that fails, the turn says why."""
+    if not (work := os.environ.pop(PRELOAD, "")):
+        return None
+    os.write(1, b'{"op": "loading"}\n')  # the sandbox has its mounts
+    with suppress(OSError):
+        return Spawned(sys.argv[sys.argv.index("--") + 1 :], {**os.environ, "PWD": work})
+    return None
