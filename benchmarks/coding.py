@@ -11,6 +11,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from statistics import median
 
@@ -22,7 +23,7 @@ from mesh.agents.presets import PRESETS
 from mesh.agents.sandbox.launch import launch_of
 from mesh.protocol.agent_io import Mode, Pool
 from tests.support import npm
-from tests.support.coding import KEY, lend, repository, submit, wait_idle
+from tests.support.coding import KEY, TURN_S, lend, repository, submit, wait_idle
 from tests.support.gateways import gateway
 from tests.support.loopback import loopback_only
 from tests.support.processes import Federation, Home
@@ -30,6 +31,7 @@ from tests.support.scripted_model import Say, ScriptedModel, Shell
 
 FILES, TURNS = 5000, 5
 REQUESTS = 200
+WARM_S = 20  # longer than the pause between two turns
 
 # Prints the seconds until the first text of each answer. The request has 100 messages and 100 KB.
 CLIENT = """
@@ -55,8 +57,11 @@ def run() -> Iterator[Figure]:
             return
         with ScriptedModel(KEY) as model, Federation(Path(directory)) as federation:
             alice, bob = federation.form("alice", "bob")
-            yield from _idle_memory(alice, model)
+            without_pool, options = _memory(alice), ("--preset", "claude", "--to", "bob", "--warm-s", str(WARM_S))
+            lend(alice, model, "coder", *options, path=npm.coding_agents())
+            yield _at_rest("all processes of a lender at rest", alice, without_pool, 1.15)
             yield from _turns(alice, bob, model, Path(directory))
+            yield _at_rest("the same after these turns", alice, without_pool, 1.4)
 
 
 def lacks_agents() -> str:
@@ -82,16 +87,35 @@ def _first_token(directory: Path) -> Iterator[Figure]:
         yield Figure(name=name, value=milliseconds(ours - base), ratio=ours / base, aim="10 ms")
 
 
-def _idle_memory(alice: Home, model: ScriptedModel) -> Iterator[Figure]:
-    node = psutil.Process(alice.status()["pid"])
-    before = node.memory_info().rss
-    lend(alice, model, "coder", "--preset", "claude", "--to", "bob", path=npm.coding_agents())
-    after = node.memory_info().rss
-    grown = f"{(after - before) / 1e6:.1f} MB"
-    name = "an idle node grows with a coding agent"
-    yield Figure(name=name, value=grown, ratio=after / before, aim="3 MB", limit=1.1)
-    beside = sum(child.memory_full_info().pss for child in node.children(recursive=True))
-    yield Figure(name="its gateway and waiting adapter take", value=f"{beside / 1e6:.0f} MB")
+def wait_at_rest(home: Home) -> None:
+    """Wait until no agent and no gateway of this node has a process. After a turn, that takes the pool's `warm_s`."""
+    node = psutil.Process(home.status()["pid"])
+    # Only the small process that starts agents stays.
+    home.wait_until(lambda _: len(node.children(recursive=True)) <= 1, "agents at rest", WARM_S + TURN_S)
+
+
+def wait_quiet(home: Home) -> None:
+    """Wait until the node's agents have stopped computing, since a spare process loads after each turn."""
+    node, before = psutil.Process(home.status()["pid"]), -1.0
+    for _ in range(100):
+        with suppress(psutil.NoSuchProcess):
+            used = sum(child.cpu_times().user for child in node.children(recursive=True))
+            if abs(used - before) < 0.025:
+                return
+            before = used
+        time.sleep(0.3)
+
+
+def _memory(home: Home) -> int:
+    """Return the bytes that a node takes at rest: its own RSS, and the PSS of its other processes."""
+    wait_at_rest(home)
+    node = psutil.Process(home.status()["pid"])
+    return node.memory_info().rss + sum(child.memory_full_info().pss for child in node.children(recursive=True))
+
+
+def _at_rest(name: str, home: Home, without_pool: int, limit: float) -> Figure:
+    memory = _memory(home)
+    return Figure(name=name, value=f"{memory / 1e6:.0f} MB", ratio=memory / without_pool, aim="100 MB", limit=limit)
 
 
 def _turns(alice: Home, bob: Home, model: ScriptedModel, directory: Path) -> Iterator[Figure]:
@@ -101,6 +125,7 @@ def _turns(alice: Home, bob: Home, model: ScriptedModel, directory: Path) -> Ite
     direct, lent = [], []
     for turn in range(TURNS + 1):  # the first one sends the repository
         wait_idle(alice, "coder")
+        wait_quiet(alice)
         direct.append(_turn_at_home(model, model.prompt("Work.", *steps), repo, directory / f"home{turn}"))
         start = time.perf_counter()
         submit(bob, model.prompt("Work.", *steps), "--type", "coder", "--repo", repo, "--wait", "--apply")

@@ -9,13 +9,10 @@ from __future__ import annotations
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 from statistics import median
 
-import psutil
-
-from benchmarks.coding import lacks_agents
+from benchmarks.coding import lacks_agents, wait_quiet
 from benchmarks.report import Figure, lacks, left_out
 from tests.support import npm
 from tests.support.coding import KEY, lend, repository, submit, wait_idle
@@ -56,21 +53,9 @@ def _conversation(alice: Home, bob: Home, model: ScriptedModel, type_: str, repo
 
     for _ in range(2):
         wait_idle(alice, type_)
-        _wait_quiet(alice)
+        wait_quiet(alice)
         began = time.perf_counter()
         task = submit(bob, model.prompt("Work.", answer), *options, "--repo", repo, "--wait")
         assert task["state"] == "DONE", task
         options = "--continue", task["id"]
     return took
-
-
-def _wait_quiet(home: Home) -> None:
-    """Wait until the node's agents have stopped computing, since a spare process loads after each turn."""
-    node, before = psutil.Process(home.status()["pid"]), -1.0
-    for _ in range(100):
-        with suppress(psutil.NoSuchProcess):
-            used = sum(child.cpu_times().user for child in node.children(recursive=True))
-            if abs(used - before) < 0.025:
-                return
-            before = used
-        time.sleep(0.3)

@@ -16,7 +16,7 @@ from pathlib import Path
 import psutil
 
 from benchmarks import idle, lending, moves
-from benchmarks.coding import lacks_agents
+from benchmarks.coding import lacks_agents, wait_at_rest
 from benchmarks.federations import MAX_CPU, MAX_RSS, reads_and_writes
 from benchmarks.report import Figure, Target, milliseconds, percentile
 from tests.support import npm
@@ -110,6 +110,7 @@ def _at_rest(plain: Home, coder: Home) -> Iterator[Target]:
     with ScriptedModel(KEY) as model:
         if not (lack := lacks_agents()):
             lend(coder, model, "coder", "--preset", "claude", "--to", plain.name, path=npm.coding_agents())
+            wait_at_rest(coder)
         time.sleep(idle.SETTLE_S)
         meters = _Meter(plain), _Meter(coder)
         time.sleep(idle.IDLE_S)
