@@ -43,7 +43,7 @@ OWN_GRACE_S = 3600.0  # a command or an agent stores all chunks before it names 
 FETCHED_GRACE_S = 60.0  # a transfer names its directory first
 QUIET_S = 1.0  # `delete` takes a writer as finished after a pause of this length
 WRITING_S = 60.0  # and else waits until a chunk is unused for this long
-KNOWN_PAGES, KNOWN_NAMES = 256, 128  # the most cached manifest pages, and chunk names per page (1 MiB in all)
+KNOWN_BYTES, _PAGE_BYTES = 2 * MIB, 250  # the memory for the chunk names of manifest pages, and what each page adds
 
 
 class MissingChunk(DirectoryError):
@@ -83,6 +83,7 @@ class ChunkStore:
         self._lock = Lock()  # guards all changes to the directory
         self._handles: dict[bytes, int] = {}  # of chunks that are not fsynced yet
         self._pages: dict[bytes, tuple[int, bytes]] = {}
+        self._known_bytes = 0
         self._used: dict[bytes, float] = {}  # each chunk, and when it was last asked for
         self._fetched: set[bytes] = set()  # the chunks that other nodes have put here, and only transfers used
         self._opened = clock()
@@ -154,12 +155,13 @@ class ChunkStore:
 
     def get(self, name: bytes) -> bytes:
         """Return the chunk, checked by its hash. Raises MissingChunk and StoreError."""
+        was_whole = name in self._used  # else this may read it while it is written
         chunk = self._read(name)
         if chunk is None:
             raise MissingChunk(name)
         if sha256(chunk).digest() != name:
             with self._lock:
-                if name in self._used and name not in self._handles:
+                if was_whole and name in self._used and name not in self._handles:
                     self._remove(name)
             raise MissingChunk(name)
         return chunk
@@ -174,10 +176,10 @@ class ChunkStore:
             names = chunks_of_page(chunk)
             known = len(names), b"".join(dict.fromkeys(names))
             with self._lock:
-                if len(known[1]) <= KNOWN_NAMES * HASH_SIZE:
-                    self._pages[page] = known
-                if len(self._pages) > KNOWN_PAGES:
-                    del self._pages[next(iter(self._pages))]
+                if self._pages.setdefault(page, known) is known:
+                    self._known_bytes += _PAGE_BYTES + len(known[1])
+                while self._known_bytes > KNOWN_BYTES:
+                    self._known_bytes -= _PAGE_BYTES + len(self._pages.pop(next(iter(self._pages)))[1])
         return known[0], hashes_of(known[1])
 
     def drop(self, keep: Container[bytes], idle_s: float, room: float = math.inf) -> int:
