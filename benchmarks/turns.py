@@ -18,7 +18,7 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from benchmarks.coding import lacks_agents
+from benchmarks.coding import lacks_agents, wait_at_rest
 from benchmarks.report import Figure, left_out
 from benchmarks.repositories import make_repository
 from tests.support import npm
@@ -98,6 +98,7 @@ def turns_on(count: int, rounds: int = ROUNDS) -> Generator[Figure, None, float]
         clone = person.git_s("clone", "-q", "--no-local", ".", "../clone")
         status = median(person.git_s("status") for _ in range(5))
         yield Figure(name=f"{count:,} files: git clone, and git status", value=f"{clone:.2f} s, {status:.2f} s")
+        wait_at_rest(alice)
         first = person.turn(continues=False).start
         yield _figure("the first turn", first, clone, "2 × the clone")
         later = [

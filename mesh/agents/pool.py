@@ -433,6 +433,8 @@ class Agents:
             generation.shared.gateway.expect(order.run, comes=order.comes)
         if isinstance(agent, LinesAgent):
             agent.expect(order)
+            if not keeps_process(agent.context.pool):
+                agent.context.shared.trees.expect(order, self._host.chunks)
 
     def _run_task(self, order: RunTask) -> None:
         agent = self._agents.get(order.agent)

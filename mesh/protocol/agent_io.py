@@ -364,6 +364,9 @@ class ExpectRun(msgspec.Struct, frozen=True, kw_only=True):
     run: str
     on_image: bool = False
     comes: bool = True
+    repository: bytes | None = None  # `RunTask.files`, if they are one
+    borrower: str = ""  # as in `RunTask`
+    owner: str = ""  # likewise
 
 
 class RunTask(msgspec.Struct, frozen=True, kw_only=True):
@@ -410,7 +413,12 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def owner(self) -> str:
         """Names whose work this is, on all that the runtime keeps of it. `DeleteKept` goes by that name."""
-        return f"{self.borrower}/{self.conversation or self.task}"
+        return owner_of(self.borrower, self.conversation, self.task)
+
+
+def owner_of(borrower: str, conversation: str | None, task: str) -> str:
+    """Return the `RunTask.owner` of a task."""
+    return f"{borrower}/{conversation or task}"
 
 
 class DeleteKept(msgspec.Struct, frozen=True, kw_only=True):

@@ -164,7 +164,7 @@ class RunFiles:
         # No reuse if the process stays: it could hold a file open, and write to it after the check.
         if sent is not None and order.repo and order.borrower and not keeps_process(context.pool):
             key = order.borrower, read_root(await in_thread(self._store.get, sent)).origin
-            async with context.shared.trees.take(key) as used:
+            async with context.shared.trees.take(key, sent) as used:
                 size = await in_thread(self._space.receive_to_keep, sent, used)
             self._tree, sent = (key, size) if size else None, None
         await context.until_loaded()

@@ -3,6 +3,9 @@
     NAME/tree/       the task's directory
     NAME/unchecked   its inventory from before the task
     NAME/inventory   the same after the check, which marks what is untouched
+    arriving         its removal stops the writing of a tree that arrives
+
+A large repository that is new here becomes such a tree while its chunks arrive, so its task only moves the files.
 
 Only the cache's memory knows which directories count. So none is used after a crash, and the next start removes them.
 """
@@ -21,18 +24,21 @@ import msgspec
 import trio
 
 from mesh.agents.threads import in_thread
+from mesh.agents.workspaces.arriving import ArrivingChunks
 from mesh.agents.workspaces.cache import Cache, Entry, Limit
 from mesh.agents.workspaces.trash import Trash
-from mesh.agents.workspaces.trees import check
+from mesh.agents.workspaces.trees import check, still_to_come, write_ahead
 from mesh.agents.workspaces.workspace import Workspace
-from mesh.protocol.agent_io import Pool
+from mesh.protocol.agent_io import ExpectRun, Pool
+from mesh.storage.chunks import ChunkStore
 from wire.errors import ZenmeshError
 
 _LOGGER = logging.getLogger("zenmesh.agents")
 
 KEPT_S = 3600.0
+PATIENCE_S = 10.0  # for one chunk that arrives. Beside a slower transfer, the time to write does not matter
 MAX_TREES = 8  # of one pool
-MAX_SIZE = 4 << 30  # bytes of all its trees
+MAX_SIZE = 8 << 30  # bytes of all its trees
 FREE_SHARE = 10  # they take at most 1/10 of the free disk
 
 Key = tuple[str, bytes]  # the borrower's swarm, and `Root.origin`
@@ -46,6 +52,7 @@ class _Tree(Entry):
     left_by: str
     of_pool: Limit
     is_checked: bool = False
+    arriving: bytes | None = None  # the root, while it is written ahead
 
     def owner(self) -> str:
         return self.left_by
@@ -67,30 +74,33 @@ class KeptTrees:
         self._cache = cache or Cache(directory, trash, [pool])
         self._limit = Limit(directory, MAX_TREES, min(MAX_SIZE, pool.disk_mib << 20 or MAX_SIZE), FREE_SHARE)
         self._in_background = trio.Lock()
+        self._flag = directory / "arriving"
+        self._expected: str | None = None  # the run whose repository is written ahead
 
     async def keep(self, space: Workspace, key: Key, size: int) -> None:
         """Move a task's directory into the cache. All processes that could reach it must have ended."""
         path = self._directory / os.urandom(8).hex()
         if not await in_thread(self._move_in, space, path):
             return
-        tree = _Tree(
-            path=path,
-            type=self._type,
-            borrower=key[0],
-            size=size,
-            key=key,
-            left_by=space.owner or "",
-            of_pool=self._limit,
-        )
-        self._cache.add(tree)
-        self._cache.evict()  # now, or its check would delay that
+        tree = self._add(path, key, size, space.owner or "")
         self._cache.later(partial(self._check_ahead, tree))
 
+    def expect(self, order: ExpectRun, store: ChunkStore) -> None:
+        """Write a run's repository while its chunks arrive, or stop if the run does not come. One at a time."""
+        with suppress(OSError):
+            if not order.comes and self._expected == order.run:
+                self._flag.unlink()
+            elif order.comes and order.repository is not None and self._expected is None:
+                self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+                self._flag.touch()
+                self._expected = order.run
+                self._cache.later(partial(self._write_ahead, order, order.repository, store))
+
     @asynccontextmanager
-    async def take(self, key: Key) -> AsyncIterator[Path | None]:
-        """Yield the latest tree of `key`, or None. Remove what is left of the tree after the block."""
+    async def take(self, key: Key, root: bytes | None = None) -> AsyncIterator[Path | None]:
+        """Yield the latest tree of `key`, for the files of `root`, or None. Remove what is left after the block."""
         own = (tree for tree in reversed(self._cache.all(_Tree)) if tree.path.parent == self._directory)
-        if (tree := next((tree for tree in own if tree.key == key), None)) is None:
+        if (tree := next((tree for tree in own if tree.key == key and tree.arriving in (None, root)), None)) is None:
             yield None
             return
         tree.key = None
@@ -103,6 +113,38 @@ class KeptTrees:
     async def clear(self) -> None:
         """Remove all trees."""
         await self._cache.remove(lambda entry: entry.path.parent == self._directory)
+
+    def _add(self, path: Path, key: Key, size: int, owner: str) -> _Tree:
+        tree = _Tree(
+            path=path, type=self._type, borrower=key[0], size=size, key=key, left_by=owner, of_pool=self._limit
+        )
+        self._cache.add(tree)
+        self._cache.evict()  # now, or its use would delay that
+        return tree
+
+    async def _write_ahead(self, order: ExpectRun, root: bytes, store: ChunkStore) -> None:
+        chunks = ArrivingChunks(store, self._flag, PATIENCE_S)
+        try:
+            if (found := await in_thread(still_to_come, root, chunks)) is not None:
+                origin, size = found
+                tree = self._add(self._directory / os.urandom(8).hex(), (order.borrower, origin), size, order.owner)
+                await self._fill(tree, root, chunks)
+        except (OSError, ZenmeshError) as error:
+            _LOGGER.debug("a repository is not written while it arrives: %s", error)
+        finally:
+            self._expected = None
+
+    async def _fill(self, tree: _Tree, root: bytes, chunks: ArrivingChunks) -> None:
+        tree.arriving = root
+        async with self._cache.using(tree) as fits:
+            try:
+                if fits:
+                    await in_thread(write_ahead, root, chunks, tree.path)
+                    tree.is_checked = True
+            finally:
+                tree.arriving = None
+                if not tree.is_checked:
+                    self._cache.drop(tree)
 
     def _move_in(self, space: Workspace, path: Path) -> bool:
         with suppress(OSError):

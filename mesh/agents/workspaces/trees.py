@@ -13,14 +13,16 @@ from pathlib import Path
 
 import msgspec
 
+from mesh.agents.workspaces.arriving import ArrivingChunks
 from mesh.agents.workspaces.side_process import in_process
 from mesh.agents.workspaces.trash import Trash
 from mesh.storage.chunks import ChunkStore, MissingChunk
 from zenmesh._manifest import Entry, read_root
-from zenmesh.files.lender.inventory import Inventory, await_tick, notes_mapped_writes, prune
+from zenmesh.files.lender.inventory import Inventory, await_tick, notes_mapped_writes, prune, size_on_disk
 from zenmesh.files.lender.lending import Baseline, receive_repository
 from zenmesh.files.lender.repository import PackJob, Packs, UsedTree, write_packs_in
 from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.store import Chunks
 
 LARGE = 8_000  # entries
 _ITEM_BYTES = 180  # in an inventory's file, about
@@ -45,6 +47,23 @@ def write(
         raise
 
 
+def still_to_come(root: bytes, chunks: ArrivingChunks) -> tuple[bytes, int] | None:
+    """Return the origin and size of a large repository, unless most of it is here. Raises ZenmeshError."""
+    with explained():
+        top = read_root(chunks.get(root))
+        is_to_come = top.entries >= LARGE and chunks.lacks_most(top)
+        return (
+            (top.origin, size_on_disk(top.entries + top.extra.entries, top.size + top.extra.size))
+            if is_to_come
+            else None
+        )
+
+
+def write_ahead(root: bytes, chunks: ArrivingChunks, kept: Path) -> None:
+    """Write a repository as a kept tree that needs no check. Raises OSError and ZenmeshError."""
+    in_process(partial(_write_ahead, root, chunks, kept))
+
+
 def check(kept: Path, trash: Trash, was_closed: bool = False) -> None:
     """Leave only untouched files in a kept tree. Raises OSError, ZenmeshError and msgspec.DecodeError.
 
@@ -62,7 +81,7 @@ def _is_large(inventory: Path) -> bool:
     return inventory.exists() and inventory.stat().st_size >= LARGE * _ITEM_BYTES
 
 
-def _pack_in_process(directory: Path, store: ChunkStore, pages: dict[bytes, list[Entry]]) -> Packs:
+def _pack_in_process(directory: Path, store: Chunks, pages: dict[bytes, list[Entry]]) -> Packs:
     return in_process(partial(write_packs_in, directory, store, pages))
 
 
@@ -85,6 +104,14 @@ def _write(
             if await_tick(file.parent):  # else timestamps are too coarse to detect the agent's changes
                 return baseline, inventory.size
     return baseline, None
+
+
+def _write_ahead(root: bytes, chunks: ArrivingChunks, kept: Path) -> None:
+    packer = partial(_pack_in_process, kept / "tree", chunks)
+    _, inventory = receive_repository(root, chunks, kept / "tree", packer=packer)
+    for item in inventory.written():
+        item.untouched = True
+    inventory.save(kept / "inventory")
 
 
 def _check(kept: Path, trash: Trash, by_ctime: bool) -> None:

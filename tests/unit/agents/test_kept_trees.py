@@ -12,8 +12,9 @@ from pathlib import Path
 import pytest
 
 from mesh.agents.workspaces import cache, kept_trees, trees
-from mesh.protocol.agent_io import DeleteKept, KeptDeleted, Mode
+from mesh.protocol.agent_io import AgentReady, DeleteKept, ExpectRun, KeptDeleted, Mode
 from tests.support.agents import bubblewrap, eventually, shell, working
+from tests.support.trees import MemoryChunks, write
 from zenmesh import files
 from zenmesh.files.lender.inventory import Inventory
 
@@ -41,6 +42,45 @@ async def test_only_the_same_borrower_gets_kept_files(tmp_path, monkeypatch, poo
             assert await turn(driver, "stat -c %i a", "carol") != inode
             assert await turn(driver, "stat -c %i a; git status -s; echo more >> a") == inode
         assert await turn(driver, "cat *") == "sent"
+
+
+async def expect(driver, tmp_path):
+    """Announce a run, and store all chunks of its repository but the contents. Return its root and these."""
+    write(tmp_path / "source", {"a": "sent", "lib/b": " too"})
+    root = files.snapshot(tmp_path / "source", far := MemoryChunks(), pytest.fail)
+    await driver.heard(AgentReady)
+    driver.order(ExpectRun(agent="test-1", run="r", repository=root, borrower="bob", owner="bob/t"))
+    contents = {entry.content for entry in files.entries_of(root, far)} - {b""}
+    for name in far.chunks.keys() - contents:
+        driver.chunks.put(far.get(name))
+    await eventually(lambda: kept(tmp_path))
+    return root, [far.get(name) for name in contents]
+
+
+async def test_a_repository_is_written_while_its_chunks_arrive(tmp_path, monkeypatch):
+    monkeypatch.setattr(trees, "LARGE", 0)
+    async with working(tmp_path, shell(Mode.LINES, runs_code=True), sandbox=bubblewrap(tmp_path)) as driver:
+        root, contents = await expect(driver, tmp_path)
+        [tree] = kept(tmp_path)
+        await eventually((tree / "a").exists)
+        with (tree / "a").open() as file:
+            list(map(driver.chunks.put, contents))
+            script = "stat -c %i a; git status -s; git fsck --strict 2>&1; cat a lib/b"
+            found = await driver.printed(script, files=root, repo=True, borrower="bob")
+            assert found == f"{os.fstat(file.fileno()).st_ino}\nsent too"
+
+
+@pytest.mark.parametrize("is_cancelled", [True, False], ids=["cancelled", "stalled"])
+async def test_nothing_stays_of_a_repository_that_does_not_arrive(tmp_path, monkeypatch, is_cancelled):
+    monkeypatch.setattr(trees, "LARGE", 0)
+    monkeypatch.setattr(kept_trees, "PATIENCE_S", 3600 if is_cancelled else 2)
+    async with working(tmp_path, shell(Mode.LINES, runs_code=True), sandbox=bubblewrap(tmp_path)) as driver:
+        root, contents = await expect(driver, tmp_path)
+        if is_cancelled:
+            driver.order(ExpectRun(agent="test-1", run="r", comes=False))
+        await eventually(lambda: not kept(tmp_path))
+        list(map(driver.chunks.put, contents))
+        assert await driver.printed("cat a lib/b", files=root, repo=True, borrower="bob") == "sent too"
 
 
 async def test_a_link_in_place_of_the_directory_is_not_followed(tmp_path):

@@ -52,8 +52,14 @@ class Inventory(msgspec.Struct):
 
     @property
     def size(self) -> int:
-        """About how many bytes the tree takes on the disk, with its git packs."""
-        return sum(2 * item.entry.size + _BLOCK for items in self.pages.values() for item in items)
+        """About how many bytes the tree takes on the disk."""
+        return sum(
+            size_on_disk(len(items), sum([item.entry.size for item in items])) for items in self.pages.values()
+        )
+
+    def written(self) -> list[Item]:
+        """Return the items that are on the disk, with git's packs."""
+        return [item for group in (*self.pages.values(), *self.packs.values()) for item in group if item.index_stamp]
 
     def save(self, file: Path) -> None:
         """Write the inventory to a file. In memory it takes about 450 bytes for each item. Raises OSError."""
@@ -63,6 +69,11 @@ class Inventory(msgspec.Struct):
     def load(file: Path) -> Inventory:
         """Read what `save` wrote. Raises OSError and msgspec.DecodeError."""
         return msgspec.msgpack.decode(file.read_bytes(), type=Inventory)
+
+
+def size_on_disk(entries: int, size: int) -> int:
+    """Estimate the bytes that a repository takes with its git packs, if its files have `size` bytes."""
+    return 2 * size + _BLOCK * entries
 
 
 def await_tick(directory: Path) -> bool:
@@ -80,7 +91,11 @@ def await_tick(directory: Path) -> bool:
 
 def notes_mapped_writes(directory: Path) -> bool:
     """Return True if a write through `mmap` changes the ctime of a file in `directory`. No agent may reach it."""
-    with suppress(OSError), opened(directory) as top, opened(b"probe", top, CREATE & ~os.O_WRONLY | os.O_RDWR) as file:
+    with (
+        suppress(OSError),
+        opened(directory) as top,
+        opened(b"probe", top, CREATE & ~os.O_WRONLY | os.O_RDWR) as file,
+    ):
         os.unlink(b"probe", dir_fd=top)
         os.write(file, b"a")
         with mmap.mmap(file, 1) as mapped:
@@ -97,8 +112,7 @@ def prune(directory: Path, inventory: Inventory, discard: Callable[[Path], None]
 
     With `by_ctime` no file is read.
     """
-    groups = *inventory.pages.values(), *inventory.packs.values()
-    items = {item.entry.path: item for group in groups for item in group if item.index_stamp}
+    items = {item.entry.path: item for item in inventory.written()}
     for item in items.values():
         item.untouched = False
     above_packs, changed = set(parents(PACKS)), set[bytes]()

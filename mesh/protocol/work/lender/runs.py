@@ -35,6 +35,7 @@ from mesh.protocol.agent_io import (
     RunUsage,
     StopRun,
     changes_of,
+    owner_of,
 )
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.protocol.core.context import Context
@@ -236,7 +237,7 @@ class Runs(Service):
             if run.order.allowance is not None:  # the last raise may have gone to the source
                 self._tell_progress(run, now, out)
         self.start(run, now, out)
-        _expect(run, out, comes=True)
+        self._expect(run, out, comes=True)
 
     def start(self, run: Run, now: Instant, out: Outbox) -> None:
         """Start the run once its directories are here and its agent has finished tidying up after the last task."""
@@ -660,7 +661,7 @@ class Runs(Service):
         """Release all that a run holds, however it left this node."""
         run.row.update(ended_ms=self._context.wall_ms(now), outcome=outcome)
         self._lender.history.ended(run, outcome, error, now, out)
-        _expect(run, out, comes=False)
+        self._expect(run, out, comes=False)
         self._context.timers.cancel(("on its way", run.name))
         self._output.close(run, now, out)
         self._withdraw_saved(run, 0)
@@ -672,12 +673,20 @@ class Runs(Service):
     def _needed(self, now: Instant) -> list[bytes]:
         return [root for run in self._roster.runs.values() for root in _directories(run.order)]
 
-
-def _expect(run: Run, out: Outbox, *, comes: bool) -> None:
-    """Tell a coding agent of a run that has not started, since the agent may be at rest."""
-    if run.pool.coding_agent and not run.started:
-        order = ExpectRun(agent=run.loan.agent.name, run=run.name, on_image=bool(run.order.image), comes=comes)
-        out.add(Instruct(order=order))
+    def _expect(self, run: Run, out: Outbox, *, comes: bool) -> None:
+        """Tell a coding agent of a run that has not started, so that it can get ready while the files travel."""
+        if run.pool.coding_agent and not run.started:
+            order, borrower = run.order, (self._context.swarm_of(run.borrower) or b"").hex()
+            expected = ExpectRun(
+                agent=run.loan.agent.name,
+                run=run.name,
+                on_image=bool(order.image),
+                comes=comes,
+                repository=order.files if order.repo else None,
+                borrower=borrower,
+                owner=owner_of(borrower, order.conversation, order.task),
+            )
+            out.add(Instruct(order=expected))
 
 
 def _own_limit(run: Run) -> str:

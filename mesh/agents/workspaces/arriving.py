@@ -1,0 +1,46 @@
+"""Reads a directory whose chunks are still on their way to the store. All functions block."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from mesh.storage.chunks import ChunkStore, MissingChunk
+from zenmesh._manifest import Root, hashes_of
+
+SAMPLE = 8  # pages
+_LOOK_S = 0.01
+
+
+@dataclass(frozen=True)
+class ArrivingChunks:
+    """A store whose `get` waits for a missing chunk, until the file `flag` is removed. Another process can use it."""
+
+    store: ChunkStore
+    flag: Path
+    patience_s: float
+
+    def get(self, name: bytes) -> bytes:
+        """Return a chunk. Raises MissingChunk and StoreError."""
+        deadline = time.monotonic() + self.patience_s
+        while self.flag.exists() and time.monotonic() < deadline:
+            with suppress(MissingChunk):
+                return self.store.get(name)
+            time.sleep(_LOOK_S)
+        raise MissingChunk(name)
+
+    def put(self, chunk: bytes) -> bytes:
+        return self.store.put(chunk)
+
+    def settle(self) -> None:
+        self.store.settle()
+
+    def lacks_most(self, root: Root) -> bool:
+        """Return True if most contents have not come yet, judged by a few pages. Raises ZenmeshError."""
+        pages, names = hashes_of(root.pages), list[bytes]()
+        for page in pages[:: max(1, len(pages) // SAMPLE)]:
+            self.get(page)
+            names += self.store.named_by(page)[1]
+        return 2 * sum(self.store.has(name, fetched=True) for name in names) < len(names)
