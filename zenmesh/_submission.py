@@ -242,11 +242,13 @@ def file_fields(
         session.warn(f"{expired}: the repository is sent as for a new task")
     if path is not None:
         from zenmesh.files import send_directory, send_repository
+        from zenmesh.files.trees.memo import remembering
 
         if repo is None:
             return {"files": send_directory(path, chunks(), session.warn, exclude).hex()}
-        root = send_repository(path, chunks(), session.warn, exclude, include)
-        return _repository_fields(session, chunks(), root, path, options, None)
+        with remembering():
+            root = send_repository(path, chunks(), session.warn, exclude, include)
+            return _repository_fields(session, chunks(), root, path, options, None)
     if exclude or include:
         raise UsageError("there is nothing to exclude or include: the task has no repository and no directory")
     return {}

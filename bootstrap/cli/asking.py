@@ -34,7 +34,7 @@ class _HomeTransport(SocketTransport):
 
         self._home = locate(option).resolve()
         check_format(self._home)
-        super().__init__(lambda: find_socket(self._home))
+        super().__init__(lambda: find_socket(self._home), keep_alive=True)
 
     def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
         from bootstrap.home.format import holder_of

@@ -24,8 +24,10 @@ from zenmesh.files.borrower.switching import branch_text, switch_since
 from zenmesh.files.borrower.unchecked import tell_unchecked_on_disk
 from zenmesh.files.borrower.working_tree import WorkingTree, working_tree
 from zenmesh.files.git import git
+from zenmesh.files.git.returned import may_have_edits
 from zenmesh.files.trees.blobs import Blob, Edit, Edits
 from zenmesh.files.trees.errors import Conflict, DirectoryError, Report, Tell, explained
+from zenmesh.files.trees.memo import remembering
 from zenmesh.files.trees.store import Chunks
 
 _CHANGED = "you changed it after the apply"
@@ -60,8 +62,11 @@ def apply(
         DirectoryError: the result is damaged, or the disk refuses.
     """
     applied = Applied(task or (sent + result).hex(), sent, result)
-    with Report(tell) as report, explained():
-        conversation = Conversation(sent, store, directory)
+    with Report(tell) as report, explained(), remembering():
+        conversation = Conversation(sent, store, directory, scan=False)
+        was_applied = os.path.lexists(journal.file_of(conversation.place, applied.task))
+        if may_have_edits(sent, result, store) or was_applied or checked is not None:
+            conversation.scan()
         patch, place = Patch(sent, result, store, report, conversation, include, checked=checked), conversation.place
         name_other_work(result, store, tell)
         if switch := conversation.sent.checkout and switch_since(task, sent, place):

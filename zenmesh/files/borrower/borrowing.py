@@ -23,7 +23,7 @@ from zenmesh.files.trees.memo import remembering
 from zenmesh.files.trees.node import NodeChunks
 from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.packing import RelocatingReader
-from zenmesh.files.trees.paths import IGNORE_FILE, STAGING, in_git, parents
+from zenmesh.files.trees.paths import IGNORE_FILE, STAGING, in_git_among, parents
 from zenmesh.files.trees.store import Chunks, deleted, size_of
 from zenmesh.files.trees.unpacking import check_out, unpack
 
@@ -74,7 +74,7 @@ def send(survey: Survey, rules: Rules, store: Chunks, tell: Tell) -> bytes:
             """Count the bytes for a progress bar. A repository is packed by path, so this walk serves it too."""
             if checkout is not None:
                 listed.extend(chosen())
-            return sum(found.status.st_size for found in listed or chosen() if not found.is_directory)
+            return sum([found.status.st_size for found in listed or chosen() if found.inner is None])
 
         if isinstance(store, NodeChunks):
             store.expect(total)
@@ -117,12 +117,12 @@ class _Repository:
         known = survey.known
         for path, why in known.foreign.items():
             report(path, why)
-        paths = {
-            path for path in (*known.tracked, *known.untracked, *survey.included(rules.include)) if not in_git(path)
-        }
+        paths = known.tracked.union(known.untracked, survey.included(rules.include))
+        paths.difference_update(in_git_among(paths))
         self._empty = None if paths else survey.place
         on_disk = respelled(survey.place, paths, ignore_case=survey.git is not None and survey.git.ignore_case)
-        refused = rules.refused(paths.union(on_disk.values()), survey.git)
+        paths.update(on_disk.values())
+        refused = rules.refused(paths, survey.git)
         refused |= {
             other: refused[path] for path, other in on_disk.items() if path in refused
         }  # a rule may name either
@@ -130,7 +130,8 @@ class _Repository:
         for path in sorted(_with_own_rule(survey).intersection(tracked) if tracked else ()):
             refused[tracked.pop(path)] = EXCLUDED
             report(path, _MISSPELLED)
-        self._paths = paths.difference(on_disk).union(on_disk.values()).difference(refused)
+        paths.difference_update(on_disk.keys() - on_disk.values(), refused)
+        self._paths = paths
         self._respelled = {_first_difference(path, other) for path, other in tracked.items()}
         for path in outermost([path for path, why in refused.items() if why != EXCLUDED], self._paths):
             report(path, _STAYS)
@@ -139,7 +140,7 @@ class _Repository:
         self._untracked, self._secrets = self._paths.difference(known.tracked, tracked.values()), set[bytes]()
 
     def takes(self, found: Found) -> bool:
-        if found.is_directory:
+        if stat.S_ISDIR(found.status.st_mode):
             return found.path in self._directories
         if found.path in self._untracked and _looks_secret(found):
             self._secrets.add(found.path)

@@ -24,7 +24,7 @@ class Conversation:
 
     `directory` may be anywhere in a repository. By default it is where `sent` came from. If that is gone and not
     `required`, `survey` is None. With `note`, the current ignore rules are added to the conversation's rules.
-    Without `local`, only the store is read.
+    Without `local`, only the store is read. Without `scan`, `survey` is None until `scan` is called.
     """
 
     def __init__(
@@ -36,22 +36,29 @@ class Conversation:
         required: bool = True,
         note: bool = True,
         local: bool = True,
+        scan: bool = True,
     ) -> None:
         self.root = sent
         self.sent = SentTree(sent, store)
-        self.origin = origin = origins.recall(sent) if local else None
+        self.origin = origins.recall(sent) if local else None
         self.survey: Survey | None = None
+        self._place: Path | None = None
         try:
             if local:
-                place = place_of(self.sent.checkout, directory, origin)
-                exclude = origin.exclude if origin else ()
-                self.survey = Survey(place, repo=self.sent.checkout is not None, note=note, exclude=exclude)
+                self._place = place_of(self.sent.checkout, directory, self.origin)
+                if scan:
+                    self.scan(note=note)
         except DirectoryError:
             if required or directory is not None:
                 raise
+
+    def scan(self, *, note: bool = True) -> None:
+        """Scan the directory. That takes long in a large one. Call it before `rules` are read."""
+        origin, repo = self.origin, self.sent.checkout is not None
+        self.survey = Survey(self.place, repo=repo, note=note, exclude=origin.exclude if origin else ())
         if note and origin is not None and origin.rules != self.rules:  # applying a result may delete a new rule
             origin.rules = self.rules
-            origins.remember(sent, origin)
+            origins.remember(self.root, origin)
 
     @cached_property
     def rules(self) -> Rules:
@@ -66,8 +73,8 @@ class Conversation:
     @property
     def place(self) -> Path:
         """The local directory that corresponds to the sent tree now."""
-        assert self.survey is not None
-        return self.survey.place
+        assert self._place is not None
+        return self._place
 
     def was_applied(self, result: bytes) -> bool:
         """Return True if zenmesh has applied `result` in `place`, or a part of it. The files may lack it again."""

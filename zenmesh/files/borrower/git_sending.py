@@ -5,12 +5,13 @@ from __future__ import annotations
 import sys
 from collections.abc import Container, Iterable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import msgspec
 from msgspec.structs import replace
 
-from zenmesh._manifest import Entry, Listing, ManifestError, encode, hashes_of, read_root, shown
+from zenmesh._manifest import Entry, Listing, ManifestError, encode, hashes_of, shown
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.conversation import Conversation, place_of
 from zenmesh.files.borrower.history import check_history, hidden_files, pack_history, paths_in_history
@@ -31,8 +32,9 @@ from zenmesh.files.git.commits import (
     write_files,
 )
 from zenmesh.files.git.rules import Rules
+from zenmesh.files.trees.background import in_background
 from zenmesh.files.trees.errors import DirectoryError, Tell, explained, some
-from zenmesh.files.trees.store import Chunks, Entries, page_of
+from zenmesh.files.trees.store import Chunks, Entries, page_of, root_of
 
 Files = dict[str, Iterable[bytes]]
 
@@ -58,7 +60,7 @@ def add_git(
     `last_turn` is the sent root and the result of the turn before.
     """
     with explained():
-        top, origin = read_root(store.get(root)), origins.recall(root)
+        top, origin = root_of(root, store), origins.recall(root)
         place = place_of(top.checkout, None if origin else directory, origin)
         rules = origin.rules if origin and origin.rules else Conversation(root, store, directory).rules
         prefix, head = top.checkout.prefix if top.checkout else b"", git.commit_of(place, "HEAD")
@@ -66,11 +68,14 @@ def add_git(
             tell(f"only {shown(prefix)} is sent. The repository's top stays here, with its CLAUDE.md and lock files")
         if history and not head:
             tell("there is no commit yet, so no history is sent")
+        comparing = in_background(
+            partial(_changed_files, place, head)
+        )  # no earlier: it must see each sent edit
         turn = None if last_turn is None else _NextTurn(root, *last_turn, store, place, rules)
         entries, files, packs = Entries(root, store), Files(), list[Listing]()
-        changed = _changed_files(place, head)
+        respellings, changed = _respelled_files(place), comparing()
         dirty = [path for path, status in changed.items() if status == b"D" or path in entries]
-        dirty += [path for path, other in _respelled_files(place).items() if other in entries]
+        dirty += [path for path, other in respellings.items() if other in entries]
         dirty += _changed_submodules(place, head) if head else []
         record = Sent(head, dirty=frozenset(map(digest_of, dirty)))
         if history and head:
@@ -238,9 +243,7 @@ def _changed_submodules(place: Path, head: str) -> list[bytes]:
 
 def differing_paths(one: bytes, other: bytes, store: Chunks) -> set[bytes]:
     """Return the paths whose entries differ between two roots. The pages that they share are not read."""
-    pages = [
-        set(hashes_of(top.pages + top.extra.pages)) for top in (read_root(store.get(root)) for root in (one, other))
-    ]
+    pages = [set(hashes_of(top.pages + top.extra.pages)) for top in (root_of(root, store) for root in (one, other))]
 
     def entries(names: set[bytes]) -> set[Entry]:
         return {entry for name in names for entry in page_of(name, store)}

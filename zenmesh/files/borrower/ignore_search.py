@@ -11,7 +11,7 @@ from pathlib import Path
 
 from zenmesh._manifest import MAX_PATH, shown
 from zenmesh.files.git import git
-from zenmesh.files.git.ignore_text import MISNAMED, is_misnamed
+from zenmesh.files.git.ignore_text import MISNAMED, has_misnamed, is_misnamed
 from zenmesh.files.git.rules import IgnoreFile, Rules, certain_text, ignore_file_of
 from zenmesh.files.trees.disk import REPLACED, opened
 from zenmesh.files.trees.errors import DirectoryError
@@ -21,14 +21,18 @@ _LINK = b"120000"
 
 
 class IgnoreSearch:
-    """The search for the real path `place`. `submodules` are those below it."""
+    """The search for the real path `place`. `submodules` are those below it.
 
-    def __init__(self, place: Path, submodules: Collection[bytes] = ()) -> None:
+    Without `tracked`, git is known to track no such file below `place`.
+    """
+
+    def __init__(self, place: Path, submodules: Collection[bytes] = (), *, tracked: bool = True) -> None:
         self._place = place
         tops = list(_tops_above(place))
         self._above = [one for one in place.parents if tops and one.is_relative_to(tops[-1])]
         inner = (place / os.fsdecode(top) for top in submodules)
-        self._sparse = {directory: text for top in (*tops, *inner) for directory, text in _only_in_git(top, place)}
+        asked = (*tops, *inner) if tracked else [top for top in tops if top != place]
+        self._sparse = {directory: text for top in asked for directory, text in _only_in_git(top, place)}
         self.directories: list[Path] = []  # those that have such a file on the disk
 
     def rules(self, skipped: Container[bytes] = (), exclude: tuple[str, ...] = ()) -> Rules:
@@ -45,7 +49,7 @@ class IgnoreSearch:
             while waiting:
                 path, tests = waiting.pop()
                 directories, names = _listed(top, path)
-                if path and (IGNORE_FILE in names or IGNORE_FILE in directories or any(map(is_misnamed, names))):
+                if path and (IGNORE_FILE in names or IGNORE_FILE in directories or has_misnamed(names)):
                     directory = self._place / os.fsdecode(path)
                     yield (file := self._file(directory, self._text_in(directory)))
                     tests = [*tests, file.exclusion()]

@@ -23,11 +23,12 @@ from zenmesh.files.git.base_tree import BaseTree
 from zenmesh.files.git.commit_writer import why_git_refuses
 from zenmesh.files.git.commits import GitData, Work
 from zenmesh.files.git.diffing import cut_warning, lines_of, missing_from, patch_of, renames_in
-from zenmesh.files.git.returned import edits_of, tree_id
+from zenmesh.files.git.returned import edits_of, may_have_edits, tree_id
 from zenmesh.files.git.rules import matcher
 from zenmesh.files.git.unreadable import warnings_of
 from zenmesh.files.trees.blobs import Blob, Edit, Edits
 from zenmesh.files.trees.errors import Report, Tell, explained
+from zenmesh.files.trees.memo import remembering
 from zenmesh.files.trees.store import Chunks
 
 INCLUDE_TAKES_IT = ". `--include PATTERN` takes it"
@@ -196,9 +197,10 @@ def diff(
 
     `choose` returns the part that is shown. Raises DirectoryError.
     """
-    with Report(tell) as report, explained():
+    with Report(tell) as report, explained(), remembering():
+        scan = may_have_edits(sent, result, store)
         # Save the current rules only for a whole diff: it may go to `git apply`, which can remove a rule.
-        conversation = Conversation(sent, store, directory, required=False, note=limit is None)
+        conversation = Conversation(sent, store, directory, required=False, note=limit is None, scan=scan)
         patch = Patch(sent, result, store, report, conversation, include, checked=checked)
         name_other_work(result, store, tell)
         part = choose(patch) if choose else patch
@@ -223,8 +225,8 @@ def changes(
     choose: Callable[[Patch], Edits] | None = None,
 ) -> list[Change]:
     """Return the files that `diff` changes. Raises DirectoryError."""
-    with Report(tell) as report, explained():
-        conversation = Conversation(sent, store, directory, required=False)
+    with Report(tell) as report, explained(), remembering():
+        conversation = Conversation(sent, store, directory, required=False, scan=may_have_edits(sent, result, store))
         patch = Patch(sent, result, store, report, conversation, include, checked=checked)
         name_other_work(result, store, tell)
         part = choose(patch) if choose else patch

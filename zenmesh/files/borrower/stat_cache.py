@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from hashlib import sha256
 from itertools import groupby
+from operator import attrgetter
 from pathlib import Path
 
 import msgspec
@@ -19,7 +20,7 @@ import msgspec
 from zenmesh._manifest import HASH_SIZE, MIB, Checkout, Entry, Listing, hashes_of
 from zenmesh._structs import prepare
 from zenmesh.files.borrower import origins
-from zenmesh.files.trees.disk import REPLACED, Found, parent_of, stamp
+from zenmesh.files.trees.disk import REPLACED, Found, parent_of
 from zenmesh.files.trees.errors import Report
 from zenmesh.files.trees.node import NodeChunks
 from zenmesh.files.trees.packer import Packer
@@ -28,6 +29,7 @@ from zenmesh.files.trees.store import Chunks
 
 RACY_NS = 2 * 10**9  # a younger file can change without new timestamps, because some clocks tick only every 2 s
 SECTION_ENTRIES, SECTION_SIZE = 512, 16 * MIB  # a section ends after about this much
+_STAMP = attrgetter("st_mode", "st_ino", "st_size", "st_mtime_ns", "st_ctime_ns")
 
 
 class _Section(msgspec.Struct, array_like=True):
@@ -57,7 +59,7 @@ def pack_repository(
     packer = Packer(noting := _NotingStore(store))
     reader = _SectionReader(directory, packer, report)
     for section in _sections(chosen):
-        rows = [(found.path, stamp(found.status), hash(found.status.st_ctime_ns)) for found in section]
+        rows = [(found.path, hash(_STAMP(found.status))) for found in section]
         key = sha256(msgspec.msgpack.encode(rows)).digest()
         if key in old:
             new[key] = old[key]

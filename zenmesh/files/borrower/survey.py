@@ -36,9 +36,11 @@ class Survey:
             with remembering():
                 ignored = in_background(partial(git.ignored_in, place))  # git lists the whole tree for each answer
                 self.known = git.known_in(place)
-                self._search = IgnoreSearch(place, self.known.submodules)
+                tracked = [path for path in self.known.tracked if path[-6:] == b"ignore"]
+                has_own = any(path.endswith(IGNORE_FILE.encode()) for path in tracked)
+                self._search = IgnoreSearch(place, self.known.submodules, tracked=has_own)
                 self.checkout = self._checkout(travels=True)
-                self.git = self._git_rules(self._checkout(travels=False), ignored())
+                self.git = self._git_rules(self._checkout(travels=False), ignored(), tracked)
             self.rules = self._search.rules(self._unsent())
             self.rules = replace(self.rules, git=(self.git,), held=self._held(self.checkout.prefix, note))
         else:
@@ -83,13 +85,16 @@ class Survey:
         own, *inner = (git.checkout_of(self.place / os.fsdecode(top), travels=travels) for top in (b"", *tops))
         return Checkout(own.prefix, own.ignores, tuple(tops), tuple(one.ignores[0] for one in inner))
 
-    def _git_rules(self, checkout: Checkout, ignored: tuple[list[bytes], list[bytes]]) -> GitRules:
+    def _git_rules(
+        self, checkout: Checkout, ignored: tuple[list[bytes], list[bytes]], files: list[bytes]
+    ) -> GitRules:
+        """Read git's rules. `files` has each tracked `.gitignore`."""
         texts, tracked = [], []
         for top in (b"", *self.known.submodules):
             matched, others = git.ignored_in(self.place / os.fsdecode(top)) if top else ignored
             tracked += [top + path for path in matched]
             self._ignored += [top + path for path in others]
-        paths = *self.known.tracked, *self.known.untracked, *self._ignored
+        paths = *files, *self.known.untracked, *self._ignored
         for path in sorted([path for path in paths if path.endswith(b".gitignore")]):
             if os.path.basename(path) == b".gitignore":
                 file = self.place / os.fsdecode(path)

@@ -14,7 +14,7 @@ import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from zenmesh._manifest import Entry, Kind, Listing, hashes_of, order, read_root, shown
+from zenmesh._manifest import shown
 from zenmesh.files.borrower import journal
 from zenmesh.files.borrower.admission import unsafe
 from zenmesh.files.borrower.borrowing import note, send
@@ -23,16 +23,14 @@ from zenmesh.files.borrower.forks import fork_of_turn
 from zenmesh.files.borrower.merging import Merge, Overlay
 from zenmesh.files.borrower.patch import Patch
 from zenmesh.files.borrower.pending import Pending, edits_behind
-from zenmesh.files.borrower.stat_cache import ends_section
+from zenmesh.files.borrower.stored_tree import StoredTree
 from zenmesh.files.borrower.switching import Switch, branch_text, switch_since, uncommitted, unfinished_command
 from zenmesh.files.borrower.working_tree import working_tree
 from zenmesh.files.git.rules import Rules, outermost
-from zenmesh.files.trees.blobs import Blob, Edit, Edits
+from zenmesh.files.trees.blobs import Edit, Edits
 from zenmesh.files.trees.disk import opened, walk
 from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, some
-from zenmesh.files.trees.packer import ListingWriter, Packer
-from zenmesh.files.trees.paths import parents
-from zenmesh.files.trees.store import Chunks, Contents, entries_of, page_of
+from zenmesh.files.trees.store import Chunks
 
 _KEPT = "conflicts with what git has put there. The agent keeps its version, and an apply will show the conflict"
 
@@ -71,7 +69,7 @@ def send_next_turn(
                 edits[path] = edit
         if not edits:
             return current
-        tree = _StoredTree(current, store)
+        tree = StoredTree(current, store)
         with journal.read(journal.file_of(survey.place, task)) as earlier:  # a checkpoint or killed apply left it
             back = earlier.edits.items() if earlier and not patch.applied else ()
             own = Overlay(tree, Merge(Edits({path: one for path, one in back if tree.get(path)}), tree).writes)
@@ -138,68 +136,3 @@ def _never_sent(conversation: Conversation, edits: Mapping[bytes, Edit]) -> tupl
         else:
             paths = survey.known.tracked | survey.known.untracked
     return tuple(map(os.fsdecode, outermost(paths - seen, seen)))
-
-
-class _StoredTree:
-    """A directory in the store, as one side of a merge."""
-
-    def __init__(self, root: bytes, store: Chunks) -> None:
-        self._root = read_root(store.get(root))
-        self._store = store
-        self._contents = Contents(store)
-        self._entries = {entry.path: entry for entry in entries_of(root, store)}
-
-    def get(self, path: bytes) -> Blob | None:
-        return Blob.stored(self._entries.get(path), self._contents)
-
-    def paths(self) -> set[bytes]:
-        """Return the paths of all files and links."""
-        return {path for path, entry in self._entries.items() if entry.kind is not Kind.DIRECTORY}
-
-    def below(self, path: bytes) -> list[bytes]:
-        return list(filter(self.get, self._all_below(path)))
-
-    def _all_below(self, path: bytes) -> list[bytes]:
-        if path not in self._entries or self.get(path):
-            return []
-        return [other for other in self._entries if other.startswith(path + b"/")]
-
-    def changed(self, writes: Mapping[bytes, Blob | None], bases: Mapping[bytes, Entry | None]) -> bytes:
-        """Store the tree with these files written or deleted, and return its root.
-
-        A later patch starts from the files that they replace, or from those in `bases`.
-        """
-        emptied = {parent for path in writes for parent in parents(path)}
-        replaced = {below for path, blob in writes.items() if blob for below in self._all_below(path)}
-        entries = dict(self._entries)
-        for path in (*writes, *emptied, *replaced):
-            entries.pop(path, None)
-        for path, blob in writes.items():
-            if blob is not None:
-                entries[path] = Entry(path, blob.kind, target=blob.read() if blob.kind is Kind.LINK else b"")
-        for directory in {path.rpartition(b"/")[0] for path in entries}:
-            for parent in parents(directory + b"/file") if directory else ():
-                entries.setdefault(parent, Entry(parent, Kind.DIRECTORY))
-        packer, local = Packer(self._store), ListingWriter(self._store)
-        self._pack(tuple(sorted(entries.values(), key=order)), writes, packer)
-        for path in sorted(writes):
-            local.add(bases.get(path, self._entries.get(path)) or Entry(path, Kind.DELETED))
-        root = self._root
-        return packer.finish(local=local.finish(), origin=root.origin, checkout=root.checkout, rules=root.rules)
-
-    def _pack(self, rows: tuple[Entry, ...], writes: Mapping[bytes, Blob | None], packer: Packer) -> None:
-        """Pack `rows`, reusing the pages that are unchanged. The lender may still have them, too."""
-        pages = ((name, page_of(name, self._store)) for name in hashes_of(self._root.pages))
-        by_start = {page[0].path: (name, page) for name, page in pages}
-        at = 0
-        while at < len(rows):
-            name, page = by_start.get((entry := rows[at]).path, (b"", ()))
-            if page and page == rows[at : at + len(page)]:  # a changed entry has no mode, so it never matches
-                packer.add_section(Listing(len(page), sum(one.size for one in page), name))
-                at += len(page)
-                continue
-            blob = writes.get(entry.path)
-            packer.add(entry, blob.pieces() if blob and blob.kind is not Kind.LINK else None)
-            if ends_section(entry.path, entry.size):
-                packer.end_section()
-            at += 1

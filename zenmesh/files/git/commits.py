@@ -32,13 +32,12 @@ from zenmesh._manifest import (
     Listing,
     ManifestError,
     check_path,
-    read_root,
     shown,
 )
 from zenmesh._structs import prepare
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.packer import ListingWriter
-from zenmesh.files.trees.store import Caps, Chunks, Contents, listed
+from zenmesh.files.trees.store import Caps, Chunks, Contents, listed, root_of
 
 SENT, WORK = "sent.json", "work.json"
 BASE = "base"  # stands for the id of the commit that the agent began with
@@ -148,7 +147,7 @@ class GitData:
     def __init__(self, root: bytes, store: Chunks) -> None:
         self.contents = Contents(store)
         self.entries: dict[str, Entry] = {}
-        for entry in listed(read_root(store.get(root)).git, store):
+        for entry in listed(root_of(root, store).git, store):
             if entry.kind not in FILES or not FILE_NAME.fullmatch(name := entry.path.decode("latin-1")):
                 raise ManifestError(f"{shown(entry.path)} is not part of git data")
             self.entries[name] = entry

@@ -46,6 +46,7 @@ _SMALL_WINDOWS = (
 # skipped. macOS has none for memory: there, only GIT_ALLOC_LIMIT holds, for each allocation.
 _WITH_LIMITS = '{ ulimit -c 0; ulimit -d "$1"; ulimit -t "$2"; } 2>/dev/null; shift 2; exec "$@"'
 _NO_MEMORY = re.compile(rb"^fatal: .*(?:out of memory|attempting to allocate|cannot allocate memory)", re.I | re.M)
+_TRACKED_FILE = b"H 100"  # the tag and the start of the mode, in a row of `ls-files -t --stage`
 _NOT_FOUND = 127  # a shell's exit code
 _NO_GIT = "this needs git, which is not installed"
 
@@ -169,7 +170,11 @@ def known_in(directory: Path) -> Known:
     while waiting:
         prefix = waiting.pop()
         options = "-z", "-t", "--stage", "--cached", "--others", "--exclude-standard"
-        for row in names(run(directory / os.fsdecode(prefix), "ls-files", *options).stdout):
+        rows = names(run(directory / os.fsdecode(prefix), "ls-files", *options).stdout)
+        files = [row for row in rows if row[:5] == _TRACKED_FILE]  # nearly all, so they take a shorter way
+        start = files[0].index(b"\t") + 1 if files else 0
+        known.tracked.update([prefix + row[start:] for row in files])
+        for row in [row for row in rows if row[:5] != _TRACKED_FILE]:
             untracked = row.startswith(b"? ")
             path = prefix + (row[2:] if untracked else row.partition(b"\t")[2])
             if path.endswith(b"/"):

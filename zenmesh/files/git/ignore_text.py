@@ -6,6 +6,7 @@ import difflib
 import os
 import re
 import unicodedata
+from collections.abc import Sequence
 from itertools import takewhile
 from pathlib import Path
 
@@ -23,12 +24,21 @@ _SAVE_IT = "save the file as UTF-8"
 
 def is_misnamed(name: str) -> bool:
     """Return True if a file's name looks like a slip for `.zenmeshignore`. A backup or an example does not."""
-    if name == IGNORE_FILE or ("zen" not in (folded := name.casefold()) and "mesh" not in folded):
+    if name == IGNORE_FILE or not _has_our_name(folded := name.casefold()):
         return False
     stem = _ADDED_BY_EDITORS.sub("", folded).strip()
     if IGNORE_FILE in stem:
         return stem == IGNORE_FILE
     return bool(difflib.get_close_matches(stem, [IGNORE_FILE], 1, _LIKENESS))
+
+
+def has_misnamed(names: Sequence[str]) -> bool:
+    """Return True if one of `names` is misnamed."""
+    return _has_our_name("/".join(names).casefold()) and any(map(is_misnamed, names))
+
+
+def _has_our_name(folded: str) -> bool:
+    return "zen" in folded or "mesh" in folded
 
 
 def flaw_in(text: str, directory: Path | None = None) -> str:

@@ -10,7 +10,7 @@ from zenmesh._manifest import Entry, Kind
 from zenmesh.files.git.sent_tree import SentTree
 from zenmesh.files.trees.blobs import Blob, Edit
 from zenmesh.files.trees.paths import parents, safe_target
-from zenmesh.files.trees.store import Chunks, deleted, entries_of
+from zenmesh.files.trees.store import Chunks, deleted, entries_of, root_of
 
 
 def edits_of(sent: SentTree, result: bytes | None, store: Chunks) -> dict[bytes, Edit]:
@@ -28,6 +28,12 @@ def edits_of(sent: SentTree, result: bytes | None, store: Chunks) -> dict[bytes,
             new = Blob.of(Kind.LINK, target)
         edits[path] = Edit(base, was, new)
     return edits
+
+
+def may_have_edits(sent: bytes, result: bytes, store: Chunks) -> bool:
+    """Return False if the roots alone show that `edits_of` finds nothing. Raises ManifestError."""
+    change = root_of(result, store)
+    return bool(change.entries or change.extra.entries or root_of(sent, store).local.entries)
 
 
 def tree_id(sent: bytes, edits: Mapping[bytes, Edit]) -> str:

@@ -7,6 +7,7 @@ matter what an agent does to an ignore file, or how its change was applied.
 from __future__ import annotations
 
 import os
+import re
 import stat
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE, BOM_UTF32_BE, BOM_UTF32_LE
 from collections import defaultdict
@@ -90,6 +91,8 @@ class Rules:
         tests = defaultdict(list, {b"": [matcher(patterns) for patterns in own if patterns]})
         for file in self.other_ignore_files:
             tests[os.fsencode(file.below).rstrip(b"/")].append(file.exclusion())
+        if len(tests) == 1 and len(tests[b""]) <= 1:
+            return tests[b""][0] if tests[b""] else matcher(())
 
         @cache
         def tests_in(directory: bytes) -> list[Callable[[bytes], bool]]:
@@ -107,14 +110,19 @@ def matcher(patterns: Sequence[str]) -> Callable[[bytes], bool]:
         if not line.startswith("#") and (why := never_matches(line)):
             raise DirectoryError(f"--exclude, --include or {IGNORE_FILE}: {line!r} matches nothing: {why}")
     rules = list(rules_of(lines))[::-1]
+    # Most names fit no rule's last part, and one expression finds that out.
+    endings = re.compile("|".join({last.pattern if (last := rule.parts[-1]) else "" for rule in rules}))
 
     def matches(path: bytes, is_directory: bool) -> bool:
         names = os.fsdecode(path).split("/")
+        if not endings.match(names[-1]):
+            return False
         fitting = (rule for rule in rules if (is_directory or not rule.directories_only) and rule.matches(names))
         return next((rule.ignores for rule in fitting), False)
 
     directory = cache(lambda path: matches(path, True))
-    return lambda path: any(map(directory, parents(path))) or (path[-1:] not in b"/" and matches(path, False))
+    holds = cache(lambda above: any(map(directory, parents(above + b"/"))))
+    return lambda path: holds(path.rpartition(b"/")[0]) or (path[-1:] not in b"/" and matches(path, False))
 
 
 def under(places: Iterable[bytes], paths: Iterable[bytes]) -> list[bytes]:

@@ -6,19 +6,19 @@ import os
 from collections.abc import Iterator
 from dataclasses import replace
 
-from zenmesh._manifest import Entry, Kind, read_root
+from zenmesh._manifest import Entry, Kind
 from zenmesh.files.git.git_rules import GitRules
 from zenmesh.files.git.rules import IgnoreFile, Rules, decoded
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.paths import IGNORE_FILE, links_from
-from zenmesh.files.trees.store import Chunks, Contents, Entries, entries_of, listed
+from zenmesh.files.trees.store import Chunks, Contents, Entries, entries_of, listed, root_of
 
 
 class SentTree:
     """The files of a task. Raises ManifestError."""
 
     def __init__(self, sent: bytes, store: Chunks) -> None:
-        root = read_root(store.get(sent))
+        root = root_of(sent, store)
         self.checkout = root.checkout
         self.prefix = root.checkout.prefix if root.checkout else b""
         self.entries = Entries(sent, store)  # as the agent got them

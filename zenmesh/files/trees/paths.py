@@ -25,6 +25,11 @@ def in_git(path: bytes) -> bool:
     return visible.lower().find(b"git") >= 0 and _GIT.search(visible) is not None  # the search alone is slow
 
 
+def in_git_among(paths: Iterable[bytes]) -> list[bytes]:
+    """Return the paths for which `in_git` is True."""
+    return [path for path in paths if (path.lower().find(b"git") >= 0 or not path.isascii()) and in_git(path)]
+
+
 def is_git_head(path: bytes, pieces: Iterable[bytes]) -> bool:
     """Return True if the file looks like git's HEAD. Git treats any directory with such a file as a `.git`."""
     return file_name(path) == "head" and _HEAD.match(b"".join(islice(pieces, 2))) is not None

@@ -19,6 +19,7 @@ from zenmesh._manifest import (
     Kind,
     Listing,
     ManifestError,
+    Root,
     hashes_of,
     in_order,
     order,
@@ -74,6 +75,11 @@ class Contents:
             yield piece
 
 
+def root_of(name: bytes, store: Chunks) -> Root:
+    """Return the root of a directory. Raises ManifestError."""
+    return remembered(("root", name), lambda: read_root(store.get(name)))
+
+
 def page_of(name: bytes, store: Chunks) -> tuple[Entry, ...]:
     """Return the entries of one page. Raises ManifestError."""
     return remembered(name, lambda: read_page(store.get(name)))
@@ -93,7 +99,7 @@ def listed(listing: Listing, store: Chunks) -> Iterator[Entry]:
 
 def entries_of(root: bytes, store: Chunks, caps: Caps | None = None) -> Iterator[Entry]:
     """Yield the files, directories and links of `root`, in order and checked. Raises ManifestError."""
-    common, extra, _ = read_root(store.get(root)).listings
+    common, extra, _ = root_of(root, store).listings
     (caps or Caps()).check(common.entries + extra.entries, common.size + extra.size)
     entries = heapq.merge(listed(common, store), listed(extra, store), key=order)
     return in_order(entry for entry in entries if entry.kind is not Kind.DELETED)
@@ -103,19 +109,18 @@ class Entries(Mapping[bytes, Entry]):
     """The entries of a directory that we sent, by path. A lookup reads only a few pages. Raises ManifestError."""
 
     def __init__(self, root: bytes, store: Chunks) -> None:
-        common, extra, _ = read_root(store.get(root)).listings
+        common, extra, _ = root_of(root, store).listings
         self._root, self._store = root, store
         self._names = hashes_of(common.pages)
         self._pages: dict[bytes, tuple[Entry, ...]] = {}  # those that were read
-        self._extra = [entry for entry in listed(extra, store) if entry.kind is not Kind.DELETED]
-        self._read = {entry.path: entry for entry in self._extra}
+        self.extra = [entry for entry in listed(extra, store) if entry.kind is not Kind.DELETED]
+        self._read = {entry.path: entry for entry in self.extra}
         self._count = common.entries + len(self._read)
 
     def __getitem__(self, path: bytes) -> Entry:
         if path in self._read or not self._names:
             return self._read[path]
-        after = bisect_right(self._names, order(Entry(path, Kind.FILE)), lo=1, key=self._read_page)
-        self._read_page(self._names[after - 1])
+        self._page(self.page_for(path))
         return self._read[path]
 
     def __iter__(self) -> Iterator[bytes]:
@@ -124,16 +129,24 @@ class Entries(Mapping[bytes, Entry]):
     def __len__(self) -> int:
         return self._count
 
+    def page_for(self, path: bytes) -> bytes:
+        """Return the name of the page that has `path`, or would have it. It is empty if there is no page."""
+        after = bisect_right(self._names, order(Entry(path, Kind.FILE)), lo=1, key=self._read_page)
+        return self._names[after - 1] if self._names else b""
+
     def below(self, directory: bytes) -> Iterator[Entry]:
         """Yield the files and links below `directory`, or all if it is empty. Pages are read as they are needed."""
+        return (entry for entry in self.all_below(directory) if entry.kind is not Kind.DIRECTORY)
+
+    def all_below(self, directory: bytes) -> Iterator[Entry]:
+        """As `below`, with the directories."""
         prefix = directory + b"/" if directory else b""
         start = prefix.replace(b"/", b"\0")
         first = bisect_right(self._names, start, lo=1, key=self._read_page) - 1 if self._names else 0
         pages = map(self._page, self._names[first:])
         entries = (page[at] for page in pages for at in range(bisect_left(page, start, key=order), len(page)))
-        inside = takewhile(lambda entry: entry.path.startswith(prefix), entries)
-        yield from (entry for entry in inside if entry.kind is not Kind.DIRECTORY)
-        yield from (entry for entry in self._extra if entry.path.startswith(prefix))
+        yield from takewhile(lambda entry: entry.path.startswith(prefix), entries)
+        yield from (entry for entry in self.extra if entry.path.startswith(prefix))
 
     def _read_page(self, name: bytes) -> bytes:
         """Read a page, and return where it begins."""
@@ -151,14 +164,14 @@ class Entries(Mapping[bytes, Entry]):
 def deleted(root: bytes, store: Chunks) -> list[str]:
     """Return the paths that the change `root` deletes. Raises DirectoryError."""
     with explained():
-        extra = listed(read_root(store.get(root)).extra, store)
+        extra = listed(root_of(root, store).extra, store)
         return [os.fsdecode(entry.path) for entry in extra if entry.kind is Kind.DELETED]
 
 
 def size_of(root: bytes, store: Chunks) -> int:
     """Return the bytes of all files in `root`. Raises DirectoryError."""
     with explained():
-        top = read_root(store.get(root))
+        top = root_of(root, store)
         return top.size + top.git.size
 
 
