@@ -13,6 +13,7 @@ import zenmesh._conversation_list as listing
 from zenmesh._batch import Batch
 from zenmesh._command_text import check_commands
 from zenmesh._memory import Memory
+from zenmesh._packing_ahead import PackingAhead
 from zenmesh._session import POLL_S, RECONNECT_S, Session, given
 from zenmesh._submission import (
     TaskOptions,
@@ -72,6 +73,7 @@ class Client:
         if target is None or isinstance(target, str | os.PathLike):
             target = open_transport(target, credentials)
         self._session = Session(target, reconnect_s, on_warning or _log, on_transfer)
+        self._ahead = PackingAhead(self._session)
         self.memory = Memory(self._session)
 
     def __enter__(self) -> Self:
@@ -82,6 +84,7 @@ class Client:
 
     def close(self) -> None:
         """Close the connections. Tasks and leases go on."""
+        self._ahead.stop()
         self._session.transport.close()
 
     def call(self, operation: str, fields: Mapping[str, object] | None = None) -> dict[str, Any]:

@@ -6,7 +6,7 @@ import os
 from collections.abc import Container, Generator, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Unpack
+from typing import TYPE_CHECKING, Unpack, cast
 
 from zenmesh._client import Client
 from zenmesh._conversation_list import LAST, last_of_branch, show
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from zenmesh.files import Branch, Change
     from zenmesh.files.borrower.journal import Applied
     from zenmesh.files.borrower.switching import Switch
-    from zenmesh.results import ConversationTurns, Turn
+    from zenmesh.results import ConversationTurns, TaskInfo, Turn
 
 
 class Conversation:
@@ -67,11 +67,26 @@ class Conversation:
         """List the turns with their prompts and answers, the oldest first."""
         return [] if self.id is None else self._client.conversation(self.id)["turns"]
 
+    def prepare(self) -> None:
+        """Begin to pack the repository into your own node, so that the next `send` is quick. Returns at once.
+
+        Nothing leaves this machine, and no error is raised. `send` still takes the files as they are then.
+        """
+        last = self.task
+
+        def last_turn() -> TaskInfo | None:
+            if last is None:
+                return None
+            return cast("TaskInfo", self._client.call("task/show", {"task": last.id, "peek": True}))
+
+        self._client._ahead.start(self.options.copy(), last_turn)
+
     def send(self, text: str, *, attach: Sequence[StrPath] = (), plan: bool = False) -> Task:
         """Begin the next turn with the directory as it is now, or steer the turn that runs.
 
         Returns the task in which the agent gets the message. With `plan`, it changes nothing until you approve.
         """
+        self._client._ahead.stop()
         last = self._last_turn()
         if self.task and last and last.info["state"] not in ENDED:
             if plan and not last.info.get("plan"):

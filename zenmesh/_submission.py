@@ -223,7 +223,7 @@ def file_fields(
         raise UsageError("the name of the directory is empty; the current directory is '.'")
     path = None if named is None else Path(named).expanduser()
     if exclude:
-        _check_excludes(exclude, path, last_turn)
+        check_excludes(exclude, path, last_turn)
     if last_turn is not None and (sent := last_turn.get("sent_files")):
         from zenmesh.files import send_next_turn
         from zenmesh.files.trees.memo import remembering
@@ -254,7 +254,7 @@ def file_fields(
     return {}
 
 
-def _check_excludes(patterns: list[str], directory: Path | None, last_turn: TaskInfo | None) -> None:
+def check_excludes(patterns: list[str], directory: Path | None, last_turn: TaskInfo | None) -> None:
     """Raise UsageError for a pattern that cannot match what it was meant to keep at home."""
     from zenmesh.files.borrower import origins
     from zenmesh.files.git.ignore_text import flaw_in_exclude

@@ -53,6 +53,8 @@ class Chat:
         self._commands: list[str] = []  # those that wait for an earlier line
         self._ctrl_c_at = -AGAIN_S
         self._is_open = False  # True once the chat has a conversation
+        self._is_prepared = False  # True once the files are being packed for the line that the user types
+        self._screen.input.on_text_changed += lambda _: self._typed()
         self._bind_keys()
 
     async def run(self, resume: bool, id_: str | None, first: str | None) -> None:
@@ -121,6 +123,12 @@ class Chat:
 
     # lines
 
+    def _typed(self) -> None:
+        is_message = self._screen.input.text[:1] not in ("", "/", "!")
+        if is_message and self._is_open and not (self._is_prepared or self._unsent or self._talk.follower.runs):
+            self._is_prepared = True
+            self._talk.conversation.prepare()
+
     def _enqueue(self, line: str) -> None:
         if is_slash_command(line) and (found := command_of(line)):
             self._commands.append(line)
@@ -180,7 +188,7 @@ class Chat:
             buffer.delete_before_cursor(int(continued))
             buffer.newline(copy_margin=False)
             return
-        line = buffer.text.rstrip().lstrip("\n")
+        line, self._is_prepared = buffer.text.rstrip().lstrip("\n"), False
         if line in EXITS:
             self._leave()
         elif choices and not (choices[-1].of_agent and (is_slash_command(line) or line.startswith("!"))):

@@ -205,6 +205,7 @@ class Talk:
             note(shown if branch is None else f"{shown}, on {branch_text(branch)}"),
         )
         self._following = asyncio.create_task(self.follower.run())
+        conversation.prepare()
 
     async def _pick(self) -> str | None:
         """Let the user pick a conversation. Those of this directory come first."""

@@ -4,6 +4,9 @@
     POST /v1/files/put       a chunk                →  its name
     POST /v1/files/get       a name                 →  the chunk
 
+`missing-ahead` and `put-ahead` are for a client on this host that packs before it knows that it will send. Their
+chunks have no owner, like fetched ones, so each deletion takes them along.
+
 Clients read and write directories themselves (`zenmesh.files`): the node may run as another user.
 """
 
@@ -13,9 +16,10 @@ from mesh.protocol.commands import FailureKind
 from mesh.storage.chunks import ChunkStore, MissingChunk
 from wire.errors import DiskFull, StoreError
 from wire.manifest import CHUNK, HASH_SIZE, hashes_of
-from zenmesh.files.trees.node import GET, MISSING, PUT
+from zenmesh.files.trees.node import AHEAD, GET, MISSING, PUT
 
 OPERATIONS = (MISSING, PUT, GET)
+LOCAL_OPERATIONS = (*OPERATIONS, *AHEAD.values())
 MAX_NAMES = CHUNK // HASH_SIZE  # in one request
 
 
@@ -28,14 +32,15 @@ class Refused(Exception):
 
 
 def carry_out(store: ChunkStore, operation: str, body: bytes) -> bytes:
-    """Execute one of `OPERATIONS`, and return the answer. Reads and writes the disk. Raises Refused."""
+    """Execute one of `LOCAL_OPERATIONS`, and return the answer. Reads and writes the disk. Raises Refused."""
+    ahead = operation in AHEAD.values()
     try:
-        if operation == MISSING:
-            return _missing(store, body)
-        if operation == PUT:
+        if operation in (MISSING, AHEAD[MISSING]):
+            return _missing(store, body, ahead)
+        if operation in (PUT, AHEAD[PUT]):
             if not 0 < len(body) <= CHUNK:
                 raise Refused(FailureKind.USAGE, f"a chunk has 1 to {CHUNK} bytes, not {len(body)}")
-            return store.put(body)
+            return store.put(body, fetched=ahead)
         if len(body) != HASH_SIZE:
             raise Refused(FailureKind.USAGE, f"the name of a chunk has {HASH_SIZE} bytes, not {len(body)}")
         return store.get(body)
@@ -47,9 +52,9 @@ def carry_out(store: ChunkStore, operation: str, body: bytes) -> bytes:
         raise Refused(FailureKind.STORAGE, f"the node's disk failed: {error}") from error
 
 
-def _missing(store: ChunkStore, body: bytes) -> bytes:
+def _missing(store: ChunkStore, body: bytes, ahead: bool) -> bytes:
     if len(body) % HASH_SIZE:
         raise Refused(FailureKind.USAGE, f"names of chunks have {HASH_SIZE} bytes each, and these are {len(body)}")
-    missing = b"".join(name for name in hashes_of(body) if name not in store)
+    missing = b"".join(name for name in hashes_of(body) if not store.has(name, fetched=ahead))
     store.settle()
     return missing

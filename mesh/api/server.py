@@ -222,7 +222,7 @@ class Api:
         return refusal(404, f"nothing is served at {path}: see {', '.join([*served, _METRICS, _HEALTH])}")
 
     async def _operation(self, method: str, name: str, body: bytes) -> Answer:
-        if name in files.OPERATIONS and self._chunks is not None:
+        if name in files.LOCAL_OPERATIONS and self._chunks is not None:
             return await self._files(self._chunks, method, name, body)
         if name not in routes.OPERATIONS:
             return refusal(404, f"no operation {name!r}; there are: {', '.join(routes.OPERATIONS)}")

@@ -57,9 +57,14 @@ def turn(chat: Terminal, bob: Home, text: str) -> dict:
     return last_task(bob)
 
 
+def has_chunk(home: Home, part: bytes) -> bool:
+    return any(part in file.read_bytes() for file in (home.directory / "chunks").glob("[0-9a-f]*"))
+
+
 def test_changes_are_read_applied_undone_and_put_on_a_branch(bob: Home, shop: Path) -> None:
     with Terminal(bob, shop / "src", "chat") as chat:
         chat.shows("small at alice")
+        assert any(has_chunk(bob, b"x = 1\n") for _ in patiently(60)), "it packs before the first prompt"
         turn(chat, bob, "Two lines:\n$ echo 'y = 2' >> cart.py")
         chat.shows("1 file to apply")
         chat.enter("/diff")
@@ -71,7 +76,9 @@ def test_changes_are_read_applied_undone_and_put_on_a_branch(bob: Home, shop: Pa
         chat.press(UP + ENTER)
         chat.shows("Applied 1 file")
         (shop / "src/notes").write_text("edited between turns\n")
-        turn(chat, bob, "$ cat src/notes >> cart.py")
+        chat.press("$ ")
+        assert any(has_chunk(bob, b"edited between") for _ in patiently(60)), "it packs while the user types"
+        turn(chat, bob, "cat src/notes >> cart.py")
         chat.enter("/apply")
         chat.shows("Applied 1 file", 2)
         assert (shop / "cart.py").read_text() == "x = 1\ny = 2\nedited between turns\n"

@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import random
 from functools import partial
+from itertools import count
+from pathlib import Path
 
 import pytest
 
 from mesh.api.files import carry_out
-from mesh.storage.chunks import ChunkStore, missing
+from mesh.storage.chunks import ChunkStore, chunks_of, missing
 from tests.support.trees import MemoryChunks, repository, scramble, sh
-from zenmesh import files
+from zenmesh import NotRunning, files
+from zenmesh._packing_ahead import PackingAhead
+from zenmesh._session import Session
+from zenmesh._transport import SocketTransport
 from zenmesh.files.borrower import origins, stat_cache
 from zenmesh.files.lender.inventory import await_tick
 from zenmesh.files.trees import node
@@ -67,6 +72,54 @@ def test_only_the_section_of_an_edit_is_read_even_with_the_old_size_and_time(sou
     assert [send(source, chunks), send(source, chunks)] == [30, 0]
     sh(source, "cp -p part1/4 ../old; printf edit > part1/4; touch -r ../old part1/4")
     assert send(source, chunks) < 15
+
+
+def pack_ahead(source, chunks, on_request=lambda ahead, target: None, **options):
+    """Pack as an open chat does, and return all bytes that the node has then."""
+
+    class Local(SocketTransport):
+        def request(self, method, target, body=b""):
+            on_request(ahead, target)
+            return 200, carry_out(chunks, target.removeprefix("/v1/"), body)
+
+    ahead = PackingAhead(Session(Local(Path), 0, pytest.fail, pytest.fail))
+    assert await_tick(source)
+    ahead.start({"repo": source, **options}, lambda: None)
+    ahead._thread.join()
+    return b"".join(map(chunks.get, list(chunks._used)))
+
+
+def test_packing_ahead_obeys_the_rules_and_leaves_none_behind(source, chunks):
+    sh(source, "git switch -qc other; echo a > .gitignore; echo b > .zenmeshignore; git add .; git commit -qm rules")
+    sh(source, "for name in a b c; do echo private > $name; done")
+    assert b"private" not in pack_ahead(source, chunks, exclude="c")
+    sh(source, "git switch -q -; rm b c; echo edit > part1/4")
+    assert send(source, chunks) < 15
+    assert b"a" in Entries(files.send_repository(source, chunks, pytest.fail), chunks)
+
+
+def test_a_send_goes_on_where_packing_ahead_was_stopped(source, chunks, monkeypatch):
+    monkeypatch.setattr(node, "TOGETHER", 2)
+    pack_ahead(source, chunks, lambda ahead, _: len(chunks) > 5 and ahead._stopped.set())
+    assert 0 < send(source, chunks) < 30
+
+
+def test_packing_ahead_is_silent_about_a_node_that_is_down(source, chunks):
+    def refuse(*_):
+        raise NotRunning("no node runs")
+
+    assert (pack_ahead(source, chunks, refuse), send(source, chunks)) == (b"", 30)
+
+
+def test_a_deletion_takes_along_what_was_packed_ahead_and_never_sent(source, tmp_path):
+    chunks = ChunkStore(tmp_path / "chunks", clock=count(step=2).__next__)
+    sh(source, "echo draft > part1/4")
+    assert b"draft" in pack_ahead(source, chunks)
+    assert b"draft" in pack_ahead(source, chunks)
+    sh(source, "echo final > part1/4")
+    root = files.send_repository(source, files.NodeChunks(partial(carry_out, chunks)), pytest.fail)
+    assert (chunks.delete((), ()), missing(root, chunks)) == (True, [])  # its task may be on the way
+    assert (chunks.delete(chunks_of(root, chunks), ()), len(chunks)) == (True, 0)
 
 
 def test_young_files_are_read_again(source, chunks, monkeypatch):

@@ -56,6 +56,13 @@ def send_repository(
 
 def send(survey: Survey, rules: Rules, store: Chunks, tell: Tell) -> bytes:
     """Store the files that `rules` allow to be sent, and record the rules with the root. Raises DirectoryError."""
+    root, rules = pack_allowed(survey, rules, store, tell)
+    note(root, survey, rules)
+    return root
+
+
+def pack_allowed(survey: Survey, rules: Rules, store: Chunks, tell: Tell) -> tuple[bytes, Rules]:
+    """As `send`, without a record. Return the root, and the completed rules."""
     place, checkout, staging = survey.place, survey.checkout, STAGING.encode()
     with Report(tell) as report, explained(place), opened(place) as top:
         rules = survey.completed(rules)
@@ -88,8 +95,7 @@ def send(survey: Survey, rules: Rules, store: Chunks, tell: Tell) -> bytes:
             root = packer.finish(origin=origins.name_of(place), rules=digest)
     for warning in choice.warnings():
         tell(f"warning: {warning}")
-    note(root, survey, rules)
-    return root
+    return root, rules
 
 
 def note(root: bytes, survey: Survey, rules: Rules, kept: Collection[bytes] = ()) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
 from hashlib import sha256
 from itertools import groupby
@@ -19,6 +19,7 @@ import msgspec
 
 from zenmesh._manifest import HASH_SIZE, MIB, Checkout, Entry, Listing, hashes_of
 from zenmesh._structs import prepare
+from zenmesh._waiting import pause
 from zenmesh.files.borrower import origins
 from zenmesh.files.trees.disk import REPLACED, Found, parent_of
 from zenmesh.files.trees.errors import Report
@@ -54,35 +55,43 @@ def pack_repository(
     """Store what a walk chooses below `directory`, which is open as `top`, and return the root."""
     origin = origins.name_of(directory)
     file = origins.state_directory() / "stat-cache" / origin.hex()
-    old = _load(file, store) if isinstance(store, NodeChunks) else {}
     new, settled = dict[bytes, _Section](), time.time_ns() - RACY_NS
+    sections = {_key_of(section): section for section in _sections(chosen)}
+    old = _load(file, sections, store) if isinstance(store, NodeChunks) else {}
     packer = Packer(noting := _NotingStore(store))
     reader = _SectionReader(directory, packer, report)
-    for section in _sections(chosen):
-        rows = [(found.path, hash(_STAMP(found.status))) for found in section]
-        key = sha256(msgspec.msgpack.encode(rows)).digest()
-        if key in old:
-            new[key] = old[key]
-            packer.add_section(old[key].listing)
-            continue
-        noting.names.clear()
-        as_listed, listing = reader.read_section(top, section), packer.end_section()
-        if as_listed and all(max(found.status.st_mtime_ns, found.status.st_ctime_ns) < settled for found in section):
-            new[key] = _Section(listing, b"".join(noting.names))
-    root = packer.finish(origin=origin, checkout=checkout, **more)
-    if new != old:
-        data = msgspec.msgpack.encode(new)
-        origins.write_note(file, sha256(data).digest() + data)
-    return root
+    try:
+        for key, section in sections.items():
+            if key in old:
+                packer.add_section(old[key].listing)
+                continue
+            noting.names.clear()
+            as_listed, listing = reader.read_section(top, section), packer.end_section()
+            if as_listed and all(max(one.status.st_mtime_ns, one.status.st_ctime_ns) < settled for one in section):
+                new[key] = _Section(listing, b"".join(noting.names))
+            pause()
+    finally:
+        if new and isinstance(
+            store, NodeChunks
+        ):  # also after a stop: `_load` asks which chunks have arrived
+            data = msgspec.msgpack.encode(old | new)
+            origins.write_note(file, sha256(data).digest() + data)
+    return packer.finish(origin=origin, checkout=checkout, **more)
 
 
-def _load(file: Path, store: NodeChunks) -> dict[bytes, _Section]:
-    """Return the sections that the node still holds. A damaged cache is an empty one."""
+def _key_of(section: list[Found]) -> bytes:
+    pause()  # a walk takes long, and its caller may have given up
+    return sha256(msgspec.msgpack.encode([(one.path, hash(_STAMP(one.status))) for one in section])).digest()
+
+
+def _load(file: Path, keys: Container[bytes], store: NodeChunks) -> dict[bytes, _Section]:
+    """Return the sections with these keys that the node still holds. A damaged cache is an empty one."""
     sections: dict[bytes, _Section] = {}
     with suppress(OSError, msgspec.DecodeError):
         data = file.read_bytes()
         if sha256(data[HASH_SIZE:]).digest() == data[:HASH_SIZE]:
             sections = msgspec.msgpack.decode(data[HASH_SIZE:], type=dict[bytes, _Section])
+    sections = {key: section for key, section in sections.items() if key in keys}  # the question keeps their chunks
     missing = store.missing(b"".join(section.chunks for section in sections.values()))
     return {key: section for key, section in sections.items() if missing.isdisjoint(hashes_of(section.chunks))}
 

@@ -10,6 +10,7 @@ from zenmesh._manifest import HASH_SIZE, hashes_of
 from zenmesh.files.trees.background import in_background
 
 MISSING, PUT, GET = "files/missing", "files/put", "files/get"
+AHEAD = {MISSING: "files/missing-ahead", PUT: "files/put-ahead"}  # the same, for chunks that may never get a task
 TOGETHER = 16  # chunks are buffered up to this number, then one request finds the missing ones
 _QUESTION = 1024 * HASH_SIZE  # bytes of names in one call
 
