@@ -12,7 +12,6 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
-from bootstrap.home.config_edit import editing
 from bootstrap.home.home import Home
 from bootstrap.home.stored import limits_of
 from bootstrap.identity.founding import genesis_of
@@ -118,6 +117,8 @@ def _prepare(home: Home, genesis: Genesis, directory: Path) -> None:
 
 def name_former_members_by_id(home: Home, chain: Chain) -> None:
     """Change the pools in config.toml, so that no namesake of a former member gets what was meant for it."""
+    from bootstrap.home.config_edit import editing  # few nodes need it and its TOML writer
+
     former = {one.name for one in chain.state.membership.everyone.values()} - {chain.members()[0].name}
     with editing(home.config_file) as file:
         before = file.checked()

@@ -50,6 +50,10 @@ def loaded_by(module: str) -> set[str]:
     return set(ran.stdout.split())
 
 
+def test_a_node_loads_no_writer_of_toml() -> None:
+    assert "tomlkit" not in loaded_by("bootstrap.daemon.daemon")
+
+
 @pytest.mark.parametrize("folder", PURE)
 def test_a_pure_package_drags_in_neither_trio_nor_libp2p(folder: str) -> None:
     inside = [source.module for source in modules(folder)]

@@ -6,12 +6,15 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from bootstrap.cli.asking import Result
 from bootstrap.cli.node.health_text import POWERS, duration_text
 from wire.text import counted, shortened
-from zenmesh import Client
 from zenmesh.errors import UsageError
+
+if TYPE_CHECKING:  # the node imports this module too, and needs no client
+    from zenmesh import Client
 
 MAX_TASKS = 200  # running tasks that are searched for a question
 MAX_NAMED = 12  # the most online members, and the most offers, that are listed
