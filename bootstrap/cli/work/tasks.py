@@ -17,7 +17,6 @@ from bootstrap.cli.options import CredentialsOption, JsonOption, NodeOption, bet
 from bootstrap.cli.work import pull_requests as pulls
 from bootstrap.cli.work import task_options as shared
 from bootstrap.cli.work import task_text
-from bootstrap.cli.work.checker import warn_of_checker
 from bootstrap.cli.work.conversations import show_removed
 from bootstrap.cli.work.memories import PIPED, parsed
 from bootstrap.cli.work.task_branches import check_branch, make_branch, show_branch
@@ -155,6 +154,8 @@ def submit(
         task = node.submit(types, value, data=data, key=key, continues=before, **options)
         bar.hide()
         if task.info.get("comparison") and options["repo"]:
+            from bootstrap.cli.work.checker import warn_of_checker
+
             warn_of_checker(home, [(Path(options["repo"]).expanduser(), options)])
         if wait:
             return _deliver(task, delivery, bar, str(sent) if sent else None)

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.trees import exactly, sh, write
 from zenmesh import files
-from zenmesh.files.borrower import git_sending
+from zenmesh.files.borrower import comparison
 from zenmesh.files.borrower.spellings import folded
 from zenmesh.files.git.commits import GitData, digest_of
 
@@ -75,7 +75,7 @@ def test_a_file_with_a_rule_of_its_own_is_left_out_and_named(loan, mark):
 
 def test_a_rename_that_git_does_not_see_is_an_uncommitted_change(loan, monkeypatch):
     sh(loan.directory, "git config core.ignoreCase true; mv lib Lib")
-    monkeypatch.setattr(git_sending, "_changed_files", lambda *_: {})  # as git answers on a Mac
+    monkeypatch.setattr(comparison, "_changed_files", lambda *_: {})  # as git answers on a Mac
     sent = files.send_repository(loan.directory, loan.store, loan.told.append)
     record = GitData(files.add_git(sent, loan.store, pytest.fail), loan.store).sent()
     assert record.dirty == {digest_of(b"lib/util.py")}

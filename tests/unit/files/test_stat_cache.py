@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import random
+import time
 from functools import partial
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -13,12 +15,20 @@ from mesh.api.files import carry_out
 from mesh.storage.chunks import ChunkStore, chunks_of, missing
 from tests.support.trees import MemoryChunks, repository, scramble, sh
 from zenmesh import NotRunning, files
+from zenmesh._manifest import Kind
 from zenmesh._packing_ahead import PackingAhead
 from zenmesh._session import Session
 from zenmesh._transport import SocketTransport
-from zenmesh.files.borrower import origins, stat_cache
+from zenmesh.files.borrower import borrowing, comparison, conversation, origins, stat_cache
+from zenmesh.files.borrower.stored_tree import StoredTree
+from zenmesh.files.git.commits import GitData, digest_of
 from zenmesh.files.lender.inventory import await_tick
 from zenmesh.files.trees import node
+from zenmesh.files.trees.blobs import Blob
+from zenmesh.files.trees.disk import walk
+from zenmesh.files.trees.memo import remembering
+from zenmesh.files.trees.packer import Packer
+from zenmesh.files.trees.paths import parents
 from zenmesh.files.trees.store import Entries
 
 
@@ -120,6 +130,58 @@ def test_a_deletion_takes_along_what_was_packed_ahead_and_never_sent(source, tmp
     root = files.send_repository(source, files.NodeChunks(partial(carry_out, chunks)), pytest.fail)
     assert (chunks.delete((), ()), missing(root, chunks)) == (True, [])  # its task may be on the way
     assert (chunks.delete(chunks_of(root, chunks), ()), len(chunks)) == (True, 0)
+
+
+@pytest.mark.parametrize(
+    ("script", "dirty"),
+    [("true", []), ("echo edit > part1/4", ["part1/4"]), ("rm top", ["top"]), ("git commit -qam mine", [])],
+)
+def test_git_looks_again_if_she_has_worked_since_its_early_look(source, chunks, monkeypatch, script, dirty):
+    sh(source, "touch top; git add top; git commit -qm top" + "; echo edit > top" * ("commit" in script))
+    assert await_tick(source.parent)
+    began, looks, look = time.time_ns(), [], comparison._changed_files
+    monkeypatch.setattr(comparison, "_changed_files", lambda *given: looks.append(1) or look(*given))
+
+    def work_after_the_look(*given):
+        comparison.begin_comparison(source.resolve()).changed()
+        assert await_tick(source.parent)
+        sh(source, script)
+        return walk(*given)
+
+    monkeypatch.setattr(borrowing, "walk", work_after_the_look)
+    monkeypatch.setattr(stat_cache, "time", SimpleNamespace(time_ns=lambda: began))
+    with remembering():
+        root = files.add_git(files.send_repository(source, chunks, pytest.fail), chunks, pytest.fail)
+    assert GitData(root, chunks).sent().dirty == {digest_of(path.encode()) for path in dirty}
+    assert len(looks) == 1 + (script != "true")
+
+
+def test_a_stored_tree_is_changed_page_by_page(source):
+    sh(source, "mkdir -p deep/er/est; echo one > deep/er/est/file; ln -s /etc deep/out; ln -s 0 part0/in")
+    store, draw = MemoryChunks(), random.Random(1)
+    root = files.send_repository(source, store, lambda _: None)
+    names = [*Entries(root, store), b"a", b"zz/new/file", b"part1/4/below", b"part1.txt"]
+    blobs = [None, None, Blob.of(Kind.FILE, b"new"), Blob.of(Kind.LINK, b"/etc")]
+    for _ in range(200):
+        tree, path, blob = StoredTree(root, store), draw.choice(names), draw.choice(blobs)
+        before = {one: tree.get(one) for one in tree.paths()}
+        writes = {path: blob} if blob else dict.fromkeys([*tree.below(path), path][: draw.choice([1, 99])])
+        writes |= {one: None for one in parents(path) if blob and one in before}
+        if not blob and not writes.keys() <= before.keys():
+            continue
+        root = tree.changed(writes, {})
+        kept = {one: old for one, old in before.items() if not (blob and path in parents(one))}
+        wanted = {one: new for one, new in (kept | writes).items() if new}
+        changed = StoredTree(root, store)
+        assert {one: changed.get(one) for one in changed.paths()} == wanted
+        assert {*Entries(root, store)} == {above for one in wanted for above in parents(one + b"/")}
+
+
+def test_a_result_without_changes_causes_no_scan(source, monkeypatch):
+    store = MemoryChunks()
+    roots = files.send_repository(source, store, pytest.fail), Packer(store).finish()
+    monkeypatch.delattr(conversation, "Survey")
+    assert not any(step(*roots, store, pytest.fail) for step in (files.changes, files.diff, files.apply))
 
 
 def test_young_files_are_read_again(source, chunks, monkeypatch):

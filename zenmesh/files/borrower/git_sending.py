@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 from collections.abc import Container, Iterable
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -13,6 +12,7 @@ from msgspec.structs import replace
 
 from zenmesh._manifest import Entry, Listing, ManifestError, encode, hashes_of, shown
 from zenmesh.files.borrower import origins
+from zenmesh.files.borrower.comparison import comparison_of_packed
 from zenmesh.files.borrower.conversation import Conversation, place_of
 from zenmesh.files.borrower.history import check_history, hidden_files, pack_history, paths_in_history
 from zenmesh.files.borrower.spellings import respelled
@@ -32,7 +32,6 @@ from zenmesh.files.git.commits import (
     write_files,
 )
 from zenmesh.files.git.rules import Rules
-from zenmesh.files.trees.background import in_background
 from zenmesh.files.trees.errors import DirectoryError, Tell, explained, some
 from zenmesh.files.trees.store import Chunks, Entries, page_of, root_of
 
@@ -63,17 +62,15 @@ def add_git(
         top, origin = root_of(root, store), origins.recall(root)
         place = place_of(top.checkout, None if origin else directory, origin)
         rules = origin.rules if origin and origin.rules else Conversation(root, store, directory).rules
-        prefix, head = top.checkout.prefix if top.checkout else b"", git.commit_of(place, "HEAD")
+        comparison = comparison_of_packed(place)
+        prefix, head = top.checkout.prefix if top.checkout else b"", comparison.head
         if prefix and last_turn is None and not history:
             tell(f"only {shown(prefix)} is sent. The repository's top stays here, with its CLAUDE.md and lock files")
         if history and not head:
             tell("there is no commit yet, so no history is sent")
-        comparing = in_background(
-            partial(_changed_files, place, head)
-        )  # no earlier: it must see each sent edit
         turn = None if last_turn is None else _NextTurn(root, *last_turn, store, place, rules)
         entries, files, packs = Entries(root, store), Files(), list[Listing]()
-        respellings, changed = _respelled_files(place), comparing()
+        respellings, changed = _respelled_files(place), comparison.changed()
         dirty = [path for path, status in changed.items() if status == b"D" or path in entries]
         dirty += [path for path, other in respellings.items() if other in entries]
         dirty += _changed_submodules(place, head) if head else []
@@ -221,15 +218,6 @@ def _respelled_files(place: Path) -> dict[bytes, bytes]:
     tracked = set(git.names(git.run(place, "ls-files", "-z").stdout))
     others = respelled(place, tracked, ignore_case=ignore_case)
     return {path: other for path, other in others.items() if other not in tracked}
-
-
-def _changed_files(place: Path, head: str) -> dict[bytes, bytes]:
-    """Return git's letter for each file of the index that may differ from `head`. This reads no file."""
-    if not head:
-        return {}
-    options = "-z", "--name-status", "--relative", "--ignore-submodules"
-    rows = git.names(git.run(place, "diff-index", *options, head, "--").stdout)
-    return dict(zip(rows[1::2], rows[::2], strict=True))
 
 
 def _changed_submodules(place: Path, head: str) -> list[bytes]:

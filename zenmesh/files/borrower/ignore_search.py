@@ -6,16 +6,18 @@ All functions raise DirectoryError for a file that cannot be read with certainty
 from __future__ import annotations
 
 import os
+from collections import defaultdict
 from collections.abc import Callable, Collection, Container, Iterator
 from pathlib import Path
 
 from zenmesh._manifest import MAX_PATH, shown
+from zenmesh.files.borrower.spellings import folded
 from zenmesh.files.git import git
-from zenmesh.files.git.ignore_text import MISNAMED, has_misnamed, is_misnamed
+from zenmesh.files.git.ignore_text import MISNAMED, is_misnamed, may_name_it
 from zenmesh.files.git.rules import IgnoreFile, Rules, certain_text, ignore_file_of
 from zenmesh.files.trees.disk import REPLACED, opened
 from zenmesh.files.trees.errors import DirectoryError
-from zenmesh.files.trees.paths import IGNORE_FILE
+from zenmesh.files.trees.paths import IGNORE_FILE, parents
 
 _LINK = b"120000"
 
@@ -35,26 +37,39 @@ class IgnoreSearch:
         self._sparse = {directory: text for top in asked for directory, text in _only_in_git(top, place)}
         self.directories: list[Path] = []  # those that have such a file on the disk
 
-    def rules(self, skipped: Container[bytes] = (), exclude: tuple[str, ...] = ()) -> Rules:
-        """Return the rules of all files. Directories that are `skipped` or excluded are not searched."""
+    def rules(
+        self, skipped: Container[bytes] = (), exclude: tuple[str, ...] = (), listed: Collection[bytes] | None = None
+    ) -> Rules:
+        """Return the rules of all files. Directories that are `skipped` or excluded are not searched.
+
+        If all paths outside of `skipped` are `listed`, the search reads only the directories that may have a file.
+        """
+        ways = None if listed is None else _ways_to_files(self._place, listed)
+
+        def is_skipped(directory: bytes) -> bool:
+            return directory in skipped or (ways is not None and folded(directory) not in ways)
+
         own = self._text_in(self._place)
         found = [self._file(one, text) for one in self._above if (text := self._text_in(one))]
         found += [self._file(one, text) for one, text in self._sparse.items() if self._place in one.parents]
-        found += self._below(Rules(exclude, (), (own,), other_ignore_files=tuple(found)).exclusion(), skipped)
+        found += self._below(Rules(exclude, (), (own,), other_ignore_files=tuple(found)).exclusion(), is_skipped)
         return Rules(ignore_files=(own,), other_ignore_files=tuple(sorted(set(found))))
 
-    def _below(self, is_excluded: Callable[[bytes], bool], skipped: Container[bytes]) -> Iterator[IgnoreFile]:
+    def _below(
+        self, is_excluded: Callable[[bytes], bool], is_skipped: Callable[[bytes], bool]
+    ) -> Iterator[IgnoreFile]:
         waiting = [(b"", [is_excluded])]
         with opened(self._place) as top:
             while waiting:
                 path, tests = waiting.pop()
                 directories, names = _listed(top, path)
-                if path and (IGNORE_FILE in names or IGNORE_FILE in directories or has_misnamed(names)):
+                has_slip = may_name_it("/".join(names)) and any(map(is_misnamed, names))
+                if path and (IGNORE_FILE in names or IGNORE_FILE in directories or has_slip):
                     directory = self._place / os.fsdecode(path)
                     yield (file := self._file(directory, self._text_in(directory)))
                     tests = [*tests, file.exclusion()]
                 for inner in (path + os.fsencode(name) for name in directories if name != ".git"):
-                    if inner not in skipped and not any(test(inner + b"/") for test in tests):
+                    if not is_skipped(inner) and not any(test(inner + b"/") for test in tests):
                         waiting.append((inner + b"/", tests))
 
     def _text_in(self, directory: Path) -> str:
@@ -71,6 +86,22 @@ class IgnoreSearch:
         if directory.is_relative_to(self._place):
             return IgnoreFile(text, below=f"{directory.relative_to(self._place)}/")
         return IgnoreFile(text, above=f"{self._place.relative_to(directory)}/")
+
+
+def _ways_to_files(place: Path, listed: Collection[bytes]) -> set[bytes]:
+    """Return the folded directories that may have a `.zenmeshignore` or a misnamed one, with their parents."""
+    names = defaultdict[bytes, list[bytes]](list)
+    for path in listed:
+        directory, _, name = path.rpartition(b"/")
+        names[directory].append(name)
+    top, own = os.fsencode(place), IGNORE_FILE.encode()
+    found = [
+        directory
+        for directory in {parent for one in names for parent in parents(one + b"/")}
+        if may_name_it(os.fsdecode(b"/".join(names.get(directory, ()))))
+        or os.path.lexists(b"/".join((top, directory, own)))  # git lists no pipe and no empty directory
+    ]
+    return {folded(parent) for directory in found for parent in parents(directory + b"/")}
 
 
 def _listed(top: int, path: bytes) -> tuple[list[str], list[str]]:

@@ -41,7 +41,8 @@ class Survey:
                 self._search = IgnoreSearch(place, self.known.submodules, tracked=has_own)
                 self.checkout = self._checkout(travels=True)
                 self.git = self._git_rules(self._checkout(travels=False), ignored(), tracked)
-            self.rules = self._search.rules(self._unsent())
+            listed = *self.known.tracked, *self.known.untracked, *self._ignored
+            self.rules = self._search.rules(self._unsent(), listed=listed)
             self.rules = replace(self.rules, git=(self.git,), held=self._held(self.checkout.prefix, note))
         else:
             self._search = IgnoreSearch(place)

@@ -6,7 +6,6 @@ import difflib
 import os
 import re
 import unicodedata
-from collections.abc import Sequence
 from itertools import takewhile
 from pathlib import Path
 
@@ -24,21 +23,17 @@ _SAVE_IT = "save the file as UTF-8"
 
 def is_misnamed(name: str) -> bool:
     """Return True if a file's name looks like a slip for `.zenmeshignore`. A backup or an example does not."""
-    if name == IGNORE_FILE or not _has_our_name(folded := name.casefold()):
+    if name == IGNORE_FILE or not may_name_it(name):
         return False
-    stem = _ADDED_BY_EDITORS.sub("", folded).strip()
+    stem = _ADDED_BY_EDITORS.sub("", name.casefold()).strip()
     if IGNORE_FILE in stem:
         return stem == IGNORE_FILE
     return bool(difflib.get_close_matches(stem, [IGNORE_FILE], 1, _LIKENESS))
 
 
-def has_misnamed(names: Sequence[str]) -> bool:
-    """Return True if one of `names` is misnamed."""
-    return _has_our_name("/".join(names).casefold()) and any(map(is_misnamed, names))
-
-
-def _has_our_name(folded: str) -> bool:
-    return "zen" in folded or "mesh" in folded
+def may_name_it(text: str) -> bool:
+    """Return False if no name in `text` is `.zenmeshignore` or a slip for it. This is quick."""
+    return "zen" in (folded := text.casefold()) or "mesh" in folded
 
 
 def flaw_in(text: str, directory: Path | None = None) -> str:

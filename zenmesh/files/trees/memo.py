@@ -22,6 +22,11 @@ def remembering() -> Iterator[None]:
         _MEMO.reset(token)
 
 
+def is_remembering() -> bool:
+    """Return True inside `remembering`."""
+    return _MEMO.get() is not None
+
+
 def remembered(key: Hashable, read: Callable[[], Value]) -> Value:
     """Return what `read` returns. Inside `remembering`, it is called once for each key."""
     if (memo := _MEMO.get()) is None:

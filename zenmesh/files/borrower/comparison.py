@@ -1,0 +1,46 @@
+"""Asks git which files may differ from the user's commit. Git can do that while the files are being packed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from zenmesh.files.git import git
+from zenmesh.files.trees.background import in_background
+from zenmesh.files.trees.memo import remembered
+
+Letters = dict[bytes, bytes]
+
+
+class Comparison:
+    """Starts git in the background. Raises DirectoryError."""
+
+    def __init__(self, place: Path) -> None:
+        self.head = git.commit_of(place, "HEAD")
+        self.changed: Callable[[], Letters] = in_background(partial(_changed_files, place, self.head))
+        self.is_stale = False
+
+    def discard(self) -> None:
+        """Note that a packed file may be newer than git's look at it."""
+        self.is_stale = True
+
+
+def begin_comparison(place: Path) -> Comparison:
+    """Start the comparison of this operation. Call it just before the files are packed."""
+    return remembered(("comparison", place), lambda: Comparison(place))
+
+
+def comparison_of_packed(place: Path) -> Comparison:
+    """Return a comparison that has seen each edit in the files that were just packed."""
+    early = begin_comparison(place)
+    return Comparison(place) if early.is_stale or early.head != git.commit_of(place, "HEAD") else early
+
+
+def _changed_files(place: Path, head: str) -> Letters:
+    """Return git's letter for each file of the index that may differ from `head`. This reads no file."""
+    if not head:
+        return {}
+    options = "-z", "--name-status", "--relative", "--ignore-submodules"
+    rows = git.names(git.run(place, "diff-index", *options, head, "--").stdout)
+    return dict(zip(rows[1::2], rows[::2], strict=True))
