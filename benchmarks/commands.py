@@ -8,9 +8,14 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
+from pathlib import Path
 
-from benchmarks.report import Figure, milliseconds
-from tests.support.processes import ZENMESH, zenmesh
+from benchmarks.report import Figure, left_out, milliseconds
+from mesh.agents.sandbox.sandbox import find_sandbox
+from tests.support import small_acp_agent
+from tests.support.coding import repository, typed
+from tests.support.processes import ZENMESH, Federation, zenmesh
+from tests.support.terminal import Terminal
 
 TURNS = 11
 AIM = 2.0
@@ -39,3 +44,24 @@ def run() -> Iterator[Figure]:
         yield Figure(
             name=name, value=milliseconds(ours), ratio=ours / base, aim=f"{AIM:g} ×", limit=commands[name][2]
         )
+    yield _chat()
+
+
+def _chat() -> Figure:
+    name = "zenmesh chat, until its prompt"
+    if why := find_sandbox().problem:
+        return left_out(name, why)
+    with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
+        (home,), repo = federation.form("alpha"), repository(Path(directory, "repo"), {"README": ""})
+        typed(home, "lend", "small", "--mode", "acp", "--", sys.executable, small_acp_agent.__file__)
+        ours, base = [], []
+        for _ in range(TURNS):
+            start = time.perf_counter()
+            subprocess.run(IMPORTS, check=True)
+            base.append((between := time.perf_counter()) - start)
+            with Terminal(home, repo, "chat") as chat:
+                chat.wait_until(lambda: "›".encode() in chat.raw, "its prompt")
+                ours.append(time.perf_counter() - between)
+                chat.shows("small at alpha")
+    took = statistics.median(ours)
+    return Figure(name=name, value=milliseconds(took), ratio=took / statistics.median(base), aim="0.5 s", limit=5)
