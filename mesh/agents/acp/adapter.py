@@ -17,6 +17,7 @@ import acp
 
 from mesh.agents.acp.background import sparing
 from mesh.agents.acp.borrower import Borrower
+from mesh.agents.acp.library import build_validators
 from mesh.agents.acp.process import MAX_MESSAGE, Agent, TurnFailed, started
 from mesh.agents.acp.session import Session
 from mesh.agents.acp.transcript import Transcript
@@ -45,6 +46,8 @@ def main(preloaded: Spawned | None = None) -> None:
         preset=given.preset,
         model_variables=given.model_variables,
     )
+    if preloaded is not None:
+        build_validators()
     is_loaded = preloaded is not None and preloaded.await_load()  # the node fills the home only after "ready"
     asyncio.run(_serve(given.name, Session(agent, preloaded if is_loaded else None)))
 

@@ -24,3 +24,11 @@ def import_acp_lean() -> None:
     settings = import_module("acp._schema_base").BaseModel.model_config
     settings.update(defer_build=True, use_attribute_docstrings=False)
     spec.loader.exec_module(package)
+
+
+def build_validators() -> None:
+    """Build the validators that every turn needs before its prompt, for an adapter that has time to spare."""
+    schema = import_module("acp.schema")
+    calls = (f"{call}{side}" for call in ("Initialize", "NewSession", "Prompt") for side in ("Request", "Response"))
+    for name in (*calls, "SessionNotification"):
+        getattr(schema, name).model_rebuild()
