@@ -238,6 +238,8 @@ class ChunkStore:
             self._fetched.discard(name)
         if name not in self._used:
             return False
+        if fetched and self._used[name] == self._opened:  # it had no known owner, and this use gives it none
+            self._fetched.add(name)
         self._used[name] = self._clock()
         with suppress(OSError):  # not settled yet, so it is new anyway
             self._fs.touch(self._path(name), self._wall())

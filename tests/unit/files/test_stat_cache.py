@@ -125,6 +125,7 @@ def test_a_deletion_takes_along_what_was_packed_ahead_and_never_sent(source, tmp
     chunks = ChunkStore(tmp_path / "chunks", clock=count(step=2).__next__)
     sh(source, "echo draft > part1/4")
     assert b"draft" in pack_ahead(source, chunks)
+    chunks = ChunkStore(tmp_path / "chunks", clock=count(step=2).__next__)  # the node restarts
     assert b"draft" in pack_ahead(source, chunks)
     sh(source, "echo final > part1/4")
     root = files.send_repository(source, files.NodeChunks(partial(carry_out, chunks)), pytest.fail)
