@@ -15,6 +15,7 @@ from importlib import import_module
 from pathlib import Path
 
 _WRONG_USAGE = 2  # the exit code for a wrong option or setting
+_YOUNG_OBJECTS = 50_000  # between two collections: a command lists every file of a repository, and keeps the list
 
 
 def start(module: str, *arguments: str) -> int:
@@ -25,6 +26,9 @@ def start(module: str, *arguments: str) -> int:
     gc.disable()  # loading makes little garbage
     _find_own_packages()
     run = import_module(f"bootstrap.cli.{module}").main
+    if module == "main":  # not the node, which has its own settings
+        gc.freeze()
+        gc.set_threshold(_YOUNG_OBJECTS)
     gc.enable()
     signal.signal(signal.SIGINT, handler)
     code: int = run(*arguments)
