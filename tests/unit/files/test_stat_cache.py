@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import random
-import time
 from functools import partial
 from itertools import count
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
@@ -140,19 +138,20 @@ def test_a_deletion_takes_along_what_was_packed_ahead_and_never_sent(source, tmp
 def test_git_looks_again_if_she_has_worked_since_its_early_look(source, chunks, monkeypatch, script, dirty):
     sh(source, "touch top; git add top; git commit -qm top" + "; echo edit > top" * ("commit" in script))
     assert await_tick(source.parent)
-    began, looks, look = time.time_ns(), [], comparison._changed_files
+    looks, look = [], comparison._changed_files
     monkeypatch.setattr(comparison, "_changed_files", lambda *given: looks.append(1) or look(*given))
 
     def work_after_the_look(*given):
         comparison.begin_comparison(source.resolve()).changed()
         assert await_tick(source.parent)
         sh(source, script)
+        assert await_tick(source.parent)  # the walk takes so long that her work is no longer recent
         return walk(*given)
 
     monkeypatch.setattr(borrowing, "walk", work_after_the_look)
-    monkeypatch.setattr(stat_cache, "time", SimpleNamespace(time_ns=lambda: began))
+    store = files.NodeChunks(partial(carry_out, chunks), lambda *_: None)  # a progress bar walks first
     with remembering():
-        root = files.add_git(files.send_repository(source, chunks, pytest.fail), chunks, pytest.fail)
+        root = files.add_git(files.send_repository(source, store, pytest.fail), store, pytest.fail)
     assert GitData(root, chunks).sent().dirty == {digest_of(path.encode()) for path in dirty}
     assert len(looks) == 1 + (script != "true")
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from zenmesh._manifest import shown
 from zenmesh.files.borrower import origins
-from zenmesh.files.borrower.comparison import begin_comparison
+from zenmesh.files.borrower.comparison import Comparison, begin_comparison
 from zenmesh.files.borrower.secret_files import looks_secret
 from zenmesh.files.borrower.spellings import respelled
 from zenmesh.files.borrower.stat_cache import pack_repository
@@ -58,14 +58,14 @@ def send_repository(
 def send(survey: Survey, rules: Rules, store: Chunks, tell: Tell) -> bytes:
     """Store the files that `rules` allow to be sent, and record the rules with the root. Raises DirectoryError."""
     with explained(survey.place):  # only within one operation can `add_git` find the comparison
-        on_recent = begin_comparison(survey.place).discard if survey.checkout and is_remembering() else lambda: None
-    root, rules = pack_allowed(survey, rules, store, tell, on_recent)
+        comparison = begin_comparison(survey.place) if survey.checkout and is_remembering() else None
+    root, rules = pack_allowed(survey, rules, store, tell, comparison)
     note(root, survey, rules)
     return root
 
 
 def pack_allowed(
-    survey: Survey, rules: Rules, store: Chunks, tell: Tell, on_recent: Callable[[], None] = lambda: None
+    survey: Survey, rules: Rules, store: Chunks, tell: Tell, comparison: Comparison | None = None
 ) -> tuple[bytes, Rules]:
     """As `send`, without a record. Return the root, and the completed rules."""
     place, checkout, staging = survey.place, survey.checkout, STAGING.encode()
@@ -92,7 +92,7 @@ def pack_allowed(
             store.expect(total)
         digest = origins.digest_of(rules)
         if checkout is not None:
-            root = pack_repository(place, top, listed or chosen(), store, report, checkout, on_recent, rules=digest)
+            root = pack_repository(place, top, listed or chosen(), store, report, checkout, comparison, rules=digest)
         else:
             reader = RelocatingReader(place, packer := Packer(store), report)
             for found in chosen():

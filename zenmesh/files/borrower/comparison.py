@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -17,13 +18,10 @@ class Comparison:
     """Starts git in the background. Raises DirectoryError."""
 
     def __init__(self, place: Path) -> None:
+        self.began_ns = time.time_ns()
         self.head = git.commit_of(place, "HEAD")
         self.changed: Callable[[], Letters] = in_background(partial(_changed_files, place, self.head))
-        self.is_stale = False
-
-    def discard(self) -> None:
-        """Note that a packed file may be newer than git's look at it."""
-        self.is_stale = True
+        self.is_stale = False  # the packing sets it if a file may be newer than git's look at it
 
 
 def begin_comparison(place: Path) -> Comparison:

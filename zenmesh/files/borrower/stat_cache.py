@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import time
 import zlib
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
 from hashlib import sha256
 from itertools import groupby
@@ -22,6 +22,7 @@ from zenmesh._manifest import HASH_SIZE, MIB, Checkout, Entry, Listing, hashes_o
 from zenmesh._structs import prepare
 from zenmesh._waiting import pause
 from zenmesh.files.borrower import origins
+from zenmesh.files.borrower.comparison import Comparison
 from zenmesh.files.trees.disk import REPLACED, Found, parent_of
 from zenmesh.files.trees.errors import Report
 from zenmesh.files.trees.node import NodeChunks
@@ -51,19 +52,18 @@ def pack_repository(
     store: Chunks,
     report: Report,
     checkout: Checkout,
-    on_recent: Callable[[], None] = lambda: None,
+    comparison: Comparison | None = None,
     **more: object,
 ) -> bytes:
     """Store what a walk chooses below `directory`, which is open as `top`, and return the root.
 
-    `on_recent` is called if a file may have changed in the last two seconds, or changes meanwhile.
+    `comparison` becomes stale if a file may have changed since two seconds before it began.
     """
     origin = origins.name_of(directory)
     file = origins.state_directory() / "stat-cache" / origin.hex()
-    new, settled = dict[bytes, _Section](), time.time_ns() - RACY_NS
+    new, settled = dict[bytes, _Section](), (comparison.began_ns if comparison else time.time_ns()) - RACY_NS
     sections = {_key_of(section): section for section in _sections(chosen)}
-    if os.fstat(top).st_ctime_ns >= settled:  # no section shows a deletion there
-        on_recent()
+    is_top_recent = os.fstat(top).st_ctime_ns >= settled  # no section shows a deletion there
     old = _load(file, sections, store) if isinstance(store, NodeChunks) else {}
     packer = Packer(noting := _NotingStore(store))
     reader = _SectionReader(directory, packer, report)
@@ -76,13 +76,13 @@ def pack_repository(
             as_listed, listing = reader.read_section(top, section), packer.end_section()
             if as_listed and all(max(one.status.st_mtime_ns, one.status.st_ctime_ns) < settled for one in section):
                 new[key] = _Section(listing, b"".join(noting.names))
-            else:
-                on_recent()
             pause()
     finally:
         if new and isinstance(store, NodeChunks):  # also after a stop: `_load` asks which chunks have arrived
             data = msgspec.msgpack.encode(old | new)
             origins.write_note(file, sha256(data).digest() + data)
+    if comparison and (is_top_recent or len(old) + len(new) < len(sections)):
+        comparison.is_stale = True
     return packer.finish(origin=origin, checkout=checkout, **more)
 
 
