@@ -100,21 +100,21 @@ def turns_on(count: int, rounds: int = ROUNDS) -> Generator[Figure, None, float]
         yield Figure(name=f"{count:,} files: git clone, and git status", value=f"{clone:.2f} s, {status:.2f} s")
         wait_at_rest(alice)
         first = person.turn(continues=False).start
-        yield _figure("the first turn", first, clone, "2 × the clone")
+        yield _figure("the first turn", first, clone, "2 × the clone", 9)
         later = [
             (person.turn(continues=True), person.next_turn_after_commit(), person.turn(continues=False))
             for _ in range(rounds)
         ]
     next_, after_commit, new = (median(times.start for times in kind) for kind in zip(*later, strict=True))
-    yield _figure("the next turn", next_, 2 * status + 0.5, "1 × (2 × git status + 0.5 s)")
-    yield _figure("the next turn after a commit", after_commit, next_, "1.5 × the next turn")
-    yield _figure("a new conversation at the same lender", new, next_, "2 × the next turn")
+    yield _figure("the next turn", next_, 2 * status + 0.5, "1 × (2 × git status + 0.5 s)", 6)
+    yield _figure("the next turn after a commit", after_commit, next_, "1.5 × the next turn", 2.5)
+    yield _figure("a new conversation at the same lender", new, next_, "2 × the next turn", 5)
     end = median(times.end for one in later for times in one)
-    yield _figure("from the model's answer to the applied change", end, status, "")
+    yield _figure("from the model's answer to the applied change", end, 2 * status + 0.5, "", 6)
     return first
 
 
-def _figure(name: str, took: float, base: float, aim: str, limit: float | None = None) -> Figure:
+def _figure(name: str, took: float, base: float, aim: str, limit: float) -> Figure:
     return Figure(name=name, value=f"{took:.2f} s", ratio=took / base, aim=aim, limit=limit)
 
 
