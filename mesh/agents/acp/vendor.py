@@ -40,11 +40,11 @@ class Spawned:
         )
 
     def await_load(self) -> bool:
-        """Wait until it reads its input, which it shows by taking an empty line. If it does not, kill it."""
+        """Wait until it reads its input, or else kill it. It gets a space, with which the first message may begin."""
         assert self.process.stdin is not None, "it is a pipe"
         deadline = time.monotonic() + LOAD_S
         with suppress(BrokenPipeError):
-            self.process.stdin.write(b"\n")
+            self.process.stdin.write(b" ")
             while self.process.poll() is None and time.monotonic() < deadline:
                 if not any(fcntl.ioctl(self.process.stdin, termios.FIONREAD, bytes(4))):
                     return True
