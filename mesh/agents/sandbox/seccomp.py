@@ -13,6 +13,8 @@ The errors are those of a system without these features. On other processors not
 from __future__ import annotations
 
 import errno
+import platform
+import re
 import struct
 from functools import cache
 
@@ -35,6 +37,11 @@ _LOAD, _AND, _IF_EQUAL, _IF_AT_LEAST, _RETURN = 0x20, 0x54, 0x15, 0x35, 0x06  # 
 _NUMBER, _ARCH, _FIRST_ARGUMENT, _SECOND_ARGUMENT = 0, 4, 16, 24  # offsets in seccomp_data
 _ALLOW, _ERRNO = 0x7FFF0000, 0x00050000
 _STEP = struct.Struct("=HBBI")
+
+
+def has_filter() -> bool:
+    """Return True if the filter knows this machine's processor."""
+    return re.fullmatch(r"x86_64|i.86|aarch64|armv\d+l", platform.machine()) is not None
 
 
 @cache

@@ -23,6 +23,7 @@ from pathlib import Path
 import msgspec
 import trio
 
+from mesh.agents.sandbox.seccomp import has_filter
 from mesh.agents.threads import in_thread
 from mesh.agents.workspaces.arriving import ArrivingChunks
 from mesh.agents.workspaces.cache import Cache, Entry, Limit
@@ -70,7 +71,7 @@ class KeptTrees:
     def __init__(self, directory: Path, trash: Trash, pool: Pool, cache: Cache | None = None) -> None:
         self._directory = directory
         self._trash = trash
-        self._type, self._is_closed = pool.type, pool.closed
+        self._type, self._is_filtered = pool.type, pool.closed and has_filter()
         self._cache = cache or Cache(directory, trash, [pool])
         self._limit = Limit(directory, MAX_TREES, min(MAX_SIZE, pool.disk_mib << 20 or MAX_SIZE), FREE_SHARE)
         self._in_background = trio.Lock()
@@ -129,7 +130,7 @@ class KeptTrees:
                 origin, size = found
                 tree = self._add(self._directory / os.urandom(8).hex(), (order.borrower, origin), size, order.owner)
                 await self._fill(tree, root, chunks)
-        except (OSError, ZenmeshError) as error:
+        except Exception as error:  # the run writes its own tree then, and reports what is wrong
             _LOGGER.debug("a repository is not written while it arrives: %s", error)
         finally:
             self._expected = None
@@ -165,7 +166,7 @@ class KeptTrees:
         """Leave only untouched files in a tree that is in use. Drop it and return False if that fails."""
         if not tree.is_checked:
             try:
-                await in_thread(check, tree.path, self._trash, self._is_closed)
+                await in_thread(check, tree.path, self._trash, self._is_filtered)
                 tree.is_checked = True
             except (OSError, ZenmeshError, msgspec.DecodeError) as error:
                 _LOGGER.debug("the repository of an ended task is not kept: %s", error)

@@ -36,7 +36,10 @@ def in_process(work: Callable[[], Result]) -> Result:
 
 def _serve() -> None:
     gc.disable()  # it ends soon
-    work = pickle.load(sys.stdin.buffer)
+    try:
+        work = pickle.load(sys.stdin.buffer)
+    except (EOFError, pickle.UnpicklingError):  # its caller was killed
+        return
     threading.Thread(target=_end_with_input, daemon=True).start()
     try:
         outcome = work()

@@ -64,12 +64,12 @@ def write_ahead(root: bytes, chunks: ArrivingChunks, kept: Path) -> None:
     in_process(partial(_write_ahead, root, chunks, kept))
 
 
-def check(kept: Path, trash: Trash, was_closed: bool = False) -> None:
+def check(kept: Path, trash: Trash, was_filtered: bool = False) -> None:
     """Leave only untouched files in a kept tree. Raises OSError, ZenmeshError and msgspec.DecodeError.
 
-    If its agent's sandbox `was_closed`, the agent could not exchange the blocks of files (`sandbox/seccomp.py`).
+    If its agent `was_filtered`, it could not exchange the blocks of files (`sandbox/seccomp.py`).
     """
-    work = partial(_check, kept, trash, was_closed and notes_mapped_writes(kept))
+    work = partial(_check, kept, trash, was_filtered and notes_mapped_writes(kept))
     if _is_large(kept / "unchecked"):
         in_process(work)
         trash.filled = True
