@@ -36,6 +36,7 @@ from mesh.agents.sandbox.launch import GATEWAY_DIR
 from mesh.agents.sandbox.processes import READ_BYTES, Launcher, Process
 from mesh.agents.sandbox.program import Setup, write_shared_files
 from mesh.agents.sandbox.sandbox import Sandbox
+from mesh.agents.sandbox.seccomp import has_filter
 from mesh.agents.threads import in_thread
 from mesh.agents.workspaces.cache import Cache
 from mesh.agents.workspaces.interrupted import Interrupted
@@ -137,7 +138,7 @@ class PoolContext:
         knows = self.directory / "knows"
         self.setup = Setup(pool=pool, sandbox=sandbox, directory=host.directory, shared=host.private, knows=knows)
         self.gateway = Gateway(pool) if uses_gateway(pool) else None
-        self.trees = KeptTrees(self.directory / "trees", host.trash, pool, host.cache)
+        self.trees = KeptTrees(self.directory / "trees", host.trash, pool, host.cache, pool.closed and has_filter())
         self.own = OwnProject(pool, host.chunks, sandbox.hidden) if pool.works_on else None
         self._project = Path(os.path.expanduser(pool.knows))
         self._copying = trio.Lock()

@@ -23,7 +23,6 @@ from pathlib import Path
 import msgspec
 import trio
 
-from mesh.agents.sandbox.seccomp import has_filter
 from mesh.agents.threads import in_thread
 from mesh.agents.workspaces.arriving import ArrivingChunks
 from mesh.agents.workspaces.cache import Cache, Entry, Limit
@@ -66,12 +65,14 @@ class _Tree(Entry):
 
 
 class KeptTrees:
-    """The trees of one pool, below `directory`. It ignores disk errors."""
+    """The trees of one pool, below `directory`. It ignores disk errors. `is_filtered`: see `trees.check`."""
 
-    def __init__(self, directory: Path, trash: Trash, pool: Pool, cache: Cache | None = None) -> None:
+    def __init__(
+        self, directory: Path, trash: Trash, pool: Pool, cache: Cache | None = None, is_filtered: bool = False
+    ) -> None:
         self._directory = directory
         self._trash = trash
-        self._type, self._is_filtered = pool.type, pool.closed and has_filter()
+        self._type, self._is_filtered = pool.type, is_filtered
         self._cache = cache or Cache(directory, trash, [pool])
         self._limit = Limit(directory, MAX_TREES, min(MAX_SIZE, pool.disk_mib << 20 or MAX_SIZE), FREE_SHARE)
         self._in_background = trio.Lock()
