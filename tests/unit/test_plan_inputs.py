@@ -22,10 +22,11 @@ class Node:
     def chunks(self):
         return self.store
 
-    def retry(self, operation, fields=None):
-        return (
-            {"features": ["history"]} if operation == "status" else {"sent_files": self.last[fields["task"]]["files"]}
-        )
+    def has(self, feature):
+        return feature == "history"
+
+    def retry(self, operation, fields):
+        return {"sent_files": self.last[fields["task"]]["files"]}
 
     def run(self, steps, keep=False):
         table = {name: {"type": "t", "text": name, "repo": ".", **fields} for name, fields in steps.items()}
