@@ -3,7 +3,7 @@
 A turn is everything: choose and send the files, make the lender's repository, run a program that edits one file,
 and apply its change. rsync only copies one way, into a directory that it keeps.
 
-After a turn the lender reads its tree again. A pause hides that, so the last figure is taken without one.
+After a turn the lender checks the tree that it keeps. A pause hides that, so the last figure is taken without one.
 """
 
 from __future__ import annotations

@@ -67,11 +67,11 @@ def test_a_chat_is_steered_interrupted_asked_and_shown_plans(tmp_path, preset):
             command = "touch testing; until test -e go; do sleep 0.1; done; rm go testing"
             chat.enter(model.prompt("Mend the total.", Shell(command), *[heard] * 30))
             chat.shows("touch testing")
-            wait_for_file(alice, "testing")
+            testing = wait_for_file(alice, "testing")
             first = last_task(bob)["id"]
             chat.enter("Not like that: add the prices.")
             chat.shows("↳ Not like that")
-            next((alice.directory / "agents").rglob("testing")).with_name("go").touch()
+            testing.with_name("go").touch()
             steered.set()
             chat.shows("● I use sum then.")
             assert chat.text.index("touch testing") < chat.text.index("› Not like that")

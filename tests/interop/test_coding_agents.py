@@ -132,8 +132,7 @@ def test_a_tool_call_is_seen_while_it_runs_and_with_its_output(swarms, model, tm
     row = submit(bob, prompt, "--type", preset, "--repo", repository(tmp_path / "shop", SHOP))
     events = zenmesh.connect(bob.directory).task(row["id"]).typed_events(TURN_S)
     assert next(event for event in events if event["kind"] == "tool_start")["command"] == command
-    wait_for_file(alice, "testing")
-    next((alice.directory / "agents").rglob("testing")).with_name("go").touch()
+    wait_for_file(alice, "testing").with_name("go").touch()
     last = {event["kind"]: event for event in events}
     assert "broken" in last["tool_end"]["output"]
     assert last["tool_end"]["exit_status"] == (None if preset == "gemini" else 3)

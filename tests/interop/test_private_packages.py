@@ -15,6 +15,7 @@ from tests.support.coding import KEY, lend, repository, submit, typed
 from tests.support.indexes import Index, basic
 from tests.support.processes import Federation
 from tests.support.scripted_model import Say, ScriptedModel, Shell
+from tests.support.trees import named
 
 pytestmark = pytest.mark.processes
 
@@ -90,7 +91,8 @@ def test_a_package_manager_installs_and_the_token_is_nowhere(swarms, index, toke
     assert output.startswith(printed), output
     assert manager == "pip" or f'"{index.url}/' in output  # the lock file has the real address
     assert "PIP_INDEX_URL=" in seen
-    logs = [file.read_text(errors="replace") for file in swarms[0].directory.parent.rglob("*.log")]
+    logs = [file.read_text(errors="replace") for file in named(swarms[0].directory.parent, "*.log")]
+    assert logs
     for secret in (TOKEN, LOGINS[0].split()[1]):
         assert secret not in "".join([json.dumps(task), *logs])
 

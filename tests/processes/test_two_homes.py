@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import signal
 import subprocess
 import sys
@@ -18,6 +17,7 @@ from tests.support import small_acp_agent, stepping_agent
 from tests.support.coding import TURN_S, repository, submit, typed
 from tests.support.processes import ZENMESH, Federation, Home
 from tests.support.relay import Internet, RelayProcess, internet, relays_of, wait_carried
+from tests.support.trees import named
 
 pytestmark = [pytest.mark.netns, pytest.mark.processes]
 sandboxed = pytest.mark.skipif(bool(find_sandbox().problem), reason="bubblewrap does not run here")
@@ -79,7 +79,7 @@ def test_a_conversation_goes_on_when_its_relay_dies_in_a_turn(team: Team, tmp_pa
         return task, busy_files()[0]
 
     def busy_files() -> list[Path]:
-        return [Path(place, "busy") for place, _, names in os.walk(alice.directory) if "busy" in names]
+        return named(alice.directory, "busy")
 
     with team.net.relay(tmp_path / "second") as second:
         typed(alice, "up", "--relay", second.start().address.text)

@@ -10,6 +10,7 @@ from typing import Any
 
 from tests.support.processes import Home, Ran, patiently, zenmesh
 from tests.support.scripted_model import ScriptedModel
+from tests.support.trees import named
 
 KEY = "made-up-key-of-the-lender"
 TURN_S = 120.0
@@ -77,7 +78,8 @@ def last_task(home: Home) -> dict[str, Any]:
     return dict(home.call("task/list", {"limit": 1})["tasks"][0])
 
 
-def wait_for_file(home: Home, name: str) -> None:
-    """Wait until an agent of this lender has made a file."""
-    agents = home.directory / "agents"
-    assert any(name in names for _ in patiently(TURN_S) for _, _, names in os.walk(agents)), home.log()
+def wait_for_file(home: Home, name: str) -> Path:
+    """Wait until an agent of this lender has made a file, and return its path."""
+    found = next((path for _ in patiently(TURN_S) for path in named(home.directory / "agents", name)), None)
+    assert found, home.log()
+    return found

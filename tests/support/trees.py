@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fnmatch
 import itertools
 import os
 import random
@@ -59,6 +60,11 @@ def write(top: Path, texts: Mapping[str, str]) -> Path:
 def repository(top: Path, texts: Mapping[str, str]) -> Path:
     sh(write(top, texts), "git init -q --template=; git add -A; git -c gc.auto=0 commit -qm first")
     return top
+
+
+def named(top: Path, pattern: str) -> list[Path]:
+    """Find files by name where a node deletes meanwhile. `Path.rglob` fails if a directory vanishes under it."""
+    return [Path(folder, name) for folder, _, names in os.walk(top) for name in fnmatch.filter(names, pattern)]
 
 
 def exactly(top: Path) -> dict[str, tuple[int, int, bytes]]:

@@ -14,7 +14,7 @@ import pytest
 from mesh.agents.workspaces import cache, kept_trees, trees
 from mesh.protocol.agent_io import AgentReady, DeleteKept, ExpectRun, KeptDeleted, Mode
 from tests.support.agents import bubblewrap, eventually, shell, working
-from tests.support.trees import MemoryChunks, write
+from tests.support.trees import MemoryChunks, named, write
 from zenmesh import files
 from zenmesh.files.lender.inventory import Inventory
 
@@ -131,7 +131,7 @@ async def test_trees_are_deleted_with_the_work_that_left_them(tmp_path, conversa
         while not done:
             driver.order(DeleteKept(borrower="bob", conversations=conversations))
             done = (await driver.heard(KeptDeleted)).done
-        assert sorted(path.name for path in (tmp_path / "agents").rglob("*-[12]") if path.is_file()) == left
+        assert sorted(path.name for path in named(tmp_path / "agents", "*-[12]")) == left
 
 
 async def test_a_start_and_time_remove_trees(tmp_path, monkeypatch):

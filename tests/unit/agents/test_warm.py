@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 
@@ -132,7 +133,7 @@ async def test_a_turn_from_an_older_checkpoint_or_on_another_agent_starts_anew(t
 
 async def test_a_warm_process_gives_way_and_nothing_is_lost(tmp_path):
     async def is_kept():
-        await eventually(lambda: list(tmp_path.glob("agents/.private/workspaces/*/*/task/deps/lib")))
+        await eventually(lambda: glob.glob(f"{tmp_path}/agents/.private/workspaces/*/*/task/deps/lib"))
         assert not paused()
 
     async with talking(tmp_path) as talk:

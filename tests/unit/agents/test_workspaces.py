@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import os
 from dataclasses import replace
 from pathlib import Path
@@ -39,7 +40,7 @@ def changed(driver, ended):
 
 
 def kept(tmp_path):
-    return list(Path(tmp_path, "agents/.private/workspaces").glob("test.*/*"))
+    return list(map(Path, glob.glob(f"{tmp_path}/agents/.private/workspaces/test.*/*")))
 
 
 async def test_the_next_turn_has_ignored_files_and_installs_and_nobody_else_has(tmp_path):
