@@ -6,6 +6,7 @@ The agents run nowhere but in the closed sandbox, which has only a loopback of i
 from __future__ import annotations
 
 import json
+import os
 import re
 import shlex
 import socket
@@ -14,7 +15,9 @@ import subprocess
 import pytest
 
 import zenmesh
+from mesh.agents.acp import vendor
 from mesh.agents.acp.turn import UNKNOWN_OUTCOME
+from mesh.agents.presets import PRESETS
 from tests.support import npm
 from tests.support.coding import (
     KEY,
@@ -30,6 +33,7 @@ from tests.support.coding import (
     wait_idle,
 )
 from tests.support.documents import documents
+from tests.support.loopback import loopback_only
 from tests.support.processes import Federation
 from tests.support.scripted_model import INPUT_TOKENS, OUTPUT_TOKENS, Raw, Say, ScriptedModel, Shell
 
@@ -220,3 +224,12 @@ def test_opencode_speaks_the_other_apis(swarms, model, api):
     lend(alice, model, api, *options, path=npm.coding_agents())
     task = submit(bob, model.prompt("Add.", Shell("expr 4000 + 242"), repeat_result), "--type", api, "--wait")
     assert "4242" in task["result"], task
+
+
+@pytest.mark.parametrize("preset", [name for name in MODELS if PRESETS[name].preloads])
+def test_an_agent_that_is_preloaded_reads_its_input_before_any_message(preset, tmp_path, monkeypatch):
+    monkeypatch.setattr(vendor, "LOAD_S", TURN_S)
+    command = loopback_only(PRESETS[preset].command, home=tmp_path, path=npm.coding_agents())
+    spawned = vendor.Spawned(command, {"PATH": os.environ["PATH"], "PWD": str(tmp_path)})
+    assert spawned.await_load()
+    spawned.kill()
