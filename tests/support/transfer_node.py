@@ -58,6 +58,7 @@ class TransferMachine:
             timers=self.timers,
             counters=self.counters,
             swarm_of=lambda peer: None,
+            speaks_for=lambda peer: (peer,),
         )
         self.transfers = Transfers(context)
         self.next_deadline = self.timers.next_deadline
