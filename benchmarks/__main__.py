@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import importlib
+import os
 import sys
 import time
 import traceback
@@ -13,13 +14,13 @@ import traceback
 from benchmarks.report import Figure
 
 QUICK = (
-    *("commands", "federations", "meeting", "idle", "growth", "detection", "under_attack", "consensus"),
-    *("full_sync", "newcomers", "transfers", "relay", "lending", "task_queues", "plans", "moves"),
-    *("repositories", "workspaces", "coding", "images", "talking", "turns"),
+    *("commands", "federations", "meeting", "idle", "growth", "under_attack", "consensus", "full_sync"),
+    *("newcomers", "transfers", "lending", "task_queues", "plans", "moves", "repositories", "workspaces"),
+    *("coding", "talking", "turns"),
 )
 LONG = (
     *("hundred", "long_run", "ended_tasks", "ageing", "false_alarms", "healing", "applying", "many_voters"),
-    *("world", "month", "web_page", "large_turns", "targets"),
+    *("world", "month", "web_page", "detection", "relay", "images", "large_turns", "targets"),
 )
 MODULES = (*QUICK, *LONG)
 
@@ -44,6 +45,7 @@ def main(names: list[str]) -> int:
 def _holds(name: str, left_out: list[Figure]) -> bool:
     """Run one benchmark, and return True if it keeps its limits. Errors are caught, so that the others still run."""
     print(name, flush=True)
+    os.sync()  # else its fsyncs wait for the files of the benchmark before
     holds, began = True, time.monotonic()
     try:
         for figure in importlib.import_module(f"benchmarks.{name}").run():
