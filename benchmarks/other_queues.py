@@ -18,6 +18,7 @@ from statistics import median
 from typing import NamedTuple
 
 WORKERS, WARM_UP, SINGLES, BATCH = 2, 50, 200, 1500
+ROUNDS = 3  # of the batch; the best counts, since other load on this machine only adds time
 RESULT = "times.json"
 
 
@@ -29,16 +30,19 @@ class Times(NamedTuple):
 
 
 def measure(one: Callable[[int], object], many: Callable[[range], Iterable[object]], batch: int) -> Times:
-    """Time tasks one after another, then a batch. Every result is checked."""
+    """Time tasks one after another, then batches. Every result is checked."""
     assert list(many(range(WARM_UP))) == list(range(WARM_UP))
     singles = []
     for number in range(min(SINGLES, batch)):
         start = time.perf_counter()
         assert one(number) == number
         singles.append(time.perf_counter() - start)
-    start = time.perf_counter()
-    assert list(many(range(batch))) == list(range(batch))
-    return Times(median(singles), time.perf_counter() - start)
+    batches = []
+    for _ in range(ROUNDS):
+        start = time.perf_counter()
+        assert list(many(range(batch))) == list(range(batch))
+        batches.append(time.perf_counter() - start)
+    return Times(median(singles), min(batches))
 
 
 def echo(value: int) -> int:

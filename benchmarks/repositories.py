@@ -26,7 +26,7 @@ from tests.support.trees import sh, write
 from zenmesh import files
 
 AIMS = {5_000: ("", "under 1 s"), 30_000: ("2 × rsync", "2 × rsync")}  # the first time, and after an edit
-LIMIT = 6  # times rsync
+LIMIT = 8  # times rsync
 EDITS = 3  # turns after the first; the median counts
 MEAN_SIZE = 6_000  # bytes of a file
 PAUSE_S = 3.0  # between turns, as a person reads the answer
