@@ -100,17 +100,17 @@ def turns_on(count: int, rounds: int = ROUNDS) -> Generator[Figure, None, float]
         yield Figure(name=f"{count:,} files: git clone, and git status", value=f"{clone:.2f} s, {status:.2f} s")
         wait_at_rest(alice)
         first = person.turn(continues=False).start
-        yield _figure("the first turn", first, clone, "2 × the clone", 9)
+        yield _figure("the first turn", first, clone, "2 × the clone", 6)
         later = [
             (person.turn(continues=True), person.next_turn_after_commit(), person.turn(continues=False))
             for _ in range(rounds)
         ]
     next_, after_commit, new = (median(times.start for times in kind) for kind in zip(*later, strict=True))
-    yield _figure("the next turn", next_, 2 * status + 0.5, "1 × (2 × git status + 0.5 s)", 6)
-    yield _figure("the next turn after a commit", after_commit, next_, "1.5 × the next turn", 2.5)
-    yield _figure("a new conversation at the same lender", new, next_, "2 × the next turn", 5)
+    yield _figure("the next turn", next_, 2 * status + 0.5, "1 × (2 × git status + 0.5 s)", 5)
+    yield _figure("the next turn after a commit", after_commit, next_, "1.5 × the next turn", 2)
+    yield _figure("a new conversation at the same lender", new, next_, "2 × the next turn", 4)
     end = median(times.end for one in later for times in one)
-    yield _figure("from the model's answer to the applied change", end, 2 * status + 0.5, "", 6)
+    yield _figure("from the model's answer to the applied change", end, 2 * status + 0.5, "", 4)
     return first
 
 
