@@ -24,6 +24,7 @@ SIZES = {4: 20, 31: 5, 100: 1}  # swarms, decisions
 MAX_MESSAGES = 16  # of a node for a decision, at any size
 SETTLE = 10 * SECOND
 PATIENCE = 60 * SECOND
+LINKED_WITHIN = 600 * SECOND
 
 
 @dataclass
@@ -64,7 +65,7 @@ def _decisions(swarms: int, count: int) -> Iterator[Figure]:
     world = World(scenario, (counter,))
     for host in world.hosts.values():
         world.start(host)
-    world.run(SETTLE)
+    _link_all(world)
     sent = octets = records = 0
     virtual = cpu = 0.0
     for number in range(count):
@@ -86,6 +87,15 @@ def _decisions(swarms: int, count: int) -> Iterator[Figure]:
     yield Figure(name=f"{swarms} swarms: records for a decision, a node", value=f"{records / count / swarms:.1f}")
     yield Figure(name=f"{swarms} swarms: CPU for a decision, a node", value=milliseconds(cpu / count / swarms))
     yield Figure(name=f"{swarms} swarms: a decision, in virtual time", value=milliseconds(virtual / count))
+
+
+def _link_all(world: World) -> None:
+    """Wait until every node has all its links. Dials are paced, so that takes longer among more members."""
+    dialers = [host.process.node.context.dialer for host in world.hosts.values() if host.process is not None]
+    world.run(SETTLE)
+    while any(dialer.missing for dialer in dialers):
+        assert world.now < LINKED_WITHIN, "some links are missing"
+        world.run(world.now + SETTLE)
 
 
 def _decide(world: World, number: int) -> None:
