@@ -100,7 +100,7 @@ def turns_on(count: int, rounds: int = ROUNDS) -> Generator[Figure, None, float]
         yield Figure(name=f"{count:,} files: git clone, and git status", value=f"{clone:.2f} s, {status:.2f} s")
         wait_at_rest(alice)
         first = person.turn(continues=False).start
-        yield _figure("the first turn", first, clone, "2 × the clone", 6)
+        yield _figure("the first turn", first, clone, "2 × the clone", 7)
         later = [
             (person.turn(continues=True), person.next_turn_after_commit(), person.turn(continues=False))
             for _ in range(rounds)
