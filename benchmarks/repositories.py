@@ -26,7 +26,8 @@ from tests.support.trees import sh, write
 from zenmesh import files
 
 AIMS = {5_000: ("", "under 1 s"), 30_000: ("2 × rsync", "2 × rsync")}  # the first time, and after an edit
-LIMIT = 8  # times rsync
+LIMIT = 6  # times rsync
+FIRST_LIMIT = {5_000: 8, 30_000: LIMIT}
 EDITS = 3  # turns after the first; the median counts
 MEAN_SIZE = 6_000  # bytes of a file
 PAUSE_S = 3.0  # between turns, as a person reads the answer
@@ -79,7 +80,7 @@ def _turns(home: Home, top: Path, count: int) -> Iterator[Figure]:
         name = f"a turn on {count:,} files, {when}"
         return Figure(name=name, value=f"{took:.2f} s", ratio=took / base if base else None, aim=aim, limit=limit)
 
-    yield figure("the first time", *measure(), AIMS[count][0])
+    yield figure("the first time", *measure(), AIMS[count][0], FIRST_LIMIT[count])
     base, took = map(median, zip(*(measure() for _ in range(EDITS)), strict=True))
     at_once = _seconds(turn)
     yield figure("after one edit", base, took, AIMS[count][1])

@@ -26,6 +26,7 @@ from tests.support.processes import Federation, Home
 
 PINS = "celery==5.7.0", "redis==8.2.1", "dask==2026.11.0", "distributed==2026.11.0"
 LIMITS = {"Celery": (2.6, 0.7), "Dask": (1.3, 1.2), "Ray": (5.0, 2.2)}  # for one task, and for a batch
+ONE_AIM, BATCH_AIM = {"Celery": "1.2 ×"}, {"Ray": "under 1 ×"}
 PATIENCE_S = 300
 
 
@@ -39,11 +40,20 @@ def run(batch: int = BATCH) -> Iterator[Figure]:
                 yield left_out(f"beside {name}", why)
                 continue
             theirs, ours = _other(name, batch), _zenmesh(home, batch)
-            times = f"{milliseconds(ours.one_s)} / {milliseconds(theirs.one_s)}"
-            yield Figure(name=f"one task, beside {name}'s", value=times, ratio=ours.one_s / theirs.one_s, limit=one)
-            rates = f"{batch / ours.batch_s:.0f} / {batch / theirs.batch_s:.0f} tasks/s"
-            ratio = ours.batch_s / theirs.batch_s
-            yield Figure(name=f"a batch of {batch:,}, beside {name}'s", value=rates, ratio=ratio, limit=many)
+            yield Figure(
+                name=f"one task, beside {name}'s",
+                value=f"{milliseconds(ours.one_s)} / {milliseconds(theirs.one_s)}",
+                ratio=ours.one_s / theirs.one_s,
+                aim=ONE_AIM.get(name, ""),
+                limit=one,
+            )
+            yield Figure(
+                name=f"a batch of {batch:,}, beside {name}'s",
+                value=f"{batch / ours.batch_s:.0f} / {batch / theirs.batch_s:.0f} tasks/s",
+                ratio=ours.batch_s / theirs.batch_s,
+                aim=BATCH_AIM.get(name, ""),
+                limit=many,
+            )
 
 
 def _zenmesh(home: Home, batch: int) -> Times:
