@@ -124,4 +124,5 @@ def chase_all(names: Sequence[str], *, jobs: int = 1) -> Iterator[tuple[str, Cat
 
 
 def _pool(jobs: int) -> ProcessPoolExecutor:
+    os.environ["PYTHONSAFEPATH"] = "1"  # a worker starts as `python -c`, which imports from the current directory
     return ProcessPoolExecutor(jobs, mp_context=get_context("spawn"), initializer=_init_worker)

@@ -23,6 +23,7 @@ from bootstrap.cli.node.start_screen import StartScreen
 from bootstrap.run_options import LogFormat, RunOptions
 from bootstrap.streams import keep_open, write_out
 from wire.errors import FailureKind, ZenmeshError
+from zenmesh import _launch
 
 INTERRUPTED = 130  # as shells count it: 128 + SIGINT
 CRASH = "crash.txt"
@@ -40,11 +41,9 @@ class Order:
 
 def become_node(order: Order) -> NoReturn:
     """Replace this process by the node."""
-    started_from_here = sys.path[0] in ("", os.getcwd())  # python -m: modules may lie in the working directory
-    flags = [] if started_from_here else ["-P"]
     order_text = json.dumps(msgspec.to_builtins(order, enc_hook=str))  # msgspec's JSON refuses non-UTF-8 paths
     sys.stdout.flush()
-    os.execv(sys.executable, [sys.executable, *flags, "-m", "bootstrap.cli.start", "node_process", order_text])
+    os.execv(sys.executable, _launch.command("bootstrap.cli.start", "node_process", order_text))
 
 
 def main(order_text: str) -> int:

@@ -1,8 +1,7 @@
-"""The entry point of every `zenmesh` process: it loads zenmesh's own packages, without a traceback on Ctrl-C.
+"""Loads and runs a command or a node, without a traceback on Ctrl-C.
 
 While modules load, which is most of a command's time, Ctrl-C ends the process like any other program. Afterwards the
-command handles it. Programmers often have their project in $PYTHONPATH, and a package in it may be called `mesh` or
-`wire`, too.
+command handles it.
 """
 
 from __future__ import annotations
@@ -12,7 +11,8 @@ import os
 import signal
 import sys
 from importlib import import_module
-from pathlib import Path
+
+from zenmesh_launcher import prefer_own_packages
 
 _WRONG_USAGE = 2  # the exit code for a wrong option or setting
 _YOUNG_OBJECTS = 50_000  # between two collections: a command lists every file of a repository, and keeps the list
@@ -24,7 +24,7 @@ def start(module: str, *arguments: str) -> int:
     plain = signal.SIG_IGN if handler is signal.SIG_IGN else signal.SIG_DFL  # background jobs ignore SIGINT
     signal.signal(signal.SIGINT, plain)
     gc.disable()  # loading makes little garbage
-    _find_own_packages()
+    prefer_own_packages()  # services and scripts that earlier releases installed start here, without the launcher
     run = import_module(f"bootstrap.cli.{module}").main
     if module == "main":  # not the node, which has its own settings
         gc.freeze()
@@ -37,14 +37,6 @@ def start(module: str, *arguments: str) -> int:
     if code == _WRONG_USAGE and os.environ.get("ZENMESH_LAUNCHD_PID") == str(os.getpid()):
         return 0  # a wrong setting stays wrong, and only this code keeps launchd from restarting the node
     return code
-
-
-def _find_own_packages() -> None:
-    """Import zenmesh's packages first, so that packages of the same name on $PYTHONPATH cannot shadow them."""
-    sys.path.insert(0, str(Path(__file__).parents[2]))
-    for name in ("wire", "crdt", "consensus", "mesh", "chaos"):
-        import_module(name)
-    del sys.path[0]
 
 
 def main() -> int:

@@ -10,7 +10,6 @@ import contextlib
 import json
 import signal
 import subprocess
-import sys
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,11 +19,11 @@ from bootstrap.home.home import Home
 from bootstrap.home.socket_path import find_socket
 from bootstrap.live_chaos.worker import DONE
 from wire.errors import Unavailable, ZenmeshError
-from zenmesh import Client
+from zenmesh import Client, _launch
 from zenmesh._transport import SocketTransport
 
-ZENMESH = (sys.executable, "-m", "bootstrap.cli")
-LIAR = (sys.executable, "-m", "bootstrap.live_chaos.liar")
+ZENMESH = tuple(_launch.command("bootstrap.cli"))
+LIAR = tuple(_launch.command("bootstrap.live_chaos.liar"))
 INVITES = ("--invites", "1000")  # for `federation create`: lets the first swarm invite all others as voters
 ANSWER_S = 10.0
 STOP_S = 10.0

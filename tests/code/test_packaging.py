@@ -105,7 +105,7 @@ def imported(*folders: str) -> set[str]:
 )
 def test_what_is_imported_is_declared(folders: tuple[str, ...], extras: tuple[str, ...]) -> None:
     distributions = packages_distributions()
-    ours = {*PACKAGES, "tests", "benchmarks"}
+    ours = {*PACKAGES, "zenmesh_launcher", "tests", "benchmarks"}
     foreign = imported(*folders) - ours - sys.stdlib_module_names
     known = declared("mcp", "ray", *extras) | (on_demand() if extras else set())
     undeclared = {name for name in foreign if not {normal(one) for one in distributions.get(name, [name])} & known}
@@ -130,4 +130,5 @@ def test_a_wheel_holds_every_file_of_the_packages(tmp_path: Path) -> None:
     assert ours >= {f"{package}/py.typed" for package in PACKAGES}
     assert any(path.endswith(".json") for path in ours), "the schemas"
     assert ours <= wheel
-    assert {PurePosixPath(name).parts[0] for name in wheel if ".dist-info/" not in name} == set(PACKAGES)
+    top = {PurePosixPath(name).parts[0] for name in wheel if ".dist-info/" not in name}
+    assert top == {*PACKAGES, "zenmesh_launcher.py"}

@@ -34,6 +34,8 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, NoReturn
 
+from zenmesh._launch import LAUNCHER
+
 ROOT = Path(__file__).parents[2]
 AVAILABLE = hasattr(os, "pidfd_open")  # on Linux
 
@@ -115,11 +117,18 @@ class forked(subprocess.Popen[Any]):
         return self.pid, int(told)
 
 
+def _module_and_arguments(command: Any) -> list[str]:
+    """Return the words after `python -m` or after zenmesh's launcher. Another command has none."""
+    words = list(command) if isinstance(command, list | tuple) else []
+    for start in ([sys.executable, "-m"], [sys.executable, "-P", "-m"], [sys.executable, "-P", LAUNCHER]):
+        if words[: len(start)] == start:
+            return words[len(start) :]
+    return []
+
+
 def _is_ours(command: Any) -> bool:
-    words = [word for word in command if word != "-P"] if isinstance(command, list | tuple) else []
-    return words[:2] == [sys.executable, "-m"] and words[2].startswith(
-        ("bootstrap.", "mesh.agents.gateway", "tests.")
-    )
+    words = _module_and_arguments(command)
+    return bool(words) and words[0].startswith(("bootstrap.", "mesh.agents.gateway", "tests."))
 
 
 def _start_server() -> socket.socket:
@@ -197,7 +206,7 @@ def _reopened(old: Any) -> io.TextIOWrapper:
 
 def _end(command: list[str]) -> NoReturn:
     """Run the module that `python -m` would run, and end with its exit code."""
-    module, *sys.argv[1:] = command[command.index("-m") + 1 :]
+    module, *sys.argv[1:] = _module_and_arguments(command)
     if not hasattr(sys.modules.get(module), "__path__"):
         sys.modules.pop(module, None)  # otherwise Python warns that it is imported twice
     code: object = None

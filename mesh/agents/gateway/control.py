@@ -10,7 +10,6 @@ import logging
 import math
 import os
 import subprocess
-import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -41,6 +40,7 @@ from mesh.agents.gateway.refused import RefusedHosts
 from mesh.protocol.agent_io import Mode, Pool, RunUsage
 from mesh.protocol.spending import NO_LIMITS, NO_USAGE, Limits, Quota, Usage
 from mesh.protocol.task_events import Wait
+from zenmesh import _launch
 
 __all__ = ["Gateway", "UpstreamError", "json_lines", "key_problem", "uses_gateway"]
 
@@ -251,7 +251,7 @@ class Gateway:
     async def _run_process(self, running: trio.CancelScope) -> None:
         """Run the gateway process until it exits. It exits when its stdin closes, so it never outlives the node."""
         process = await trio.lowlevel.open_process(
-            [sys.executable, "-P", "-m", "mesh.agents.gateway"],
+            _launch.command("mesh.agents.gateway"),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             start_new_session=True,

@@ -12,7 +12,7 @@ import tempfile
 from contextlib import suppress
 
 # In the background, because Ray kills the children of an actor: the worker must live on to remove its files.
-_WORKER = '"$0" -P -m mesh.agents.ray.worker 3<&1 >&2 &'
+_WORKER = '"$0" -P -m zenmesh_launcher mesh.agents.ray.worker 3<&1 >&2 &'
 
 
 class ZenmeshAgent:

@@ -1,4 +1,4 @@
-"""The Ray driver of one pool: `python -m mesh.agents.ray.bridge ADDRESS`.
+"""The Ray driver of one pool: a process whose argument is the cluster's address.
 
 The node sends one socket for each agent over standard input. The bridge starts an actor for it, and copies bytes in
 both directions until either side ends. It owns the actors, so Ray ends them even if this process is killed.

@@ -7,7 +7,6 @@ import math
 import os
 import socket
 import subprocess
-import sys
 from array import array
 from contextlib import suppress
 from pathlib import Path
@@ -15,6 +14,7 @@ from pathlib import Path
 import trio
 
 from mesh.agents.ray.messages import READ_BYTES, RemoteError
+from zenmesh import _launch
 
 AVOID_S = 60.0  # then a Ray node that refused is tried again
 END_S = 3.0
@@ -98,10 +98,10 @@ class Cluster:
         mine, its = socket.socketpair()
         with mine, its:
             process = await trio.lowlevel.open_process(
-                [sys.executable, "-P", "-Wignore", "-m", "mesh.agents.ray.bridge", self._address],
+                _launch.command("mesh.agents.ray.bridge", self._address),
                 stdin=its,
                 stdout=subprocess.DEVNULL,
-                env=os.environ | _SETTINGS,
+                env=os.environ | _SETTINGS | {"PYTHONWARNINGS": "ignore"},
                 start_new_session=True,
             )
             return process, trio.socket.from_stdlib_socket(mine.dup())

@@ -59,7 +59,7 @@ def order_of(alpha: Machine, *arguments: str) -> str:
         alpha("run", *arguments)
     path, words = caught.value.args
     assert path == words[0] == sys.executable
-    assert words[-4:-1] == ["-m", "bootstrap.cli.start", "node_process"]
+    assert words[-3:-1] == ["bootstrap.cli.start", "node_process"]
     return str(words[-1])
 
 
@@ -111,19 +111,6 @@ def test_on_a_terminal_the_log_is_quiet(
 
 def test_a_home_is_checked_before_anything_is_replaced(tmp_path: Path) -> None:
     assert "not a zenmesh home" in command("run", "--home", str(tmp_path)).error(2)
-
-
-@pytest.mark.parametrize(
-    ("start", "safe"), [("", False), (os.getcwd(), False), (os.path.dirname(sys.executable), True)]
-)
-def test_modules_come_from_where_they_came_from(
-    alpha: Machine, monkeypatch: pytest.MonkeyPatch, start: str, safe: bool
-) -> None:
-    """An installed script never imports from the working directory; `python -m` does."""
-    monkeypatch.setattr(sys, "path", [start, *sys.path])
-    with pytest.raises(Executed) as caught:
-        alpha("run")
-    assert ("-P" in caught.value.args[1]) is safe
 
 
 ENDS: list[tuple[BaseException, int, str]] = [

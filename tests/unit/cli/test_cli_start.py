@@ -1,8 +1,9 @@
-"""Ctrl-C while a command or a node still loads its modules, which is most of the time that a command takes."""
+"""How commands and their children start: beside a user's modules, and with Ctrl-C while they load."""
 
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -10,17 +11,30 @@ from pathlib import Path
 
 import pytest
 
-LOADING = "import signal\nprint('loading', flush=True)\nsignal.pause()\n"
+from bootstrap.system.systemd_service import SystemdService
+from tests.code.sources import PACKAGES, modules
+from zenmesh import _launch
+
+SCRIPT = Path(sys.executable).with_name("zenmesh")
+LOADING = """
+import signal, sys
+
+def hold(event, arguments):
+    if event == "import" and arguments[0] in ("typer", "msgspec"):  # whichever comes first
+        print("loading", flush=True)
+        signal.pause()
+
+sys.addaudithook(hold)
+"""
 
 
 @pytest.mark.parametrize(
     "words", [("bootstrap.cli", "version"), ("bootstrap.cli.start", "node_process", "{}")], ids=str
 )
 def test_ctrl_c_while_modules_load_shows_no_traceback(words: tuple[str, ...], tmp_path: Path) -> None:
-    for name in ("typer", "msgspec"):  # whichever comes first
-        (tmp_path / f"{name}.py").write_text(LOADING)
+    (tmp_path / "sitecustomize.py").write_text(LOADING)
     environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
-    command = [sys.executable, "-P", "-m", *words]
+    command = _launch.command(*words)
     with subprocess.Popen(
         command,
         stdout=subprocess.PIPE,
@@ -35,12 +49,37 @@ def test_ctrl_c_while_modules_load_shows_no_traceback(words: tuple[str, ...], tm
     assert (process.returncode, said) == (-signal.SIGINT, b"")
 
 
-def test_a_project_with_packages_of_the_same_names_is_no_obstacle(tmp_path: Path) -> None:
-    """Programmers set $PYTHONPATH for their own project, and start a node in the same shell."""
-    for name in ("mesh", "wire", "chaos"):
-        (tmp_path / name).mkdir()
-        (tmp_path / name / "__init__.py").write_text("raise ImportError('of another project')\n")
-    environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
-    command = [sys.executable, "-P", "-m", "bootstrap.cli", "chaos", "list"]
-    ran = subprocess.run(command, capture_output=True, text=True, env=environment, check=False)
+def beside(project: Path, names: tuple[str, ...], *command: str | Path) -> str:
+    """Run a command in a project that has modules of these names and is on $PYTHONPATH. Return the output."""
+    for name in names:
+        (project / f"{name}.py").write_text(f"raise SystemExit('{name} of another project')")
+    environment = {**os.environ, "PYTHONPATH": f"{project}:"}
+    ran = subprocess.run(command, input="", capture_output=True, text=True, cwd=project, env=environment)
     assert (ran.returncode, ran.stderr) == (0, "")
+    return ran.stdout
+
+
+def test_a_projects_modules_replace_nothing_in_a_command_a_service_or_a_child(tmp_path: Path) -> None:
+    names = (*PACKAGES, "typer", "trio", "secrets", "signal")
+    assert beside(tmp_path, names, SCRIPT, "version").startswith("zenmesh ")
+    assert "--listen" in beside(tmp_path, names, *SystemdService(tmp_path).command, "--help")
+    assert beside(tmp_path, names, *_launch.command("mesh.agents.gateway")) == ""
+
+
+def test_the_command_of_an_earlier_service_still_starts(tmp_path: Path) -> None:
+    command = sys.executable, "-P", "-m", "bootstrap.cli", "chaos", "list"
+    assert beside(tmp_path, ("mesh", "wire", "chaos"), *command)
+
+
+@pytest.mark.long
+def test_the_simulators_workers_run_no_file_of_the_project(tmp_path: Path) -> None:
+    (tmp_path / "signal.py").write_text("raise SystemExit('of another project')")
+    (tmp_path / "src").mkdir()
+    fuzz = SCRIPT, "chaos", "fuzz", "--seeds", "2", "--swarms", "2", "--jobs", "2"
+    script = 'cd .. && PYTHONPATH=src "$@" 2>&1'
+    assert "another project" not in beside(tmp_path / "src", PACKAGES, "sh", "-c", script, "sh", *fuzz)
+
+
+def test_no_module_is_started_without_the_launcher() -> None:
+    by_name = re.compile(rf'"-m",\s+(__name__|"({"|".join(PACKAGES)})\.)')
+    assert [source.path for source in modules(*PACKAGES) if by_name.search(source.text)] == []
