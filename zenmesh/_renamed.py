@@ -382,6 +382,9 @@ NAMES = {
         "PriorityImage": "PrioritySnapshot",
         "DirectiveImage": "DirectiveSnapshot",
     },
+    "bootstrap.demo.story": {
+        name: f"bootstrap.demo.stage.{name}" for name in ("NAMES", "STEP_S", "POLL_S", "LISTEN")
+    },
     "consensus.takeover": {"draft": "consensus.chain.draft_takeover"},
     "mesh.agents.run.earlier": {"FILE": "mesh.agents.sandbox.program.AFTER_FILE"},
     "mesh.agents.run.lines": {

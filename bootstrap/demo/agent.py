@@ -1,4 +1,4 @@
-"""The demo agent for machines without a coding agent. It indexes texts, in JSON lines (`docs/guides/agents.md`).
+"""An agent in JSON lines that indexes texts. The demo does not start it, but its names are stable.
 
 The result has the numbers of files, lines and words, the most common long words, and the SHA-256 of the index, so
 that two runs can be compared. The agent caches each file's words in its working directory until the task is done.

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import select
 import subprocess
 import sys
 import time
@@ -18,40 +19,66 @@ SESSION = "demo"
 HISTORY = Path.home() / "requests"
 PAUSE_S = 2  # the pause between the agent's actions in the plan, so that a person can watch them
 CLIENTS = ("checkout.py", "invoices.py")
+WAIT_S = 300  # the longest wait for the move. Then the agent goes on where it is
+WAITING = "Wait for the demo to move me"
+GREETING = "I am scripted: no model is behind me. My edits and commands are real."
+MOVED = "I go on from my checkpoint: my edit of cart.py came along."
+
+# Each edit has a file, its old text and its new text.
+ADD_PRICES = ("cart.py", "max(prices) * (100 - percent_off) // 100", "sum(prices)")
+KEEP_DISCOUNT = ("cart.py", "sum(prices)", "sum(prices) * (100 - percent_off) // 100")
+TEST_EMPTY_LIST = ("test_cart.py", "CASES = [\n", "CASES = [\n    ([], 0, 0),\n")
+
+
+class _Cancelled(Exception):
+    """The client has cancelled the turn."""
 
 
 def answer(prompt: str) -> None:
     """Run one turn of the script. The request is the prompt's last line: the node's notes come before it."""
     request = prompt.splitlines()[-1]
+    earlier = HISTORY.read_text().splitlines() if HISTORY.exists() else []
+    with HISTORY.open("a") as history:
+        history.write(f"{request}\n")
     if Path("orders.py").exists():
         _change_service()
     elif client := next((name for name in CLIENTS if Path(name).exists()), None):
         _change_client(client)
     elif "do not weaken the check" in request:
         _say("The check is red, because I dropped the discount.")
-        _edit("cart.py", "sum(prices)", "sum(prices) * (100 - percent_off) // 100")
+        _edit(*KEEP_DISCOUNT)
         _run("git commit -qam 'Keep the discount'")
         _say("total() adds the prices, and takes off the discount.")
     elif "failing test" in request:
-        _say("I am scripted: no model is behind me. My edits and commands are real.")
-        _edit("cart.py", "max(prices) * (100 - percent_off) // 100", "sum(prices)")
-        _run("git commit -qam 'Add the prices'")
-        _say("total() took the highest price. Now it adds them.")
-    elif "empty list" in request and HISTORY.exists():
-        _say(f'My history came along. It begins with "{HISTORY.read_text().splitlines()[0]}".')
-        _edit("test_cart.py", "CASES = [\n", "CASES = [\n    ([], 0, 0),\n")
+        _fix_total(resumed=request in earlier)
+    elif "empty list" in request and earlier:
+        _say(f'My history came along. It begins with "{earlier[0]}".')
+        _edit(*TEST_EMPTY_LIST)
         _run("git commit -qam 'Test the empty list'")
         _say("I added the test.")
     else:
         _say("I am scripted, and know only the requests of `zenmesh demo`.")
-    with HISTORY.open("a") as history:
-        history.write(f"{request}\n")
+
+
+def _fix_total(*, resumed: bool) -> None:
+    if resumed:
+        _say(MOVED)
+    else:
+        _say(GREETING)
+        _edit(*ADD_PRICES)
+        call = _begin("other", WAITING)
+        cancelled, _, _ = select.select([sys.stdin], [], [], WAIT_S)  # only `session/cancel` comes during a turn
+        _update("tool_call_update", toolCallId=call, status="completed")
+        if cancelled:
+            raise _Cancelled
+    _run("git commit -qam 'Add the prices'")
+    _say("total() took the highest price. Now it adds them.")
 
 
 def _change_service() -> None:
     """Add the field `currency` to the orders. If the review sends the change back, document the field."""
     if "currency" not in Path("orders.py").read_text():
-        _say("I am scripted: no model is behind me. My edits and commands are real.")
+        _say(GREETING)
         _edit("orders.py", "    total: int\n", '    total: int\n    currency: str = "EUR"\n')
         time.sleep(PAUSE_S)
         test = 'self.assertEqual(json.loads(response(Order(7, 1250)))["currency"], "EUR")'
@@ -129,8 +156,11 @@ def main() -> None:
             case "session/new" | "session/load":
                 _send(id=call["id"], result={"sessionId": SESSION})
             case "session/prompt":
-                answer(call["params"]["prompt"][0]["text"])
-                _send(id=call["id"], result={"stopReason": "end_turn"})
+                try:
+                    answer(call["params"]["prompt"][0]["text"])
+                    _send(id=call["id"], result={"stopReason": "end_turn"})
+                except _Cancelled:
+                    _send(id=call["id"], result={"stopReason": "cancelled"})
             case unknown if "id" in call:
                 _send(id=call["id"], error={"code": -32601, "message": f"no method {unknown}"})
 

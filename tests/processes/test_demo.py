@@ -1,62 +1,116 @@
-"""`zenmesh demo` succeeds with text and with JSON output, and leaves nothing behind."""
+"""`zenmesh demo` shows the main job with and without a sandbox, in awkward surroundings, and cleans up."""
 
 from __future__ import annotations
 
-import functools
-import tempfile
+import os
+import signal
+import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from bootstrap.demo import story as demo
-from tests.support.commands import command, conforms
-from tests.support.processes import QUICK
+from tests.support.commands import conforms
+from tests.support.processes import QUICK, ZENMESH, zenmesh
 
-pytestmark = [pytest.mark.processes, pytest.mark.usefixtures("forks")]
+pytestmark = pytest.mark.processes
 
-
-@pytest.fixture(autouse=True)
-def scratch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(demo, "Swarm", functools.partial(demo.Swarm, launch=QUICK))
-    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    monkeypatch.setenv("GIT_DIR", str(tmp_path / "the user's repository"))
+PATIENCE_S = 600
+FEDERATION = ("carol$ zenmesh peers", "alice", '{"bob": "fix the cart"}', "APPROVED")
+MOVE = ("FAIL: total([3, 4], 0) is 4, not 7", "I am scripted", "from alice to carol", "DONE", "from my checkpoint")
+RED = "FAIL: total([200], 10) is 200, not 180"
+BRANCH = ("(HEAD -> main) Add the cart", "3 tests pass")
 
 
-def test_a_failing_test_becomes_a_branch_and_outlives_its_lender(
-    tmp_path: Path, capfd: pytest.CaptureFixture[str]
-) -> None:
-    ended = demo.run_demo(3, keep=False, aloud=True)
-    rest = told = capfd.readouterr().out
-    for part in (
-        "FAIL: total([3, 4], 0) is 4, not 7",
-        "I am scripted",
-        "the check failed, and goes back to the agent (1 of 2): FAIL: total([200], 10) is 200, not 180",
+@pytest.fixture
+def surroundings(tmp_path: Path) -> Iterator[dict[str, str]]:
+    """Yield the variables of an awkward user. Afterwards, check that the demo has left no file."""
+    temporary = tmp_path / ("a long name " * 10).strip()
+    temporary.mkdir()
+    (tmp_path / "link").symlink_to(temporary)
+    (tmp_path / "git").mkdir()
+    (tmp_path / "git/ignore").write_text("*.py\n")
+    (tmp_path / "git/config").write_text("[commit]\ngpgsign = true\n[core]\nautocrlf = true\n")
+    yield {
+        "TMPDIR": str(tmp_path / "link"),
+        "XDG_CONFIG_HOME": str(tmp_path),
+        "XDG_STATE_HOME": str(temporary / "state"),
+        "GIT_CONFIG_GLOBAL": str(tmp_path / "git/config"),
+        "GIT_DIR": str(temporary / "the user's repository"),
+        "ZENMESH_HOME": str(temporary / "the user's home"),
+        "COLUMNS": "30",
+        "LC_ALL": "C",
+    }
+    assert list(temporary.iterdir()) == []
+
+
+def assert_in_order(told: str, *parts: str) -> None:
+    rest = told
+    for part in parts:
+        _, found, rest = rest.partition(part)
+        assert found, f"{part!r} does not follow:\n{told}"
+
+
+@pytest.mark.sandbox
+def test_a_coding_agent_moves_outlives_its_lender_and_returns_a_branch(surroundings: dict[str, str]) -> None:
+    told = zenmesh("demo", env=surroundings, patience_s=PATIENCE_S).out
+    assert_in_order(
+        told,
+        *FEDERATION,
+        "in a closed sandbox",
+        *MOVE,
+        f"the check failed, and goes back to the agent (1 of 2): {RED}",
         "its check passed",
-        "alice$ kill -9",
+        "carol$ kill -9",
         'It begins with "make the failing test pass"',
         "its check passed",
         "(fix) Test the empty list",
         "Keep the discount",
         "Add the prices",
-        "(HEAD -> main) Add the cart",
-    ):
-        _, found, rest = rest.partition(part)
-        assert found, f"{part!r} does not follow:\n{told}"
+        *BRANCH,
+    )
     assert told.count("I added the test.") == 1, "the answer has come as live output already"
-    conforms(ended, "demo")
-    assert [row["lifecycle"] for row in ended["swarms"]] == ["OPERATIONAL"] * 3
-    assert len({(row["state_root"], row["height"]) for row in ended["swarms"]}) == 1
-    assert list(tmp_path.iterdir()) == []
 
 
+def test_without_a_sandbox_its_own_script_plays_the_same_story(surroundings: dict[str, str], tmp_path: Path) -> None:
+    (tmp_path / "bwrap").write_text("#!/bin/sh\necho 'No permissions to create new namespace' >&2\nexit 1\n")
+    (tmp_path / "bwrap").chmod(0o755)
+    surroundings["PATH"] = os.pathsep.join([str(tmp_path), *os.get_exec_path()])
+    assert_in_order(
+        zenmesh("demo", env=surroundings, patience_s=PATIENCE_S).out,
+        *FEDERATION,
+        "bubblewrap does not run here: No permissions",
+        "the demo's own script plays the agent",
+        *MOVE,
+        RED,
+        "2 tests pass",
+        "carol$ kill -9",
+        "I added the test.",
+        "(fix) now add a test",
+        "(draft) make the failing test pass",
+        *BRANCH,
+    )
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("count", [2, 4])
 def test_without_git_and_bubblewrap_it_names_both_and_shows_the_rest(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    surroundings: dict[str, str], tmp_path: Path, count: int
 ) -> None:
-    monkeypatch.setenv("PATH", str(tmp_path / "no programs"))
-    ended = command("demo", "--swarms", "2", "--json").json
+    surroundings["PATH"] = str(tmp_path / "no programs")
+    ended = zenmesh("demo", "--swarms", str(count), "--json", env=surroundings, patience_s=PATIENCE_S).json
     conforms(ended, "demo")
     steps = "\n".join(row["step"] for row in ended["steps"])
-    for part in ("install bubblewrap", "install git", "killed (kill -9)", "the same task runs"):
-        assert part in steps
-    assert (ended["directory"], list(tmp_path.iterdir())) == (None, [])
+    assert_in_order(steps, "install bubblewrap", "install git", "moves to", "killed (kill -9)", "a checked copy")
+    assert [row["lifecycle"] for row in ended["swarms"]] == ["OPERATIONAL"] * count
+    assert len({(row["state_root"], row["height"]) for row in ended["swarms"]}) == 1
+    assert ended["directory"] is None
+
+
+@pytest.mark.long
+def test_a_terminated_demo_cleans_up(surroundings: dict[str, str]) -> None:
+    with QUICK([*ZENMESH, "demo", "--swarms", "2"], stdout=subprocess.PIPE, env=os.environ | surroundings) as demo:
+        assert any(b"zenmesh peers" in line for line in demo.stdout)
+        demo.terminate()
+        demo.communicate()
+    assert demo.returncode == 128 + signal.SIGTERM

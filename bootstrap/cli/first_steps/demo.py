@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import sys
 from typing import Annotated
 
@@ -27,6 +28,9 @@ def demo(
     if web:
         run_web_demo(swarms, keep, aloud=not as_json, ready=ready)
         return
+    for number in (signal.SIGTERM, signal.SIGHUP):  # the nodes have their own sessions, so the demo must stop them
+        if signal.getsignal(number) is signal.SIG_DFL:
+            signal.signal(number, lambda number, _: sys.exit(128 + number))
     ended = run_demo(swarms, keep, aloud=not as_json)
     if as_json:
         print_json(ended)
