@@ -34,7 +34,8 @@ class _Variant:
 _IN_SANDBOX = _Variant(
     agent="a scripted coding agent, in a closed sandbox. `--preset claude` lends Claude Code",
     lend=SCRIPTED,
-    first=f'--repo . --history --check "{shop.CHECK}" --branch fix',
+    # No branch yet: after a move, the lender cannot name the files that it has checked.
+    first=f'--repo . --history --check "{shop.CHECK}" --wait',
     second="--continue {} --branch fix",
     survives="the agent's history and commits",
 )

@@ -69,6 +69,7 @@ def test_a_coding_agent_moves_outlives_its_lender_and_returns_a_branch(surroundi
         "Add the prices",
         *BRANCH,
     )
+    assert "warning" not in told
     assert told.count("I added the test.") == 1, "the answer has come as live output already"
 
 
