@@ -310,6 +310,8 @@ def test_lose_another_node_and_then_the_own(scene: Scene) -> None:
     expect(page.locator(".swarm.good")).to_have_count(3)
 
 
+@pytest.mark.long
+@pytest.mark.sandbox
 def test_the_demo_shows_work_and_a_plan_and_leaves_nothing(browser: Browser, tmp_path: Path) -> None:
     line = [*ZENMESH, "demo", "--web", "--swarms", "2", "--json"]
     with QUICK(line, stdout=subprocess.PIPE, env={**os.environ, "TMPDIR": str(tmp_path)}) as demo:
