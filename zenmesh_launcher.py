@@ -3,7 +3,7 @@
     python -P -m zenmesh_launcher MODULE ARGUMENTS...
 
 A user's project may have a `bootstrap.py` or a `mesh/` too, in the current directory or on $PYTHONPATH. Nothing hides
-this module, since it lies beside zenmesh's packages under a name of its own. It imports only what is built into Python.
+this module, since it lies beside zenmesh's packages under a name of its own. It first imports only built-in modules.
 """
 
 import os

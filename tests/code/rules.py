@@ -49,6 +49,8 @@ def traces_of_a_machine(source: Source) -> Iterator[Finding]:
 
 def real_sleep(source: Source) -> Iterator[Finding]:
     """Report `time.sleep` outside of a polling loop: a test must not sleep for a fixed time."""
+    if "time.sleep" not in source.text:
+        return
     polls = {id(inner) for node in ast.walk(source.tree) if isinstance(node, ast.While) for inner in ast.walk(node)}
     for node in ast.walk(source.tree):
         if isinstance(node, ast.Call) and ast.unparse(node.func) == "time.sleep" and id(node) not in polls:
@@ -69,15 +71,9 @@ def raise_in_except_star(source: Source) -> Iterator[Finding]:
                 yield node.lineno, "raise in except*: use `except ExceptionGroup`, or raise after the statement"
 
 
-def _found(source: Source, pattern: re.Pattern[str]) -> Iterator[tuple[int, str]]:
-    for number, line in enumerate(source.text.splitlines(), 1):
-        for match in pattern.finditer(line):
-            yield number, match.group()
-
-
 def _matches(source: Source, pattern: re.Pattern[str], what: str) -> Iterator[Finding]:
-    for line, found in _found(source, pattern):
-        yield line, f"{what}: {found!r}"
+    for match in pattern.finditer(source.text):
+        yield source.text.count("\n", 0, match.start()) + 1, f"{what}: {match.group()!r}"
 
 
 def _python(source: Source) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import functools
 import subprocess
+import tempfile
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
@@ -14,7 +15,7 @@ PURE = ("wire", "crdt", "consensus", "mesh/protocol")
 
 # These are generated or follow another project's interface, so their style is not checked.
 _FOREIGN = ("packaging/fastecdsa-shim/",)
-_MADE_BY_TOOLS = ("package-lock.json", "requirements.lock", "requirements-dev.lock", ".tar.gz", ".png")
+_MADE_BY_TOOLS = ("package-lock.json", ".lock", ".tar.gz", ".png")
 
 
 @dataclass(frozen=True)
@@ -44,11 +45,11 @@ class Source:
 @functools.cache
 def all_sources() -> tuple[Source, ...]:
     """Return the project's own text files, sorted by path."""
-    listed = subprocess.run(
-        ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"], cwd=ROOT, capture_output=True
-    )
-    assert listed.returncode == 0, f"these tests need a git clone: {listed.stderr.decode()}"
-    paths = sorted(filter(None, listed.stdout.decode().split("\0")))
+    with tempfile.TemporaryDirectory() as empty:  # a source archive has no repository, but it has the ignore rules
+        subprocess.run(["git", "init", "--quiet", "--bare", empty], check=True)
+        git = "git", f"--git-dir={empty}", "--work-tree=.", "ls-files"
+        listed = subprocess.check_output([*git, "-z", "--others", "--exclude-per-directory=.gitignore"], cwd=ROOT)
+    paths = sorted(filter(None, listed.decode().split("\0")))
     return tuple(
         Source(path, (ROOT / path).read_text())
         for path in paths

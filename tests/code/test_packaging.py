@@ -86,12 +86,20 @@ def packages_distributions() -> Mapping[str, list[str]]:
     return metadata.packages_distributions()
 
 
+def statements(node: ast.AST) -> Iterator[ast.AST]:
+    """Like `ast.walk`, but skip expressions, which are most of a tree."""
+    for block in ("body", "orelse", "finalbody", "handlers", "cases"):
+        for inner in getattr(node, block, ()):
+            yield inner
+            yield from statements(inner)
+
+
 @functools.cache
 def imported(*folders: str) -> set[str]:
     """Top-level names that the modules below `folders` import."""
     names: set[str] = set()
     for source in modules(*folders):
-        for node in ast.walk(source.tree):
+        for node in statements(source.tree):
             match node:
                 case ast.Import(names=aliases):
                     names |= {alias.name.partition(".")[0] for alias in aliases}

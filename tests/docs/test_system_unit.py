@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -19,7 +18,7 @@ SERVICE = ROOT / "examples" / "zenmesh.service"
 @pytest.mark.systemd
 def test_systemd_takes_the_service(tmp_path: Path) -> None:
     unit = tmp_path / "zenmesh.service"
-    unit.write_text(SERVICE.read_text().replace("/usr/local/bin/zenmesh", sys.executable))
+    unit.write_text(SERVICE.read_text().replace("/usr/local/bin/zenmesh", "/bin/sh"))
     systemd = shutil.which("systemd-analyze")
     assert systemd
     checked = subprocess.run([systemd, "verify", str(unit)], capture_output=True, text=True)

@@ -21,10 +21,7 @@ from mesh.protocol.agent_io import AgentGone, AgentReady, Mode, Pool, RunOutput,
 from tests.support.agents import bubblewrap, shell, working
 from zenmesh.files import unpack
 
-pytestmark = [
-    pytest.mark.processes,
-    pytest.mark.skipif(shutil.which("bwrap") is None, reason="needs bubblewrap"),
-]
+pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
 
 # The agent reports which paths and ports of its input it can read, write and reach.
 LOOK = """
@@ -54,10 +51,7 @@ def port() -> Iterator[int]:
 
 @pytest.fixture(scope="module")
 def program() -> str | None:
-    sandbox = find_sandbox()
-    if sandbox.problem:
-        pytest.skip(sandbox.problem)
-    return sandbox.program
+    return bubblewrap().program
 
 
 async def look(tmp_path: Path, program: str | None, port: int, *, runs_code: bool) -> dict[str, Any]:

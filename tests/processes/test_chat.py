@@ -12,16 +12,12 @@ from pathlib import Path
 import pytest
 
 import zenmesh
-from mesh.agents.sandbox.sandbox import find_sandbox
 from tests.support import small_acp_agent
 from tests.support.coding import git, last_task, repository, typed
 from tests.support.processes import ZENMESH, Federation, Home, patiently
 from tests.support.terminal import CTRL_C, CTRL_D, DOWN, ENTER, ESC, UP, Terminal
 
-pytestmark = [
-    pytest.mark.processes,
-    pytest.mark.skipif(bool(find_sandbox().problem), reason="bubblewrap does not run here"),
-]
+pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
 
 SMALL = ("--mode", "acp", "--to", "bob", "--", sys.executable, small_acp_agent.__file__)
 

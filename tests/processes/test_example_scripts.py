@@ -23,6 +23,7 @@ def run(script: str, scratch: Path) -> subprocess.CompletedProcess[str]:
     return done
 
 
+@pytest.mark.sandbox
 def test_a_planner_in_a_closed_sandbox_splits_a_review(tmp_path: Path) -> None:
     done = run("planner/review.sh", tmp_path)
     assert [finding.split()[0] for finding in json.loads(done.stdout)] == ["cart.py:1:", "pay.py:2:", "price.py:1:"]

@@ -27,6 +27,7 @@ def assert_has(today: list[dict[str, Any]], before: list[dict[str, Any]]) -> Non
     assert [{name: new[name] for name in old} for old, new in zip(before, today, strict=True)] == before
 
 
+@pytest.mark.sandbox
 def test_tasks_conversation_usage_and_grants_are_there(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     told = json.loads((STORED / "expected.json").read_text())
     ids = {row["key"]: row["id"] for row in told["tasks"]}

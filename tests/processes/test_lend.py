@@ -7,17 +7,13 @@ import threading
 
 import pytest
 
-from mesh.agents.sandbox.sandbox import find_sandbox
 from tests.support import small_acp_agent
 from tests.support.coding import KEY, key_file_of, last_task, lend, submit, typed
 from tests.support.indexes import Index
 from tests.support.processes import Federation
 from tests.support.scripted_model import INPUT_TOKENS, OUTPUT_TOKENS, Say, ScriptedModel
 
-pytestmark = [
-    pytest.mark.processes,
-    pytest.mark.skipif(bool(find_sandbox().problem), reason="bubblewrap does not run here"),
-]
+pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
 
 # Prints the model's answer, or why there is none, and then all that it knows of keys. It always succeeds.
 ASK = """

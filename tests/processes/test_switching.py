@@ -9,16 +9,12 @@ from pathlib import Path
 import pytest
 
 import zenmesh
-from mesh.agents.sandbox.sandbox import find_sandbox
 from tests.support import small_acp_agent
 from tests.support.coding import TURN_S, repository, typed, wait_idle
 from tests.support.pairings import asking, code_at
 from tests.support.processes import Federation
 
-pytestmark = [
-    pytest.mark.processes,
-    pytest.mark.skipif(bool(find_sandbox().problem), reason="bubblewrap does not run here"),
-]
+pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
 
 
 def test_a_running_node_switches_and_keeps_pools_and_conversations(

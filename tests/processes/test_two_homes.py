@@ -12,7 +12,6 @@ from typing import Any
 
 import pytest
 
-from mesh.agents.sandbox.sandbox import find_sandbox
 from tests.support import small_acp_agent, stepping_agent
 from tests.support.coding import TURN_S, repository, submit, typed
 from tests.support.processes import ZENMESH, Federation, Home
@@ -20,7 +19,6 @@ from tests.support.relay import Internet, RelayProcess, internet, relays_of, wai
 from tests.support.trees import named
 
 pytestmark = [pytest.mark.netns, pytest.mark.processes]
-sandboxed = pytest.mark.skipif(bool(find_sandbox().problem), reason="bubblewrap does not run here")
 
 
 class Team:
@@ -61,7 +59,7 @@ def show(home: Home, task: str) -> dict[str, Any]:
     return home.call("task/show", {"task": task})
 
 
-@sandboxed
+@pytest.mark.sandbox
 def test_a_conversation_goes_on_when_its_relay_dies_in_a_turn(team: Team, tmp_path: Path) -> None:
     alice, bob, first = team.alice, team.bob, team.relay
     repo = repository(tmp_path / "shop", {"cart.py": "TAX = 0\n"})

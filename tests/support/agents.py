@@ -6,7 +6,6 @@ async with working(tmp_path, python(SPEAKER, mode=Mode.LINES)) as driver:
 
 from __future__ import annotations
 
-import functools
 import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -15,12 +14,11 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
-import pytest
 import trio
 
 from bootstrap.daemon.pools import CALL_SERVER
 from mesh.agents.pool import Agents
-from mesh.agents.sandbox.sandbox import Sandbox, find_sandbox
+from mesh.agents.sandbox.sandbox import Sandbox
 from mesh.protocol.agent_io import (
     AgentReady,
     FreezeRun,
@@ -33,6 +31,7 @@ from mesh.protocol.agent_io import (
     StopRun,
 )
 from mesh.storage.chunks import ChunkStore
+from tests.support.needs import found_sandbox, require
 
 Body = TypeVar("Body", bound=msgspec.Struct)
 
@@ -74,14 +73,10 @@ for line in heard():
     return speaker(code, **settings)
 
 
-_found_sandbox = functools.cache(find_sandbox)
-
-
 def bubblewrap(*hidden: Path) -> Sandbox:
     """Return the real sandbox, or skip the test if this machine has none."""
-    if problem := _found_sandbox().problem:
-        pytest.skip(problem)
-    return replace(_found_sandbox(), hidden=hidden)
+    require("sandbox")
+    return replace(found_sandbox(), hidden=hidden)
 
 
 async def eventually(condition: Callable[[], object]) -> None:

@@ -9,16 +9,12 @@ import sys
 import acp
 import pytest
 
-from mesh.agents.sandbox.sandbox import find_sandbox
 from tests.support import small_acp_agent
 from tests.support.coding import git, last_task, repository, typed
 from tests.support.editors import Screen, editor, image, link, say, words
 from tests.support.processes import Federation
 
-pytestmark = [
-    pytest.mark.processes,
-    pytest.mark.skipif(bool(find_sandbox().problem), reason="bubblewrap does not run here"),
-]
+pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
 
 CART = "def total(prices):\n    return max(prices)\n"
 FIXED = CART.replace("max", "sum")

@@ -209,6 +209,7 @@ def test_a_plan_runs_once_sends_no_files_of_the_hive_and_leaves_the_owners_alone
         assert error in hive.ask("bad", {"op": "plan", "steps": {"a": {**first, **step}}})["error"]
 
 
+@pytest.mark.sandbox
 def test_a_task_on_a_lenders_project_is_pending_until_she_has_decided(hive, homes, tmp_path_factory):
     api = repository(tmp_path_factory.mktemp("api"), {"fields": "id\n"})
     typed(homes[1], "lend", "api-dev", "--works-on", api, "--about", "the API", "--to", "alpha", "--", "sh")

@@ -24,17 +24,13 @@ from bootstrap.mcp.tools import Tools
 from bootstrap.web.app import App
 from bootstrap.web.readers import Peeking
 from bootstrap.web.scopes import SCOPES, Scope
-from mesh.agents.sandbox.sandbox import find_sandbox
 from tests.support import small_acp_agent
 from tests.support.commands import Machine
 from tests.support.processes import ZENMESH, Federation, Home, all_vote
 from zenmesh._manifest import Entry
 from zenmesh.files import entries_of
 
-pytestmark = [
-    pytest.mark.processes,
-    pytest.mark.skipif(bool(find_sandbox().problem), reason="bubblewrap does not run here"),
-]
+pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
 
 
 @pytest.fixture(scope="module")

@@ -189,7 +189,7 @@ async def test_an_address_that_is_dead_does_not_hide_the_next_one() -> None:
                 await other.until(PeerUp, peer=victim.peer)
 
 
-@pytest.mark.skipif(not socket.has_ipv6, reason="no IPv6")
+@pytest.mark.ipv6
 async def test_the_address_of_an_ipv6_peer_is_seen() -> None:
     with within(PATIENCE_S):
         async with open_station(1, listen=("/ip6/::1/tcp/0",)) as victim, open_station(2) as other:

@@ -73,12 +73,13 @@ async def test_an_agent_in_json_lines_has_the_services_during_its_turn(tmp_path)
     web = Service("web", "cp deps/page /tmp; exec sleep 99", "cmp deps/page /tmp/page", after_setup=True)
     setup = "echo table >> /tmp/rows; mkdir deps; echo page > deps/page"
     async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as driver:
+        mounted = await driver.printed("ls /tmp")  # Python and zenmesh may be installed below it
         failed = await driver.script("true", **turn(driver, tmp_path, "one", project=Project(services=(BROKEN,))))
         assert (failed.error, failed.lost) == ("the service db has ended with exit status 3: no such port", False)
         order = turn(driver, tmp_path, "two", project=Project(setup, check="cat /tmp/rows", services=(STORE, web)))
         ended = await driver.script("echo row >> /tmp/rows; echo $(cat /tmp/rows /tmp/page)", **order)
         assert (ended.value, ended.check.output) == (b'"table row page"', "table")
-        assert await driver.printed("ls /tmp") == ""
+        assert await driver.printed("ls /tmp") == mounted
 
 
 async def test_a_run_that_has_moved_has_its_services_and_its_check(tmp_path):

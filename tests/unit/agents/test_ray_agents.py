@@ -165,6 +165,16 @@ async def test_the_known_project_follows_the_lender(on_workers, tmp_path):
         assert await driver.printed("ls /knows") == "new"
 
 
+async def test_a_reload_lets_a_worker_without_a_sandbox_look_for_one_again(on_workers, monkeypatch):
+    monkeypatch.setattr(worker, "find_sandbox", lambda *_: Sandbox(problem="it has none"))
+    async with on_workers(shell()) as driver:
+        assert await driver.printed("echo one") == "one"
+        driver.agents.change(driver.agents.pools, driver.agents.sandbox)
+        await driver.heard(AgentGone)
+        assert (await driver.printed("echo two"), len(driver.actors)) == ("two", 2)
+
+
+@pytest.mark.sandbox
 async def test_a_reload_sends_the_program_only_if_it_changed(on_workers, tmp_path):
     (program := tmp_path / "agents" / "say.sh").parent.mkdir()
     program.write_text("echo one")

@@ -10,12 +10,9 @@ import pytest
 
 from bootstrap.cli.lending.lend_quota import DEFAULT_QUOTA, with_quota
 from bootstrap.home.config_edit import editing
-from mesh.agents.sandbox.sandbox import find_sandbox
 from mesh.agents.workspaces.knows import update_copy
 from tests.support.coding import repository
 from tests.support.commands import command, conforms, machine
-
-sandboxed = pytest.mark.skipif(bool(find_sandbox().problem), reason="bubblewrap does not run here")
 
 URL = "http://127.0.0.1:1"
 BY_HAND = """\
@@ -56,7 +53,7 @@ def script(path, text):
     path.chmod(0o755)
 
 
-@sandboxed
+@pytest.mark.sandbox
 def test_a_new_pool_is_closed_and_later_commands_change_only_what_they_name(home):
     lend("count", "--to", "bob", "--available", "Mon-Fri 19:00-07:00", "--max-duration", "5m", "--", "wc", "-w")
     lend("count", "--count", "3", "--available", "", "--disk-mib", "10")
@@ -137,8 +134,8 @@ def test_other_spellings_of_toml_can_be_edited(home, pools):
         ("x --read alice/keys -- cat", "no agent sees the home"),
         ("x -- no-such-program", "there is no program"),
         ("x -- python3 lost.py", "there is no file lost.py"),
-        pytest.param("x --mode lines -- cat", "exited before it wrote", marks=sandboxed),
-        pytest.param('x -- echo {"op":"ready"}', "add --mode lines", marks=sandboxed),
+        pytest.param("x --mode lines -- cat", "exited before it wrote", marks=pytest.mark.sandbox),
+        pytest.param('x -- echo {"op":"ready"}', "add --mode lines", marks=pytest.mark.sandbox),
     ],
 )
 def test_a_mistake_is_named_and_changes_nothing(home, line, said):
@@ -159,7 +156,7 @@ def test_what_is_missing_is_named_with_its_remedy(home, tmp_path, monkeypatch):
     assert "install bubblewrap" in command("lend", "x", "--", cat).err
 
 
-@sandboxed
+@pytest.mark.sandbox
 @pytest.mark.skipif(" " in sys.executable, reason="a #! line cannot name a path with a space")
 def test_a_script_gets_its_interpreter_but_not_its_neighbours(home, tmp_path):
     script(tmp_path / "my agent", f"{sys.executable}\nimport msgspec, helper")
@@ -168,7 +165,7 @@ def test_a_script_gets_its_interpreter_but_not_its_neighbours(home, tmp_path):
     assert lend("x", "--read", "helper.py", "--", "./my agent")["warnings"] == []
 
 
-@sandboxed
+@pytest.mark.sandbox
 def test_an_empty_read_takes_the_paths_back_and_keeps_those_of_the_program(home, tmp_path):
     (tmp_path / "agent.py").touch()
     needed = lend("x", "--", sys.executable, "agent.py")["pool"]["readable"]
@@ -176,7 +173,7 @@ def test_an_empty_read_takes_the_paths_back_and_keeps_those_of_the_program(home,
     assert lend("x", "--read", "")["pool"]["readable"] == needed
 
 
-@sandboxed
+@pytest.mark.sandbox
 def test_a_key_does_not_follow_to_another_server(home, tmp_path):
     lend("x", "--key-file", "key", "--model-api", "anthropic", "--", "cat")
     unset = "--key-env", "", "--model-url", ""
@@ -203,7 +200,7 @@ def test_the_known_copy_follows_the_project_and_has_no_secrets(tmp_path):
     assert (copy / "a").read_text() == "newer"
 
 
-@sandboxed
+@pytest.mark.sandbox
 def test_a_new_closed_pool_has_limits_and_says_them(home):
     assert "4,096 MiB of memory, 10,240 MiB of disk, 512 processes" in command("lend", "a", "--", "cat").out
     lend("a", "--memory-mib", "0")
@@ -213,7 +210,7 @@ def test_a_new_closed_pool_has_limits_and_says_them(home):
     assert limits == [(0, 10240, 512), (0, 0, 0)]
 
 
-@sandboxed
+@pytest.mark.sandbox
 def test_a_tool_is_tried_before_it_is_lent(home, tmp_path):
     script(tmp_path / "helper", "/bin/sh\necho 1.0")
     script(tmp_path / "tool", f"/bin/sh\nexec {tmp_path}/helper")
@@ -226,7 +223,7 @@ def test_a_tool_is_tried_before_it_is_lent(home, tmp_path):
     assert "tools" not in lend("x", "--tool", "")["pool"]
 
 
-@sandboxed
+@pytest.mark.sandbox
 def test_lending_a_key_to_others_points_to_the_vendors_terms(home):
     model = "--model-url", URL, "--model", "mine", "--to", "bob"
     assert "terms" not in command("lend", "a", *model, "--", "cat").out
@@ -238,7 +235,7 @@ def test_an_address_has_no_query_but_the_version_of_azure(home, query):
     assert "only api-version" in command("lend", "a", "--model-url", URL + query, "--", "cat").error(2)
 
 
-@sandboxed
+@pytest.mark.sandbox
 def test_an_address_of_azure_keeps_its_version(home):
     url = "https://shop.openai.azure.com/openai/responses?api-version=2025-04-01-preview"
     assert lend("a", "--model-url", url, "--", "cat")["pool"]["model_url"] == url
@@ -249,7 +246,7 @@ def quota_of(home):
     return pool.usd_per_day, pool.unpriced_quota, pool.tokens_per_day
 
 
-@sandboxed
+@pytest.mark.sandbox
 def test_a_new_pool_has_ten_dollars_until_the_lender_names_a_limit(home):
     ran = command("lend", "a", "--model-url", URL, "--model", "mine", "--", "cat")
     assert "$10.00 a day for each borrower; 2,000,000 tokens of models without a price" in ran.out
@@ -277,7 +274,7 @@ def test_pools_that_exist_and_limits_in_tokens_keep_their_meaning(before, given,
     assert {name: value for name, value in table.items() if name.endswith(("per_day", "quota"))} == after
 
 
-@sandboxed
+@pytest.mark.sandbox
 def test_the_lenders_own_index_is_suggested_without_its_password(home, monkeypatch):
     monkeypatch.setenv("PIP_INDEX_URL", "https://ada:made-up@packages.test/simple")
     [hint] = lend("x", "--allow-host", "packages.test", "--", "cat")["warnings"]

@@ -9,12 +9,11 @@ import sys
 import pytest
 
 from bootstrap.cli import console
-from mesh.agents.sandbox.sandbox import find_sandbox
 from tests.support import small_acp_agent
 from tests.support.commands import command, conforms, machine
 from tests.support.scripted_model import Raw, Say, ScriptedModel
 
-pytestmark = pytest.mark.skipif(bool(find_sandbox().problem), reason="bubblewrap does not run here")
+pytestmark = pytest.mark.sandbox
 
 AGENT = ("--mode", "acp", "--", sys.executable, small_acp_agent.__file__)
 PLAIN = ("--model", "small", "--", "cat")

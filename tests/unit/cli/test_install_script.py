@@ -145,6 +145,7 @@ def test_install_needs_a_preset(tmp_path, programs):
     assert (ran.code, "--install needs --preset" in ran.err) == (2, True)
 
 
+@pytest.mark.history
 def test_the_version_of_a_checkout_names_its_commit():
     head = subprocess.check_output(["git", "-C", ROOT, "rev-parse", "--short=12", "HEAD"], text=True).strip()
     assert command("version", "--json").json["commit"].removesuffix("-dirty") == head
