@@ -6,6 +6,7 @@ builder.order(builder.promote("beta"), builder.bump("beta", 2))
 """
 
 from __future__ import annotations
+import functools
 
 from typing import Any
 
@@ -33,6 +34,7 @@ DAY_MS = 24 * 3600 * 1000
 CREATOR = "alpha"
 
 
+@functools.cache
 def key(*labels: object) -> SigningKey:
     """Return a signing key that depends only on `labels`."""
     return SigningKey(sha256("/".join(map(str, labels)).encode()))

@@ -81,7 +81,8 @@ class _Writer(pickle.Pickler):
         self._places = {id(anchor): place for place, anchor in enumerate(anchors)}
         self._anchors = len(anchors)
 
-    def persistent_id(self, thing: object) -> int | None:
+    def _place(self, thing: object) -> int | None:
+        """Return the number of an anchor or a shared object, and None for what is copied."""
         place = self._places.get(id(thing))
         if place is None and isinstance(thing, type | FunctionType):
             _refuse_others(thing)
@@ -91,6 +92,11 @@ class _Writer(pickle.Pickler):
         return place
 
     def reducer_override(self, thing: object) -> Any:
+        """Unlike `persistent_id`, this is not called for numbers, strings and containers: most of a world."""
+        if thing is _known:
+            return NotImplemented
+        if (place := self._place(thing)) is not None:
+            return _known, (place,)
         match thing:
             case FunctionType():
                 home = sys.modules[thing.__module__]
@@ -105,8 +111,13 @@ class _Writer(pickle.Pickler):
 class _Reader(pickle.Unpickler):
     known: tuple[Any, ...]
 
-    def persistent_load(self, place: int) -> Any:
-        return self.known[place]
+    def find_class(self, module: str, name: str) -> Any:
+        found = super().find_class(module, name)
+        return self.known.__getitem__ if found is _known else found
+
+
+def _known(place: int) -> None:
+    """Stands in a pickle for the look-up of an anchor or a shared object. `_Reader` replaces it."""
 
 
 def _state(anchor: object) -> dict[str, object]:
