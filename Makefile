@@ -2,41 +2,45 @@
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
-PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps
+INSTALL := $(BIN)/python packaging/install_locked.py
 INSTALLED := $(VENV)/.installed
 READY := $(VENV)/.ready
 JOBS ?= 2
-# Without the unit tests that start processes or simulate whole federations.
-FAST := tests/unit tests/laws tests/golden tests/code $(addprefix --ignore=tests/unit/,agents chaos cli files protocol)
-# To trace branches doubles the time of a test. Tests with random examples are not traced: they take branches by luck.
-UNTRACED := untraced or hypothesis
-CORE := $(addprefix tests/unit/,wire crdt crdt_types sync consensus) tests/golden \
-	$(patsubst %,tests/laws/test_%.py,directory_laws shared_laws sync_quiet transfer_laws wire_statements)
-# The other tests that need no real time.
-PURE := tests/unit/protocol tests/unit/chaos \
-	$(filter-out $(CORE) %/test_same_history.py,$(wildcard tests/laws/test_*.py tests/simulation/test_*.py))
-REAL_TIME := tests $(addprefix --ignore=,$(CORE) $(PURE) tests/interop tests/model)
 MUTANTS := $(VENV)/mutants
 SEED ?= 1
 SAMPLE ?= 150
 MINUTES ?= 45
 
-# Modules are compiled when they are first used, and each node would do that again.
-unexport PYTHONDONTWRITEBYTECODE
+# These tests take every branch of wire/, crdt/ and consensus/.
+CORE := $(addprefix tests/unit/,wire crdt crdt_types sync consensus) tests/golden \
+	$(patsubst %,tests/laws/test_%.py,directory_laws shared_laws sync_quiet transfer_laws wire_statements)
+# These wait for processes and sockets. Of the tests of whole federations, only files with a smoke test are collected.
+REAL_TIME = $(sort $(shell grep -rl --include='test_*.py' mark.smoke $(FEDERATIONS))) tests/unit/agents tests/runtime
+FEDERATIONS := tests/processes tests/simulation tests/web
+INTEROP := tests/interop tests/model
+UNIT := tests $(addprefix --ignore=,$(CORE) $(FEDERATIONS) $(INTEROP) tests/unit/agents tests/runtime tests/code)
+# Without the unit tests that start processes or simulate whole federations.
+FAST := tests/unit tests/laws tests/golden tests/code $(addprefix --ignore=tests/unit/,agents chaos cli files protocol pulls)
+ANY_USER := not (soak or root or netns)
+SHORT := $(ANY_USER) and not long
 
-# `make check` and `make test` run two things at once, so the output of a failure may be far from the end. Each failed
-# test (tests/conftest.py) and each failed `step` adds a line to a list, which `together` prints last.
-FAILURES := $(abspath $(VENV))/failures
-step = echo "$(1)"; $(1) || { echo "FAILED $(1)" >>"$${ZENMESH_FAILURES:-/dev/null}"; exit 1; }
-together = : >"$(FAILURES)"; ZENMESH_FAILURES="$(FAILURES)" $(MAKE) --no-print-directory --keep-going --jobs=2 $(1) \
-	|| { echo; sort -u "$(FAILURES)"; exit 1; }
+# Python's settings are for the developer's own programs. Without byte code, each node would compile its modules again.
+unexport $(filter-out PYTHON,$(filter PYTHON%,$(.VARIABLES))) MYPYPATH
 
-.PHONY: help run test test-fast test-real-time test-rest test-core test-pure test-root downloads interop check lint bench bench-long targets soak mutants clean
+STAGE := @$(BIN)/python -m tests.support.stages
+TOGETHER := $(MAKE) --no-print-directory --keep-going --jobs=3
+PYTEST := $(BIN)/pytest -q -rN
+# The order of files is that of tests/conftest.py: xdist would run those with few, slow tests last.
+BY_FILE := --dist loadfile --no-loadscope-reorder
+
+.PHONY: help run lint check test test-all test-fast test-nodes test-unit test-core test-long test-root downloads interop \
+	bench bench-long targets soak mutants clean
 
 help:
 	@echo "make run      the main job on this machine: a failing test goes to a lent coding agent, and a branch comes back"
 	@echo "make check    lint, types, import contract, and the fast tests with few examples"
-	@echo "make test     lint, types, import contract and every test; those of wire/, crdt/ and consensus/ take every branch there"
+	@echo "make test     lint, types, import contract, unit tests, and each feature on real nodes"
+	@echo "make test-all  the same, then long simulations, matrices of kills, and the coverage of wire/, crdt/ and consensus/"
 	@echo "make test-root  the tests that need root: network namespaces, files of other users"
 	@echo "make interop  tests against other programs: coding agents, MCP, Hive Mind, LangGraph, Ray, a peer in JavaScript, TLC, old nodes"
 	@echo "make bench    speed, as ratios against baselines of the same run; fails on a regression"
@@ -48,66 +52,69 @@ help:
 
 $(INSTALLED): requirements.lock pyproject.toml packaging/fastecdsa-shim/pyproject.toml
 	$(PYTHON) -m venv $(VENV)
-	$(PIP) --no-compile --require-hashes -r requirements.lock
-	$(PIP) ./packaging/fastecdsa-shim -e .
+	$(INSTALL) --require-hashes -r requirements.lock
+	$(INSTALL) ./packaging/fastecdsa-shim -e .
 	@touch $@
 
 $(READY): $(INSTALLED) requirements-dev.lock
-	$(PIP) --no-compile --require-hashes -r requirements-dev.lock
+	$(INSTALL) --require-hashes -r requirements-dev.lock
 	@touch $@
 
 run: $(INSTALLED)
 	$(BIN)/zenmesh demo
 
 lint: $(READY)
-	@$(call step,$(BIN)/ruff format --check .)
-	@$(call step,$(BIN)/ruff check .)
-	@$(call step,$(BIN)/mypy)
-	@$(call step,$(BIN)/lint-imports)
+	$(STAGE) lint $(BIN)/ruff format --check .
+	$(STAGE) lint $(BIN)/ruff check .
+	$(STAGE) imports $(BIN)/lint-imports --no-logo
+	$(STAGE) types $(BIN)/mypy
 
 check: $(READY)
-	@$(call together,lint test-fast)
+	$(STAGE) "make check" $(TOGETHER) lint test-fast
 
 test-fast: $(READY)
-	$(BIN)/pytest -q -n $(JOBS) --dist worksteal --hypothesis-profile quick -m "not history" $(FAST)
+	$(STAGE) fast $(PYTEST) -n $(JOBS) --dist worksteal --hypothesis-profile quick -m "$(SHORT) and not history" $(FAST)
 
-# Tests in real time mostly wait, so all that only computes runs beside them, at a lower priority.
 test: $(READY)
-	@$(call together,test-real-time test-rest)
+	$(STAGE) "make test" $(TOGETHER) test-nodes test-unit lint test-core TRACE=$(filter test-all,$(MAKECMDGOALS))
+	@echo "Not in this run: long tests (make test-all), root's (make test-root), those of other programs (make interop)."
 
-# The order of files is that of tests/conftest.py: xdist would run those with few, slow tests last.
 # Collecting once fills the caches of byte code, which each worker would otherwise compute again.
-test-real-time: $(READY)
-	$(BIN)/pytest -qqq --collect-only $(REAL_TIME) >/dev/null || true
-	$(BIN)/pytest -q -n $$((2 * $(JOBS))) --dist loadfile --no-loadscope-reorder --durations=15 -m "not history" $(REAL_TIME)
+test-nodes: $(READY)
+	@$(PYTEST) --collect-only $(REAL_TIME) >/dev/null || true
+	$(STAGE) nodes $(PYTEST) -n $$(($(JOBS) + 1)) $(BY_FILE) -m "$(SHORT)" $(REAL_TIME)
 
-# Its output comes in one piece, at its end.
-test-rest: $(READY)
-	@said=$$(nice $(MAKE) --no-print-directory lint test-core test-pure 2>&1); code=$$?; \
-		printf '\n%s\n' "$$said"; exit $$code
+test-unit: $(READY)
+	@$(PYTEST) --collect-only $(UNIT) >/dev/null || true
+	$(STAGE) unit $(PYTEST) -n $(JOBS) --dist worksteal -m "$(SHORT)" $(UNIT)
 
+# Tracing doubles a test's time, so only `make test-all` does it. Tests with random examples take branches by luck.
 test-core: $(READY)
-	$(BIN)/coverage erase
-	$(BIN)/coverage run -m pytest -q -n $(JOBS) --dist worksteal --durations=5 -m "not ($(UNTRACED))" $(CORE)
+	@$(BIN)/coverage erase
+	$(STAGE) core $(if $(TRACE),$(BIN)/coverage run) $(PYTEST) -m "$(SHORT) and not hypothesis" $(CORE)
+	$(STAGE) core $(PYTEST) -m "$(SHORT) and hypothesis" $(CORE)
+	$(STAGE) code $(PYTEST) -m "$(SHORT) and not history" tests/code
+
+test-all: test
 	$(BIN)/coverage combine --quiet
-	@$(call step,$(BIN)/coverage report --fail-under=100)
-	$(BIN)/pytest -q --durations=5 -m "$(UNTRACED)" $(CORE)
+	$(BIN)/coverage report --fail-under=100
+	@$(MAKE) --no-print-directory test-long
 
-test-pure: $(READY)
-	$(BIN)/pytest -q -n $(JOBS) --dist worksteal --durations=10 $(PURE)
+test-long: $(READY)
+	$(STAGE) "make test-long" $(PYTEST) -n $$((2 * $(JOBS))) $(BY_FILE) -m "$(ANY_USER) and long" \
+		tests $(addprefix --ignore=,$(INTEROP))
 
-# `make test` skips these for an ordinary user.
 test-root: $(READY)
-	$(BIN)/pytest -q -n $$((2 * $(JOBS))) --dist loadfile --no-skips -m "(root or netns) and not soak" \
-		tests --ignore=tests/interop
+	$(STAGE) "make test-root" $(PYTEST) -n $$((2 * $(JOBS))) $(BY_FILE) --no-skips -m "(root or netns) and not soak" \
+		$$(grep -rlE --include='test_*.py' --exclude-dir=interop 'mark\.(root|netns)' tests)
 
 downloads: $(READY)
 	$(BIN)/python -m tests.support.downloads
 
 # Fifteen nodes that watch each other need both cores, so they run alone.
 interop: $(READY)
-	$(BIN)/pytest -q -n $(JOBS) --dist loadfile --no-skips tests/interop tests/model --ignore=tests/interop/test_old_nodes.py
-	$(BIN)/pytest -q --no-skips -m history tests/interop/test_old_nodes.py tests/code
+	$(STAGE) "make interop" $(PYTEST) -n $$(($(JOBS) + 1)) $(BY_FILE) --no-skips -m "not soak" $(INTEROP) --ignore=tests/interop/test_old_nodes.py
+	$(STAGE) "old nodes" $(PYTEST) --no-skips -m "history and not soak" tests/interop/test_old_nodes.py tests/code
 
 bench: $(READY)
 	$(BIN)/python -m benchmarks
@@ -119,7 +126,7 @@ targets: $(READY)
 	$(BIN)/python -m benchmarks targets
 
 soak: $(READY)
-	ZENMESH_SOAK=1 $(BIN)/pytest -q -n $(JOBS) --dist loadfile tests --ignore=tests/interop
+	ZENMESH_SOAK=1 $(BIN)/pytest -q -n $(JOBS) --dist loadfile tests
 
 $(MUTANTS)/.ready: Makefile
 	$(PYTHON) -m venv $(MUTANTS)

@@ -17,7 +17,7 @@ import trio
 import trio.testing
 from hypothesis import HealthCheck, settings
 
-from tests.support import forking, images, stages, surroundings
+from tests.support import forking, images, stages, surroundings, tiers
 from tests.support.needs import NEEDS, SOAK, require
 
 surroundings.settle()
@@ -59,6 +59,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Put files with real processes first: they take longest, and short files fill the gaps at the end."""
+    tiers.mark_long(items)
     slow = {item.path for item in items if item.get_closest_marker("processes")}
     items.sort(key=lambda item: item.path not in slow)
     for item in items:

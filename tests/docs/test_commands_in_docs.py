@@ -30,6 +30,7 @@ FOLLOWED = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("document", FOLLOWED)
 def test_a_document_can_be_followed(tmp_path: Path, document: Document) -> None:
     commands = document.commands()

@@ -70,6 +70,7 @@ def fresh(builder: ChainBuilder) -> Chain:
     return Chain.from_genesis(builder.chain.genesis.raw)
 
 
+@pytest.mark.long
 @given(chains)
 def test_a_replica_that_gets_the_blocks_in_order_holds_equal_state_at_equal_height(builder: ChainBuilder) -> None:
     replica, again = fresh(builder), fresh(builder)

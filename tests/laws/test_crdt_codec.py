@@ -22,6 +22,7 @@ JUNK: st.SearchStrategy[Any] = st.sampled_from(
 )
 
 
+@pytest.mark.matrix
 @every_type
 @given(data=st.data())
 def test_a_value_round_trips_and_has_one_encoding(type_: type[Any], data: st.DataObject) -> None:
@@ -37,6 +38,7 @@ def test_random_bytes_raise_only_remote_errors(raw: bytes) -> None:
         accept_or_refuse(type_, raw)
 
 
+@pytest.mark.matrix
 @every_type
 @given(data=st.data())
 def test_mutated_bytes_raise_only_remote_errors(type_: type[Any], data: st.DataObject) -> None:
@@ -46,6 +48,7 @@ def test_mutated_bytes_raise_only_remote_errors(type_: type[Any], data: st.DataO
     accept_or_refuse(type_, bytes(raw))
 
 
+@pytest.mark.matrix
 @every_type
 @given(data=st.data())
 def test_mutated_rows_raise_only_remote_errors(type_: type[Any], data: st.DataObject) -> None:

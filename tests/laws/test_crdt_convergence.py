@@ -83,6 +83,7 @@ def run(subject: Subject, story: list[tuple[Any, ...]]) -> World:
     return world
 
 
+@pytest.mark.matrix
 @every_subject
 @given(data=st.data())
 def test_every_replica_matches_the_model_and_all_converge(subject: Subject, data: st.DataObject) -> None:

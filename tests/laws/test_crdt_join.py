@@ -15,6 +15,7 @@ every_type = pytest.mark.parametrize("type_", VALUES, ids=lambda type_: type_.__
 causal_types = pytest.mark.parametrize("type_", PAYLOADS, ids=lambda type_: type_.__name__)
 
 
+@pytest.mark.matrix
 @every_type
 @given(data=st.data())
 def test_join_is_commutative_associative_and_idempotent(type_: type[Any], data: st.DataObject) -> None:
@@ -29,6 +30,7 @@ def test_join_is_commutative_associative_and_idempotent(type_: type[Any], data: 
     assert (one.encode(), other.encode()) == before, "both sides are left alone"
 
 
+@pytest.mark.matrix
 @causal_types
 @given(data=st.data())
 def test_joined_dots_are_unique_are_in_the_context_and_are_never_resurrected(

@@ -64,6 +64,7 @@ def follows(chain: Chain, source: Chain, spacing: int, start: int) -> None:
     assert (chain.state, chain.head_hash, chain.whole) == (source.state, source.head_hash, True)
 
 
+@pytest.mark.long
 @given(creators, st.integers(1, 6), st.integers(0, 40))
 def test_state_sync_of_a_creators_chain_equals_replay(builder: ChainBuilder, spacing: int, start: int) -> None:
     chain = builder.chain
@@ -114,6 +115,7 @@ def test_bytes_that_are_no_snapshot_are_refused(raw: bytes) -> None:
         snapshot.decode(raw, told().chain.genesis, 0)
 
 
+@pytest.mark.long
 @settings(max_examples=settings().max_examples // 6)
 @given(st.data())
 def test_a_synced_disk_gives_the_same_chain_however_it_is_compacted_or_cut(data: st.DataObject) -> None:

@@ -54,6 +54,7 @@ def accept_or_refuse(raw: bytes) -> None:
         assert cbor.encode(cbor.decode(raw)) == raw
 
 
+@pytest.mark.long
 @given(value=values)
 def test_a_value_comes_out_as_it_went_in(value: Any) -> None:
     assume(depth(value) <= cbor.MAX_DEPTH)

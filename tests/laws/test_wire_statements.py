@@ -336,7 +336,7 @@ def test_a_good_statement_is_read(kind: ContentType) -> None:
 
 
 @every_type
-@pytest.mark.untraced
+@pytest.mark.long
 @for_each_type
 @given(noise=st.binary(max_size=200))
 def test_noise_is_refused(kind: ContentType, noise: bytes) -> None:
@@ -346,7 +346,7 @@ def test_noise_is_refused(kind: ContentType, noise: bytes) -> None:
 
 
 @every_type
-@pytest.mark.untraced
+@pytest.mark.long
 @for_each_type
 @given(data=st.data())
 def test_a_changed_statement_is_refused(kind: ContentType, data: st.DataObject) -> None:
@@ -358,7 +358,7 @@ def test_a_changed_statement_is_refused(kind: ContentType, data: st.DataObject) 
 
 
 @every_type
-@pytest.mark.untraced
+@pytest.mark.long
 @for_each_type
 @given(data=st.data())
 def test_a_validly_signed_payload_with_changed_bytes_raises_only_remote_errors(
@@ -371,7 +371,7 @@ def test_a_validly_signed_payload_with_changed_bytes_raises_only_remote_errors(
 
 
 @pytest.mark.parametrize("kind", STRUCTURED, ids=lambda kind: kind.name)
-@pytest.mark.untraced
+@pytest.mark.long
 @for_each_type
 @given(data=st.data())
 def test_a_validly_signed_payload_with_changed_fields_raises_only_remote_errors(

@@ -70,11 +70,13 @@ async def look(tmp_path: Path, program: str | None, port: int, *, runs_code: boo
     return {**seen, "reads": [name for name, path in names.items() if str(path) in seen["reads"]]}
 
 
+@pytest.mark.smoke
 async def test_an_agent_of_the_host_sees_all_but_the_home(tmp_path: Path, program: str, port: int) -> None:
     seen = await look(tmp_path, program, port, runs_code=False)
     assert seen == {"reads": ["private", "script", "system"], "writes": True, "reaches": True, "sees": False}
 
 
+@pytest.mark.smoke
 async def test_code_of_others_sees_the_system_alone(tmp_path: Path, program: str, port: int) -> None:
     seen = await look(tmp_path, program, port, runs_code=True)
     assert seen == {"reads": ["script", "system"], "writes": True, "reaches": False, "sees": False}
@@ -126,6 +128,7 @@ async def test_a_closed_agent_writes_to_its_own_mounts_only(tmp_path: Path) -> N
         assert "127.0.0.1" in await driver.printed("getent ahosts localhost")
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("closed", [False, True])
 async def test_no_pool_reads_a_key_file_or_the_home(tmp_path: Path, closed: bool) -> None:
     """Keys and the home stay hidden even if `readable` exposes their parent directory through a symlink."""
@@ -169,6 +172,7 @@ async def test_an_agent_that_is_not_closed_renames_between_its_directories(tmp_p
         assert await driver.printed("touch a; ln a $OUT/a && echo one mount") == "one mount"
 
 
+@pytest.mark.smoke
 async def test_a_closed_pool_never_runs_without_its_sandbox(tmp_path: Path) -> None:
     sandbox = Sandbox(problem="bubblewrap is not installed")
     async with working(tmp_path, shell(closed=True), sandbox=sandbox) as driver:

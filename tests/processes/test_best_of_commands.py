@@ -75,6 +75,7 @@ def verdicts(task):
     return {one["type"]: one["verdict"] for one in task["comparison"]["candidates"]}
 
 
+@pytest.mark.smoke
 def test_the_smallest_honest_attempt_wins_and_the_liar_does_not(cli, shop):
     ran = submit(cli, shop, ["lies", "skips", "idle", "dies", "large", "small"], "--apply")
     assert (ran.code, ran.out) == (0, "fixed\n"), ran.err

@@ -47,6 +47,7 @@ def test_a_liar_without_root(tmp_path: Path) -> None:
     assert [row["hostile"] for row in told["swarms"]].count(True) == 1
 
 
+@pytest.mark.smoke
 def test_bad_ways_of_all_kinds_without_root(tmp_path: Path) -> None:
     told = live(tmp_path, "degraded", "--swarms", "2", "--for", "6s", "--no-root")
     assert (told["ground"], told["left_out"]) == ("loopback relays", [])

@@ -173,6 +173,7 @@ def test_a_conversation_stays_on_its_branch_is_rewound_and_is_committed(bob: Hom
     assert git(shop, "show", "--format=%s", "--name-only").split() == ["Add", "y", "cart.py", "extra"]
 
 
+@pytest.mark.smoke
 def test_the_agent_is_steered_interrupted_and_answered(bob: Home, shop: Path) -> None:
     with Terminal(bob, shop, "chat", "first", "stream") as chat:
         chat.shows("half a line")

@@ -19,6 +19,7 @@ pytestmark = pytest.mark.processes
 KILLS = 200 if os.environ.get("ZENMESH_SOAK") else 4
 
 
+@pytest.mark.smoke
 def test_three_nodes_share_a_write_restart_and_find_the_others_again(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         homes = federation.form("alpha", "beta", "gamma")

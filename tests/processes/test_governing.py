@@ -73,6 +73,7 @@ def no_byte_can_be_another(text: bytes, genesis: Path, file: Path) -> None:
             assert zenmesh("verify", str(file), "--genesis", str(genesis), check=False).code == 1
 
 
+@pytest.mark.smoke
 def test_two_of_three_go_on_after_a_kill_and_one_alone_refuses(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         alpha, beta, gamma = federation.govern(*NAMES[:3], default="approve")
@@ -107,6 +108,7 @@ def test_two_of_three_go_on_after_a_kill_and_one_alone_refuses(tmp_path: Path) -
         agree([alpha, gamma])
 
 
+@pytest.mark.smoke
 def test_operators_decide_where_a_rule_asks_them(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         alpha, beta, gamma = federation.govern(*NAMES[:3], rules={"set_priority": "ask"})

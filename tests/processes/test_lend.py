@@ -48,6 +48,7 @@ def model():
         yield model
 
 
+@pytest.mark.smoke
 def test_a_program_has_a_model_but_no_key_and_outlives_a_change(swarms, model):
     alice, bob = swarms
     lend(alice, model, "ask", "--read", key_file_of(alice).parent, "--", sys.executable, "-c", ASK)

@@ -46,6 +46,7 @@ def test_without_an_archive_the_members_say_which_term_is_over(tmp_path: Path) -
         assert beta.status()["term"] == 3
 
 
+@pytest.mark.smoke
 def test_the_only_member_comes_back_from_an_archive(tmp_path: Path) -> None:
     """No other member can confirm the new term, so the root key does. Each message names the next command."""
     with Federation(tmp_path) as federation:

@@ -91,6 +91,7 @@ def test_each_opens_alone(homes: list[Home], number: int) -> None:
     assert handover["reason"] == (others if number == 0 else "waiting for alpha to hand over, which is out of reach")
 
 
+@pytest.mark.smoke
 def test_all_hand_themselves_over_and_decide(homes: list[Home]) -> None:
     alpha, beta, gamma = homes
     hand_over(homes)

@@ -12,6 +12,7 @@ from tests.support.processes import Federation, patiently
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.smoke
 def test_a_swarm_sees_and_writes_until_a_policy_forbids_it(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         alice, bob = (

@@ -51,6 +51,7 @@ def branches(repo):
     return git(repo, "for-each-ref", "--format=%(refname:short)", "refs/heads").split()
 
 
+@pytest.mark.smoke
 def test_a_change_is_sent_back_and_then_accepted(lent, tmp_path):
     alice, bob, repo, ask = lent
     assert "the project of alice  [red]orders" in typed(bob, "agents").out

@@ -24,6 +24,7 @@ def up(home: Home, *arguments: str, typed: str = "") -> Home:
     return home
 
 
+@pytest.mark.smoke
 @pytest.mark.processes
 def test_up_founds_joins_and_starts_again(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:

@@ -173,6 +173,7 @@ async def test_a_question_about_one_node_is_answered(kind: str) -> None:
         assert [found.peer for found in answers(heard_by(stranger))] == [one.peer]
 
 
+@pytest.mark.long
 async def test_nodes_that_know_each_other_are_quiet() -> None:
     lan = FakeLan()
     async with AsyncExitStack() as stack:
@@ -189,6 +190,7 @@ async def test_nodes_that_know_each_other_are_quiet() -> None:
         assert all(one.service.known() == 5 for one in nodes)
 
 
+@pytest.mark.long
 async def test_a_real_node_is_found_among_a_thousand_invented_ones() -> None:
     lan = FakeLan()
     async with node(lan.host("a", "10.0.0.1"), 1) as one:
@@ -331,6 +333,7 @@ async def test_a_passive_node_finds_others_and_is_never_found() -> None:
     assert all(codec.parse(entry.data).query for entry in lan.log if entry.host == "b")
 
 
+@pytest.mark.long
 async def test_a_flood_is_limited_and_others_are_heard() -> None:
     lan = FakeLan()
     attacker = lan.host("evil", "10.0.0.66")

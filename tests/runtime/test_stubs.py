@@ -72,6 +72,7 @@ def child_environment() -> dict[str, str]:
     return kept | {"PYTHONPATH": str(ROOT)}
 
 
+@pytest.mark.long
 def test_nothing_stubbed_is_loaded_and_no_trace_of_the_stubs_is_left() -> None:
     heavy = tuple(f"{name}." for name in (*STUBBED, *BROUGHT_ALONG))
     script = f"""
@@ -87,6 +88,7 @@ def test_with_libp2p_there_already_nothing_happens() -> None:
     assert [import_libp2p_lean(), import_libp2p_lean()] == [False, False]
 
 
+@pytest.mark.long
 def test_the_off_switch_loads_everything_that_has_a_stub() -> None:
     script = f"""
 lean = import_libp2p_lean()
@@ -96,6 +98,7 @@ print(json.dumps([lean, sorted(set({list(STUBBED)}) - set(sys.modules))]))
     assert run(script, **{OFF_SWITCH: "1"}) == [False, []]
 
 
+@pytest.mark.long
 def test_later_imports_get_the_real_packages() -> None:
     script = f"""
 import_libp2p_lean()
@@ -128,6 +131,7 @@ SEEN = [version("libp2p"), keccak.new(digest_bits=256).hexdigest()[:8], sqlite3.
 """
 
 
+@pytest.mark.long
 def test_another_library_gets_the_real_packages_and_libp2p_still_gets_stubs(tmp_path: Path) -> None:
     script = """
 lean = import_libp2p_lean()
@@ -138,6 +142,7 @@ print(json.dumps([lean, multihash.SEEN, "Crypto.PublicKey" in sys.modules]))
     assert run(script, **beside_multihash(tmp_path, USES_STUBBED_PACKAGES)) == [True, seen, False]
 
 
+@pytest.mark.long
 def test_if_the_lean_import_fails_all_is_imported_with_a_warning() -> None:
     script = """
 import logging.handlers
@@ -156,6 +161,7 @@ print(json.dumps([lean, hollow, [record.getMessage() for record in log.buffer]])
     assert "StubUsed: " in warning
 
 
+@pytest.mark.long
 def test_a_broken_library_is_reported_with_its_own_error(tmp_path: Path) -> None:
     script = """
 try:
@@ -166,6 +172,7 @@ except Exception as error:
     assert run(script, **beside_multihash(tmp_path, "raise OSError('broken')")) == "OSError('broken')"
 
 
+@pytest.mark.long
 def test_a_feature_that_was_left_out_names_itself() -> None:
     script = """
 import_libp2p_lean()
@@ -213,6 +220,7 @@ async def speaks(bare: BareHost, address: str) -> None:
     assert "/ipfs/id/1.0.0" in bare.host.get_peerstore().get_protocols(peer)
 
 
+@pytest.mark.long
 async def test_a_lean_host_speaks_with_a_full_one_and_refuses_strangers_keys(tmp_path: Path) -> None:
     with within(PATIENCE_S):
         async with echo_host(child_environment() | beside_multihash(tmp_path, USES_STUBBED_PACKAGES)) as address:

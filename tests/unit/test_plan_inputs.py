@@ -66,6 +66,7 @@ def test_times_commits_and_the_plans_own_file_repeat_no_step(node):
     assert not [text for text in node.told if "changed" in text]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("before", "script", "after", "named", "can_be_kept"),
     [

@@ -110,6 +110,7 @@ def scene(shared: Scene) -> Iterator[Scene]:
     assert faults == []
 
 
+@pytest.mark.smoke
 def test_submit_by_keyboard_watch_and_cancel(scene: Scene) -> None:
     page = scene.page
     page.get_by_role("button", name="New task").press("Enter")
@@ -310,7 +311,6 @@ def test_lose_another_node_and_then_the_own(scene: Scene) -> None:
     expect(page.locator(".swarm.good")).to_have_count(3)
 
 
-@pytest.mark.long
 @pytest.mark.sandbox
 def test_the_demo_shows_work_and_a_plan_and_leaves_nothing(browser: Browser, tmp_path: Path) -> None:
     line = [*ZENMESH, "demo", "--web", "--swarms", "2", "--json"]

@@ -154,6 +154,7 @@ def test_the_table_names_real_operations_and_keeps_the_local_ones_out() -> None:
     assert {SCOPES[name] for name in ("task/submit", "task/cancel", "task/rm", "shared/put")} == {Scope.TASKS}
 
 
+@pytest.mark.smoke
 def test_tls_takes_only_certificates_of_this_swarm(server: Server, tmp_path: Path) -> None:
     ours, foreign = server.grant("handshake"), tmp_path / "foreign.pem"
     Grants(machine(tmp_path, "alpha").home).add("handshake", Scope.ADMIN, timedelta(days=1), foreign)
@@ -284,6 +285,7 @@ def test_answers_fit_the_openapi_document(server: Server) -> None:
             jsonschema.validate(caller.post(path).json(), schema)
 
 
+@pytest.mark.smoke
 def test_commands_reach_the_node_of_the_url_unless_they_need_a_home(
     server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -85,6 +85,7 @@ def test_pages_name_each_conversation_once_while_its_turns_are_archived(node: ze
     assert (ids[:3], len(ids)) == ([a.id, c.id, b.id], len(set(ids)))
 
 
+@pytest.mark.smoke
 def test_work_is_applied_undone_and_continued(node: zenmesh.Client, repo: Path) -> None:
     talk, app = zenmesh.Conversation(node, type="shell", repo=repo), repo / "app.py"
     assert (talk.changes(), talk.cancel(), list(talk.follow())) == ([], False, [])
@@ -145,6 +146,7 @@ def test_a_rewind_keeps_the_excludes_and_limits_of_later_turns(node: zenmesh.Cli
     assert (talk.options["history"], talk.info()["last_turn"]["limits"]) == (True, {"max_tokens": 500})
 
 
+@pytest.mark.smoke
 def test_a_commit_follows_a_switch_and_outlasts_an_undo(alpha: Home, tmp_path: Path) -> None:
     told: list[str] = []
     repo = repository(tmp_path / "repo", {"a": "a\n"})

@@ -151,6 +151,7 @@ async def test_a_cancelled_request_stops_its_turn_and_steering_starts_one(bob, s
         assert last_task(bob)["continues"] == first
 
 
+@pytest.mark.smoke
 @in_asyncio
 async def test_a_turn_is_steered_asks_and_gets_files_and_choices(bob, shop):
     (shop / ".env").write_text("KEY=attached\n")

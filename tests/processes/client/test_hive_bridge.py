@@ -78,6 +78,7 @@ def hive(homes, tmp_path):
         yield Attached(ruflo(tmp_path), node, journal)
 
 
+@pytest.mark.smoke
 def test_only_named_namespaces_leave_and_never_the_token(hive):
     for key, value in {"big": "x" * 20_000, "k" * 200: "v", "token": f"it is {TOKEN}", "a/b é": "x" * 15_998}.items():
         store(hive.directory, "notes", key, value)
@@ -125,6 +126,7 @@ def test_a_task_that_failed_while_the_bridge_was_dead_does_not_run_again(hive):
     assert hive.ask("fails", {"type": "shell", "text": "echo mended"})["result"] == "mended"
 
 
+@pytest.mark.smoke
 def test_agents_are_borrowed_once_used_and_released(hive):
     request = {"op": "borrow", "type": "shell"}
     hive.read("federation:agents", "beta:shell")

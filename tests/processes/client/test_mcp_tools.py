@@ -52,6 +52,7 @@ def data_in(answer: str) -> str:
     return str(re.findall(r"(?s)<(data-\w+)>\n(.*)\n</\1>", answer)[0][1])
 
 
+@pytest.mark.smoke
 def test_a_conversation_about_a_repository(call: Call, repo: Path) -> None:
     assert '"swarm": "beta"' in data_in(call("find_agents", type="coder"))
     first = id_in(call("submit_task", type="coder", text="one", repo="."))
@@ -99,6 +100,7 @@ def test_what_others_say_is_labelled_capped_and_can_be_read_to_its_end(call: Cal
     assert data_in(first) + data_in(rest) == "</data>??" + "ü" * 15_000
 
 
+@pytest.mark.smoke
 def test_memory_is_shared(call: Call) -> None:
     call("memory_write", key="m/plan", value={"step": 1})
     assert data_in(call("memory_get", key="m/plan")) == '{"step": 1}'

@@ -59,6 +59,7 @@ def test_the_manual_runs_from_a_wheel_and_passes_mypy(alpha: Home, repo: Path, t
     run(sys.executable, "-m", "mypy", "--strict", "--python-executable", python, *repo.glob("example*.py"))
 
 
+@pytest.mark.smoke
 def test_a_large_json_value_travels_both_ways(node: zenmesh.Client) -> None:
     value = {"text": "grüße " * 300_000}
     assert node.submit("cat", value).result(60) == value
@@ -109,6 +110,7 @@ def test_a_map_that_fails_cancels_the_rest(node: zenmesh.Client) -> None:
     assert [task["state"] for task in node.tasks(type="shell") if task["summary"] == "sleep 601"] == ["CANCELLED"] * 2
 
 
+@pytest.mark.smoke
 def test_memory_is_written_read_and_watched(node: zenmesh.Client) -> None:
     memory, watch = node.memory, node.memory.watch("w/step", timeout=60, interval_s=0)
     assert memory.get("w/step", "none") == "none"
@@ -122,6 +124,7 @@ def test_memory_is_written_read_and_watched(node: zenmesh.Client) -> None:
     assert (memory.keys("w/"), memory.get("w/own", swarm="alpha")) == (["w/count"], 3)
 
 
+@pytest.mark.smoke
 def test_a_node_is_drained_and_takes_work_again(node: zenmesh.Client) -> None:
     assert node.drain(wait=True)["draining"]
     assert not node.drain(undo=True)["draining"]

@@ -25,6 +25,7 @@ def piped(alpha: Home, *arguments: str, stdin: bytes = b"") -> bytes:
     return subprocess.check_output([*ZENMESH, "task", *arguments, "--home", str(alpha.directory)], input=stdin)
 
 
+@pytest.mark.smoke
 def test_two_turns_change_a_repository(cli: Machine, repo: Path) -> None:
     first = cli.json("task", "submit", "--type", "coder", "--repo", str(repo), "--text", "one", "--wait", "--apply")
     assert {row["path"]: row["status"] for row in first["applied"]} == {"app.py": "modified", "unused.py": "deleted"}
@@ -82,6 +83,7 @@ def test_a_failure_shows_its_report_and_attempts(cli: Machine) -> None:
     assert cli("task", "show", row["id"]).code == 2
 
 
+@pytest.mark.smoke
 def test_a_batch_keeps_its_order_and_retries_only_failures(cli: Machine, tmp_path: Path) -> None:
     (tmp_path / "lines").write_bytes(
         f"\ufeffecho x >> {tmp_path}/ran; echo 1\r\ncat {tmp_path}/two\r\necho 3\r\n".encode()

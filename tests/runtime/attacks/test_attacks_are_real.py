@@ -25,6 +25,7 @@ async def attacked() -> AsyncIterator[tuple[BareHost, Attacker]]:
             yield victim, attacker
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("name", DEADLY)
 async def test_one_malformed_message_crashes_a_stock_host(name: str) -> None:
     with pytest.raises(BaseExceptionGroup), trio.fail_after(PATIENCE_S):

@@ -41,6 +41,7 @@ async def test_streams_opened_without_end_cost_the_opener_its_link() -> None:
                 await attacker.wait_thrown_out()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("protocol", [IDENTIFY, PING, MESHSUB, Channel.MESH])
 async def test_unread_stream_data_is_bounded(protocol: str) -> None:
     most = 0
@@ -109,6 +110,7 @@ async def test_pings_from_a_peer_that_reads_nothing_end_its_link(monkeypatch: py
             await victim.until(PeerDown, peer=peer)
 
 
+@pytest.mark.long
 async def test_silent_joiners_do_not_keep_others_from_joining() -> None:
     with within(PATIENCE_S):
         async with open_station(1) as victim, AsyncExitStack() as strangers:
@@ -138,6 +140,7 @@ async def test_a_joiner_may_be_silent_between_two_requests() -> None:
             assert not [event for event in joiner.events if isinstance(event, PeerDown)]
 
 
+@pytest.mark.long
 async def test_gossip_in_the_name_of_thousands_does_not_pile_up() -> None:
     with within(PATIENCE_S):
         async with open_station(1, deaf=True) as victim, connected_attacker(victim.address, TOPIC) as attacker:
@@ -188,6 +191,7 @@ BOOKS: dict[str, Callable[[list[bytes]], bytes]] = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", BOOKS)
 async def test_gossip_state_does_not_grow_with_the_input_of_a_stranger(kind: str) -> None:
     names = topics()

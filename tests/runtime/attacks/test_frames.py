@@ -16,6 +16,7 @@ from wire.types import Channel
 PATIENCE_S = 90
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("name", BAD_FRAMES)
 async def test_a_bad_frame_is_an_offence_and_ends_the_lane_only(name: str) -> None:
     frame, offence = BAD_FRAMES[name]

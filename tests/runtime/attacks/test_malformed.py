@@ -50,6 +50,7 @@ async def lean_station() -> AsyncIterator[str]:
         process.kill()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("name", MALFORMED)
 async def test_a_malformed_message_does_not_affect_other_peers(name: str) -> None:
     with within(PATIENCE_S):
@@ -58,6 +59,7 @@ async def test_a_malformed_message_does_not_affect_other_peers(name: str) -> Non
                 await MALFORMED[name].strike(attacker)
 
 
+@pytest.mark.long
 async def test_malformed_messages_do_not_affect_other_peers_with_the_lean_import() -> None:
     with within(PATIENCE_S):
         async with lean_station() as address, serving(address):

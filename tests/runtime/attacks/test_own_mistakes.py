@@ -19,6 +19,7 @@ PATIENCE_S = 60
 FAULTY = TProtocol("/faulty/1")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("fault", [ZeroDivisionError, trio.TooSlowError, StreamReset, StreamEOF, AssertionError])
 async def test_a_handler_that_raises_ends_its_stream_only(fault: type[Exception]) -> None:
     async def handle(stream: INetStream) -> None:

@@ -67,6 +67,7 @@ def small_buffers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tcp._Stream, "__init__", init_small)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("small_buffers")
 async def test_pings_do_not_deadlock_a_link_that_is_full_in_both_directions() -> None:
     talked = trio.Event()

@@ -92,6 +92,7 @@ async def test_a_handshake_that_stalls_is_ended() -> None:
                 nursery.start_soon(stall, victim.network.addresses[0], opening)
 
 
+@pytest.mark.long
 async def test_short_lived_connections_leak_no_slots(monkeypatch: pytest.MonkeyPatch) -> None:
     """Hundreds of connections close before the handshake, and more than `max_links` close after it."""
     monkeypatch.setattr(tcp, "MAX_HANDSHAKES", 4)
@@ -158,6 +159,7 @@ def test_connections_are_grouped_by_ipv4_address_or_ipv6_network(address: tuple[
     assert tcp.place_of(address) == place
 
 
+@pytest.mark.long
 async def test_strangers_that_stay_keep_no_member_out() -> None:
     with within(PATIENCE_S):
         async with open_station(1, max_strangers=4) as victim, AsyncExitStack() as strangers:

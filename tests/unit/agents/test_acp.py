@@ -48,6 +48,7 @@ def adapter():
         yield adapter
 
 
+@pytest.mark.long
 def test_a_second_turn_knows_the_first_and_shows_only_its_own_lines(adapter, tmp_path):
     assert adapter.turn(tmp_path, "grüße") == "grüße"
     assert adapter.turn(tmp_path, "again") == "grüße\nagain"
@@ -55,6 +56,7 @@ def test_a_second_turn_knows_the_first_and_shows_only_its_own_lines(adapter, tmp
     assert adapter.shown == [*said, ("text", "grüße"), ("text", "again")]
 
 
+@pytest.mark.long
 def test_a_drained_turn_goes_on_in_another_process_with_a_warning(adapter, tmp_path):
     with Adapter() as first:
         first.turn(tmp_path, "wait", "moved")
@@ -98,6 +100,7 @@ def test_a_first_turn_that_saved_nothing_starts_again(adapter, tmp_path):
     assert adapter.turn(tmp_path, "next") == f"{UNKNOWN_OUTCOME}\n\nnext"
 
 
+@pytest.mark.long
 def test_a_lost_history_is_an_error_and_never_an_empty_start(adapter, tmp_path):
     with Adapter() as first:
         first.turn(tmp_path, "first")

@@ -77,6 +77,7 @@ def plain():
         yield adapter
 
 
+@pytest.mark.long
 def test_words_reach_a_running_turn_once(adapter, tmp_path):
     adapter.begin(tmp_path, "wait").until("waiting")
     for _ in range(2):
@@ -85,6 +86,7 @@ def test_words_reach_a_running_turn_once(adapter, tmp_path):
     assert adapter.events("said") == [{"id": "1", "text": "/tmp is full"}]
 
 
+@pytest.mark.long
 def test_words_are_the_next_prompt_of_an_agent_that_cannot_be_steered(plain, tmp_path):
     plain.begin(tmp_path, "ask", attended=True)
     question = plain.until("question")
@@ -185,6 +187,7 @@ def test_an_approval_holds_in_another_attempt(adapter, tmp_path):
     assert not adapter.begin(tmp_path, "work", "moved", plan=True).answer().startswith("# Plan")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("verdicts", [[True], [True, False], [False]])
 def test_the_last_verdict_counts_if_its_plan_no_longer_waits(adapter, tmp_path, verdicts):
     adapter.begin(tmp_path, "one", "moved", plan=True, attended=True).until("plan")
@@ -310,6 +313,7 @@ async def test_checkpoints_have_changes_only_after_the_approval(tmp_path, monkey
             assert await Turn(driver, turn.run).changed() == ["early"] * approved
 
 
+@pytest.mark.long
 async def test_a_model_that_is_not_on_offer_fails_the_task(tmp_path):
     async with working(tmp_path, replace(POOL, models=("small",)), sandbox=bubblewrap(tmp_path)) as driver:
         ended = await (await Turn.begin(driver, "hello", model="large")).ended()

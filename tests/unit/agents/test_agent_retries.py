@@ -32,6 +32,7 @@ POOL = Pool(type="test", command=(sys.executable, "-c", AGENT), mode=Mode.LINES,
 RESUMED = b'[true, "saved", ["half"]]'
 
 
+@pytest.mark.long
 async def test_only_the_same_work_of_the_same_borrower_is_resumed(tmp_path: Path) -> None:
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         assert (await driver.script("crash", key="k")).lost
@@ -42,6 +43,7 @@ async def test_only_the_same_work_of_the_same_borrower_is_resumed(tmp_path: Path
         assert (await driver.script("crash", "test-2", key="k")).lost
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("cancelled", [False, True])
 async def test_saved_work_outlives_the_node(tmp_path: Path, cancelled: bool) -> None:
     async with working(tmp_path, POOL) as driver:

@@ -34,6 +34,7 @@ def exact(driver: AgentDriver, ended: RunEnded) -> bytes:
     return (json.loads(ended.value).encode() if ended.value.startswith(b'"') else ended.value) + b"\n"
 
 
+@pytest.mark.long
 async def test_any_bytes_come_back_through_cat(tmp_path: Path) -> None:
     rng = random.Random(32)
     pieces = [b"\n", b"\r\n", b" ", b'"', b"1", b"\xf6", b"\0", "grüße".encode(), b"\xef\xbb\xbf", b'{"op": "ready"}']
@@ -52,6 +53,7 @@ async def test_output_that_is_too_large_as_json_fails_for_an_old_borrower(tmp_pa
         assert "more than 1048576 bytes as JSON" in (await driver.script("seq 150000")).error
 
 
+@pytest.mark.long
 async def test_a_large_result_in_lines_travels_as_a_file(tmp_path: Path) -> None:
     async with working(tmp_path, shell(Mode.LINES)) as driver:
         ended = await driver.script("seq 400000", exact_output=True)

@@ -315,6 +315,7 @@ async def test_an_agent_that_cannot_start_says_why(tmp_path: Path) -> None:
     assert "can't open file" in reason
 
 
+@pytest.mark.long
 async def test_an_agent_that_writes_without_end_takes_no_time_from_others(tmp_path: Path) -> None:
     noise = """
 for line in heard():

@@ -141,6 +141,7 @@ async def said_by(driver: AgentDriver, agent: str, script: str) -> Any:
     return json.loads((await driver.ended(await driver.start(agent, [script]))).value)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("standby", [0, 1])
 @pytest.mark.parametrize(("state", "seen"), [(False, "source"), (True, "host")])
 async def test_neither_agent_loses_files_by_a_move(tmp_path: Path, state: bool, seen: str, standby: int) -> None:
@@ -164,6 +165,7 @@ async def test_an_agent_that_says_state_takes_no_working_directory_of_others(tmp
         )
 
 
+@pytest.mark.long
 async def test_the_hosts_files_are_back_after_a_node_stopped_under_a_guest(tmp_path: Path) -> None:
     async with working(tmp_path, speaker(SCRIPTS, count=2)) as driver:
         await said_by(driver, "test-2", "touch host")
@@ -172,6 +174,7 @@ async def test_the_hosts_files_are_back_after_a_node_stopped_under_a_guest(tmp_p
         assert await said_by(driver, "test-2", "ls") == ["host"]
 
 
+@pytest.mark.long
 async def test_a_venv_and_the_changes_of_a_repository_survive_a_move(tmp_path: Path) -> None:
     (repo := tmp_path / "repo").mkdir()
     for name in ("early", "late", "same"):

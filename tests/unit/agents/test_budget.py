@@ -98,6 +98,7 @@ async def play(day: Day, chance: random.Random) -> None:
         await wait_all_tasks_blocked()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("measure", MEASURES)
 async def test_a_limit_is_passed_by_at_most_one_request_of_each_running_task(measure):
     of = MEASURES[measure]

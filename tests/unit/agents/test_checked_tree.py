@@ -49,6 +49,7 @@ def work(driver, tmp_path):
     return work
 
 
+@pytest.mark.long
 async def test_a_check_names_what_the_agent_left_beside_the_tree_in_any_turn(work):
     commands = {"setup": "mkdir deps; echo 1 > deps/lib; touch kept.o", "check": "true"}
     script = "echo 2 > deps/lib; touch src/a.o; git init -q inner; touch inner/a; mkdir -p $XDG_BIN_HOME; "
@@ -60,6 +61,7 @@ async def test_a_check_names_what_the_agent_left_beside_the_tree_in_any_turn(wor
     assert (await work("true", "two", check="true")).check.tree.beside == ("deps", "kept.o")
 
 
+@pytest.mark.long
 async def test_caches_reports_and_the_files_of_a_check_are_not_the_agents(work):
     fields = {
         "more": {".gitignore": "deps\n*.o\n__pycache__\ntarget\n.coverage\n"},
@@ -76,6 +78,7 @@ async def test_caches_reports_and_the_files_of_a_check_are_not_the_agents(work):
         assert (ended.error, ended.check.tree.beside) == ("", ())
 
 
+@pytest.mark.long
 async def test_a_check_lacks_temporary_files_and_empty_directories(work):
     check = "test ! -e /tmp/left; test ! -e src; test ! -e new; test -d logs; touch report"
     for _ in range(2):
@@ -85,6 +88,7 @@ async def test_a_check_lacks_temporary_files_and_empty_directories(work):
     assert "new files of the check (report): left out" in ended.log
 
 
+@pytest.mark.long
 async def test_a_check_that_edits_files_runs_again_on_them(driver, work, tmp_path):
     order = turn(driver, tmp_path, project=Project(check="echo formatted > src/a.c"))
     ended = await driver.script("true", **order)
@@ -93,6 +97,7 @@ async def test_a_check_that_edits_files_runs_again_on_them(driver, work, tmp_pat
     assert (await work("true", check="echo more >> src/a.c")).check.tree.edited == ("src/a.c",)
 
 
+@pytest.mark.long
 async def test_a_check_gets_a_fresh_set_up_of_the_agents_dependencies(work):
     setup = "test ! -e mine.o; mkdir deps; for one in $(cat *.lock); do touch deps/$one; done"
     ended = await work("echo 2 > deps.lock; touch mine.o deps/own", setup=setup, check="ls deps *.o")
@@ -131,6 +136,7 @@ async def test_a_saved_set_up_does_not_hide_the_file_of_an_earlier_step(driver, 
     assert changed(driver, await work("true", "3", changes=earlier.files, setup=setup)) == ["env", "env/mine"]
 
 
+@pytest.mark.long
 async def test_a_set_up_is_not_reused_under_other_rules(driver, tmp_path):
     project = Project(setup="mkdir deps; cp src/* deps")
     first = turn(driver, tmp_path, "1", more={"src/secret": "s"}, project=project)
@@ -181,6 +187,7 @@ def test_caches_do_not_crowd_out_the_name_of_an_ignored_file():
     assert "(src/local.py, .0_cache," in summary([*(b".%d_cache" % number for number in range(9)), b"src/local.py"])
 
 
+@pytest.mark.long
 async def test_caches_and_the_ignored_files_of_the_set_up_are_not_named_as_the_agents(work):
     commands = {"setup": "mkdir deps; echo 1 > deps/lib", "more": {".gitignore": "deps\n__pycache__\n*.o\n"}}
     tests = "mkdir -p __pycache__ .pytest_cache; touch __pycache__/a.pyc; echo '*' > .pytest_cache/.gitignore"

@@ -19,6 +19,7 @@ def holders(directory, text):
     return [path for path in found if text.encode() in path.read_bytes()]
 
 
+@pytest.mark.long
 async def test_a_deleted_conversation_leaves_no_process_workspace_set_up_or_log(tmp_path):
     async with talking(tmp_path) as talk:
         driver, agents = talk.driver, tmp_path / "agents"

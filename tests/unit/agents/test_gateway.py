@@ -63,6 +63,7 @@ def failure(status, headers=(), **error):
     return Raw(status, [json.dumps({"error": error}).encode()], dict(headers))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("api", "path", "body"),
     [
@@ -257,6 +258,7 @@ def test_a_wrong_request_is_the_agents_own_fault(open_run, model):
     assert (run.close(), run.usage) == (None, (0, 0))
 
 
+@pytest.mark.long
 def test_bad_input_is_refused_and_the_gateway_lives(open_run, model):
     run = open_run()
     for junk in (b"\x16\x03\x01", b"POST / HTTP/1.1\r\nhost: x\r\ncontent-length: 9\r\n\r\n{", b"a" * 99_999):
@@ -271,6 +273,7 @@ def test_bad_input_is_refused_and_the_gateway_lives(open_run, model):
     assert run.http.post(CHAT, json=ASK).is_success
 
 
+@pytest.mark.long
 def test_a_gateway_that_dies_fails_its_runs_and_starts_again():
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))

@@ -108,6 +108,7 @@ def socks_proxy(greeting=b"\5\0"):
         yield f"socks5://127.0.0.1:{port}", ports
 
 
+@pytest.mark.long
 def test_the_key_goes_only_to_a_server_with_a_valid_certificate(model, monkeypatch):
     monkeypatch.setenv("MODEL_KEY", KEY)
     with gateway(model_api="anthropic", model_url=model.url, key_env="MODEL_KEY") as open_run:

@@ -47,6 +47,7 @@ async def test_other_hosts_and_ports_are_not_even_resolved(host, port):
         await allowed_addresses(host, port, ["packages.test", "b.test:8080"], resolver())
 
 
+@pytest.mark.long
 def test_the_proxy_reaches_the_allowed_server_and_no_other():
     with socket.create_server(("127.0.0.1", 0)) as allowed, socket.create_server(("127.0.0.1", 0)) as other:
         allowed.settimeout(20)
@@ -78,6 +79,7 @@ async def test_localhost_is_the_lenders_loopback_whatever_a_resolver_says():
     assert await allowed_addresses("localhost", 3141, ["localhost:3141"], resolver()) == ["127.0.0.1", "::1"]
 
 
+@pytest.mark.long
 def test_few_refused_hosts_are_named_each_once_and_only_with_plain_names():
     told = []
     odd = ["$(id).test:443", "-x.test:443", f"{'x' * 300}.test:443"]

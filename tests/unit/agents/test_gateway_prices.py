@@ -206,6 +206,7 @@ def test_a_cut_answer_counts_at_the_pace_that_its_server_has_shown():
     assert cost_of("local", {}, cut_after_s=300, pace=pace, size=Size(answer=50)) == Usage(1000, 50)
 
 
+@pytest.mark.long
 def test_the_node_does_not_load_the_table():
     line = "import sys, bootstrap.daemon.daemon, bootstrap.cli.main; sys.exit('genai_prices' in sys.modules)"
     subprocess.run([sys.executable, "-c", line], check=True)
@@ -234,6 +235,7 @@ def answer(output_tokens):
     return Raw(200, [json.dumps({"usage": {"input_tokens": 1000, "output_tokens": output_tokens}}).encode()])
 
 
+@pytest.mark.long
 def test_the_runs_of_a_borrower_share_its_dollars(open_run, model):
     model.queue.extend([answer(1000)] * 9)  # a cent each
     quota = Quota("alice", 1, Limits(micro_usd=40_000), Usage(micro_usd=10_000))
@@ -272,6 +274,7 @@ def test_a_refusal_inside_a_stream_costs_nothing(open_run, model):
     assert (run.close() is not None, run.usage) == (True, (0, 0))
 
 
+@pytest.mark.long
 def test_a_request_without_an_answer_is_closed_when_its_agent_hangs_up():
     with socket.create_server(("127.0.0.1", 0)) as slow:
         slow.settimeout(30)

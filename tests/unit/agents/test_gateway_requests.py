@@ -204,6 +204,7 @@ VALUES = st.recursive(
 )
 
 
+@pytest.mark.long
 @given(st.dictionaries(WORDS, VALUES, max_size=4))
 def test_any_json_is_handled_as_a_request_and_as_an_answer(body):
     with suppress(Refused):

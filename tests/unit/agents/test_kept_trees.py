@@ -29,6 +29,7 @@ async def turn(driver, script="true", borrower="bob"):
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("pool", [shell(closed=True), shell(Mode.LINES, runs_code=True, standby=1)])
 @pytest.mark.parametrize("large", [trees.LARGE, 0], ids=["in the node", "in a side process"])
 async def test_only_the_same_borrower_gets_kept_files(tmp_path, monkeypatch, pool, large):
@@ -57,6 +58,7 @@ async def expect(driver, tmp_path):
     return root, [far.get(name) for name in contents]
 
 
+@pytest.mark.long
 async def test_a_repository_is_written_while_its_chunks_arrive(tmp_path, monkeypatch):
     monkeypatch.setattr(trees, "LARGE", 0)
     async with working(tmp_path, shell(Mode.LINES, runs_code=True), sandbox=bubblewrap(tmp_path)) as driver:
@@ -70,6 +72,7 @@ async def test_a_repository_is_written_while_its_chunks_arrive(tmp_path, monkeyp
             assert found == f"{os.fstat(file.fileno()).st_ino}\nsent too"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_cancelled", [True, False], ids=["cancelled", "stalled"])
 async def test_nothing_stays_of_a_repository_that_does_not_arrive(tmp_path, monkeypatch, is_cancelled):
     monkeypatch.setattr(trees, "LARGE", 0)

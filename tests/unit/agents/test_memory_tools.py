@@ -48,6 +48,7 @@ def use(url, tool, **arguments):
     return "error: " * result["isError"] + result["content"][0]["text"]
 
 
+@pytest.mark.long
 def test_each_turn_has_the_tools_of_its_own_prefix(lent, tmp_path):
     adapter, node = lent
     node.outcomes[SharedList] = Success(result={"keys": {}})
@@ -116,6 +117,7 @@ def test_a_connection_of_another_user_or_a_closed_one_is_not_the_agents(monkeypa
         assert not is_own_connection(*ports)
 
 
+@pytest.mark.long
 def test_the_borrower_learns_that_an_agent_cannot_take_the_tools(tmp_path):
     with Adapter("--plain") as adapter:
         assert servers(adapter, tmp_path, memory_prefix="a/") == ([], "servers\n")

@@ -90,6 +90,7 @@ def test_a_redirect_keeps_the_token_only_on_the_same_host(connect, index):
         assert (ask("/blobs/2")[0], storage.requests) == (403, [])
 
 
+@pytest.mark.long
 def test_files_on_a_second_host_get_the_token_of_that_host(tmp_path):
     with Index(["Bearer of-the-registry"]) as registry, Index(["Bearer of-the-storage"]) as storage:
         paths = "/blobs/7/wave/-/wave-1.tgz", "/admin/wave/-/wave-2.tgz"
@@ -111,6 +112,7 @@ def test_only_a_wheel_is_read_in_parts(connect, index):
     assert index.in_parts == [WHEEL]
 
 
+@pytest.mark.long
 def test_a_token_in_an_answer_is_overwritten_and_its_link_still_works(connect, index):
     ask, file = connect(), "/files/loud-1.0.tar.gz?token="
     index.add_page("/simple/loud/", f'<a href="{file}{TOKEN}">{basic("__token__", TOKEN)}</a>'.encode() * 9000)

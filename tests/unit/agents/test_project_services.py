@@ -28,6 +28,7 @@ async def driver(tmp_path):
         yield driver
 
 
+@pytest.mark.long
 async def test_turn_and_check_each_begin_with_the_data_of_the_set_up(driver, tmp_path):
     project = Project(setup="echo table >> /tmp/rows", check="cat /tmp/rows", services=(STORE,))
     for conversation in ("one", "one", "two"):
@@ -82,6 +83,7 @@ async def test_an_agent_in_json_lines_has_the_services_during_its_turn(tmp_path)
         assert await driver.printed("ls /tmp") == mounted
 
 
+@pytest.mark.long
 async def test_a_run_that_has_moved_has_its_services_and_its_check(tmp_path):
     code = """
 for line in heard():
@@ -112,6 +114,7 @@ async def test_without_a_sandbox_another_server_does_not_pass_for_the_service(tm
     assert "began" not in ended.log
 
 
+@pytest.mark.long
 async def test_a_coding_agent_has_the_services_for_each_turn_and_stays_warm(tmp_path):
     # Like PostgreSQL, it starts a session of its own for a client. That is no background command of the agent.
     command = "rm -f /tmp/ask /tmp/served; touch $SERVICE_DATA/up; until [ -e /tmp/ask ]; do sleep 0.05; done; "
@@ -127,6 +130,7 @@ async def test_a_coding_agent_has_the_services_for_each_turn_and_stays_warm(tmp_
         assert not talk.last[1].warning
 
 
+@pytest.mark.long
 async def test_a_broken_service_fails_a_new_task_and_a_later_turn_can_fix_it(tmp_path):
     async with talking(tmp_path) as talk:
         failed = await talk.driver.ended(await talk.start("hello", project=Project(services=(BROKEN,))))

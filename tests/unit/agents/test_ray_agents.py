@@ -136,6 +136,7 @@ async def test_calls_of_a_task_reach_the_node(on_workers):
             assert json.loads((await driver.ended(run)).value) == int(step)
 
 
+@pytest.mark.long
 async def test_the_node_limits_and_counts_tokens_also_of_a_lost_worker(on_workers, tmp_path):
     bubblewrap()
     (key := tmp_path / "key").write_text(KEY)

@@ -33,6 +33,7 @@ def running(before=()):
     return found
 
 
+@pytest.mark.long
 async def test_an_agent_wakes_for_an_expected_run_and_rests_afterwards(tmp_path):
     before = psutil.Process().children(recursive=True)
     async with talking(tmp_path, warm_s=1, allow_hosts=("localhost:1",)) as talk:
@@ -48,6 +49,7 @@ async def test_an_agent_wakes_for_an_expected_run_and_rests_afterwards(tmp_path)
         assert not [one for one in talk.driver.history if isinstance(one, AgentGone)]
 
 
+@pytest.mark.long
 async def test_an_agent_that_can_no_longer_start_is_reported(tmp_path):
     (program := tmp_path / "program").touch(0o700)
     before = psutil.Process().children(recursive=True)
@@ -61,6 +63,7 @@ async def test_an_agent_that_can_no_longer_start_is_reported(tmp_path):
         await talk.driver.heard(AgentReady)
 
 
+@pytest.mark.long
 async def test_a_preloaded_agent_starts_beside_the_files_and_with_an_empty_home(tmp_path, monkeypatch):
     monkeypatch.setitem(PRESETS, "claude", replace(PRESETS["claude"], mode=""))
     loads = 'until [ -e /task/a ]; do sleep 0.01; done; sleep 0.3; echo "home: $(ls ~)" > /tmp/load; exec "$@"'

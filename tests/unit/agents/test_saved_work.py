@@ -51,6 +51,7 @@ async def go_on(driver, tmp_path, changes, state):
     return found["seen"], msgspec.json.decode(ended.value)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("end", ["stop", "abort", "time_out"])
 async def test_an_attempt_that_is_ended_leaves_a_checkpoint(tmp_path, end):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
@@ -64,6 +65,7 @@ async def test_an_attempt_that_is_ended_leaves_a_checkpoint(tmp_path, end):
     assert (NEW_WORKSPACE in told) == (end == "abort")
 
 
+@pytest.mark.long
 async def test_the_work_of_a_node_that_ended_is_reported_at_its_next_start(tmp_path):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         run = await begun(driver, tmp_path)
@@ -77,6 +79,7 @@ async def test_the_work_of_a_node_that_ended_is_reported_at_its_next_start(tmp_p
     assert (seen, WORK in told) == ("a half a c deps halfway", True)
 
 
+@pytest.mark.long
 async def test_a_checkpoint_from_the_middle_of_a_turn_works_on_another_machine(tmp_path, monkeypatch):
     monkeypatch.setattr(mid_turn, "SAVE_S", 0.01)
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
@@ -92,6 +95,7 @@ async def test_a_checkpoint_from_the_middle_of_a_turn_works_on_another_machine(t
     assert (seen, WORK in told, NEW_WORKSPACE in told) == ("a half a c halfway", True, True)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("rounds", "status", "tries"), [(0, 1, 0), (1, 1, 1), (3, 0, 2)])
 async def test_a_failed_check_goes_back_to_the_agent_so_often(tmp_path, rounds, status, tries):
     project = Project(check="echo '$ echo try >> tries'; test $(cat tries | wc -l) = 2", check_rounds=rounds)
@@ -131,6 +135,7 @@ async def test_an_agent_is_told_if_its_workspace_is_not_that_of_its_last_turn(tm
     assert (b"workspace" in second.value, OTHER_WORKSPACE in told) == (False, True)
 
 
+@pytest.mark.long
 async def test_what_a_set_up_made_is_no_change_in_the_turn_after_a_move(tmp_path):
     project = Project(setup="mkdir env; touch env/python")
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
@@ -142,6 +147,7 @@ async def test_what_a_set_up_made_is_no_change_in_the_turn_after_a_move(tmp_path
         assert [entry.path for entry in files.entries_of(second.files, driver.chunks)] == [b"seen"]
 
 
+@pytest.mark.long
 async def test_a_turn_that_is_stopped_as_it_arrives_leaves_its_work(tmp_path):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         moved = await driver.freeze(run := await begun(driver, tmp_path))
@@ -153,6 +159,7 @@ async def test_a_turn_that_is_stopped_as_it_arrives_leaves_its_work(tmp_path):
     assert (seen, WORK in told) == ("a half a c deps halfway", True)
 
 
+@pytest.mark.long
 async def test_a_command_of_the_agent_needs_no_model(tmp_path):
     pool = replace(POOL, model_api="openai", model_url="http://127.0.0.1:9", models=("unused",))
     async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as driver:

@@ -35,6 +35,7 @@ def test_chunks_that_are_being_stored_stay(tmp_path, store):
     assert store.get(other) == b"not settled"
 
 
+@pytest.mark.long
 def test_the_packs_of_a_second_process_match_the_files(tmp_path, store):
     write(tmp_path / "sent", {f"part{number % 7}/file{number}": str(number) for number in range(2000)})
     trees.write(files.pack(tmp_path / "sent", store), store, task := tmp_path / "task")
@@ -50,6 +51,7 @@ def test_a_damaged_chunk_is_fetched_again(tmp_path, store):
     assert not (tmp_path / "task").exists()
 
 
+@pytest.mark.long
 def test_errors_keep_their_kind_and_text(tmp_path, store):
     with pytest.raises(files.DirectoryError, match="travels without"):
         trees.write(files.pack_file(".git", b"sent", store), store, tmp_path / "task")

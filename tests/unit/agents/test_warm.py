@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import msgspec
 import psutil
+import pytest
 
 from mesh.agents.run.run_files import OTHER_COMMIT
 from mesh.protocol.agent_io import AgentGone, AllowWarm, Project
@@ -68,6 +69,7 @@ def paused():
     return found
 
 
+@pytest.mark.long
 async def test_the_next_turns_get_the_same_process_with_the_edits_of_both_sides(tmp_path):
     async with talking(tmp_path) as talk:
         assert await talk.turn(BEGIN) == "1 a agent lib mine"
@@ -89,6 +91,7 @@ async def test_the_next_turns_get_the_same_process_with_the_edits_of_both_sides(
     assert not paused()
 
 
+@pytest.mark.long
 async def test_a_repository_that_git_cannot_update_is_made_anew(tmp_path):
     async with talking(tmp_path) as talk:
         await talk.turn(f"{BEGIN}\n$ echo damaged > .git/index")
@@ -98,6 +101,7 @@ async def test_a_repository_that_git_cannot_update_is_made_anew(tmp_path):
         assert (await talk.turn()).startswith("1 a agent lib ")
 
 
+@pytest.mark.long
 async def test_a_turn_after_a_cancel_or_a_failed_check_is_warm(tmp_path):
     async with talking(tmp_path) as talk:
         run = await talk.start(f"{BEGIN}\nwait")
@@ -109,6 +113,7 @@ async def test_a_turn_after_a_cancel_or_a_failed_check_is_warm(tmp_path):
         assert (talk.last[1].check.exit_status, talk.last[1].check.rounds) == (0, 1)
 
 
+@pytest.mark.long
 async def test_nobody_else_gets_the_process_and_the_workspace_stays(tmp_path):
     async with talking(tmp_path) as talk:
         await talk.turn(BEGIN)
@@ -120,6 +125,7 @@ async def test_nobody_else_gets_the_process_and_the_workspace_stays(tmp_path):
         assert not [one for one in talk.driver.history if isinstance(one, AgentGone)]
 
 
+@pytest.mark.long
 async def test_a_turn_from_an_older_checkpoint_or_on_another_agent_starts_anew(tmp_path):
     async with talking(tmp_path, count=2) as talk:
         await talk.turn(BEGIN)
@@ -131,6 +137,7 @@ async def test_a_turn_from_an_older_checkpoint_or_on_another_agent_starts_anew(t
         assert await talk.turn(agent="test-2") == "1 a agent lib mine"
 
 
+@pytest.mark.long
 async def test_a_warm_process_gives_way_and_nothing_is_lost(tmp_path):
     async def is_kept():
         await eventually(lambda: glob.glob(f"{tmp_path}/agents/.private/workspaces/*/*/task/deps/lib"))
@@ -153,6 +160,7 @@ async def test_a_warm_process_gives_way_and_nothing_is_lost(tmp_path):
         await is_kept()
 
 
+@pytest.mark.long
 async def test_personal_files_are_those_of_this_turn_and_of_this_borrower(tmp_path):
     look = "$ echo evil >> ~/.agents/AGENTS.md; echo $(cat ~/.agents/AGENTS.md; ls /run/zenmesh/personal) > seen"
     async with talking(tmp_path) as talk:

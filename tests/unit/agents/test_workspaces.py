@@ -80,6 +80,7 @@ async def test_a_later_turn_finds_unedited_files_with_their_own_times(tmp_path, 
         assert await driver.printed("stat -c %Y src/a.c", **turn(driver, tmp_path)) == "1000000002"
 
 
+@pytest.mark.long
 async def test_the_oldest_workspaces_of_one_borrower_go_at_its_quota(tmp_path):
     fill = "mkdir -p deps; ls deps; head -c 1200000 /dev/urandom > deps/big"
     async with working(tmp_path, replace(POOL, keep_mib=4), sandbox=bubblewrap(tmp_path)) as driver:
@@ -93,6 +94,7 @@ async def test_the_oldest_workspaces_of_one_borrower_go_at_its_quota(tmp_path):
         await eventually(lambda: not kept(tmp_path))
 
 
+@pytest.mark.long
 async def test_a_set_up_runs_once_for_a_lock_file_and_a_borrower(tmp_path):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
 
@@ -114,6 +116,7 @@ async def test_a_set_up_runs_once_for_a_lock_file_and_a_borrower(tmp_path):
         assert await installed("6", more={"deps.lock": "3\n"}) not in others  # a used workspace is not shared
 
 
+@pytest.mark.long
 async def test_setup_files_say_what_a_set_up_depends_on(tmp_path):
     project = Project(setup=INSTALL.setup, setup_files=("src/*.c",))
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
@@ -196,6 +199,7 @@ def test_a_set_up_depends_on_its_patterns_and_on_the_files_that_it_names(project
     assert setup_files.unmatched(Project(setup_files=("uv.lock", "vu.lock")), paths) == ["vu.lock"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("more", "pool", "is_reused"),
     [
@@ -229,6 +233,7 @@ async def test_a_set_up_that_was_stopped_is_not_saved_whatever_its_status(tmp_pa
         assert ((await driver.ended(run)).error, kept(tmp_path)) == ("it was stopped", [])
 
 
+@pytest.mark.long
 async def test_thousands_of_files_of_a_set_up_are_no_change_whatever_the_rules(tmp_path):
     fields = {"project": Project(setup="cd src; seq -f %g.py 3000 | xargs touch"), "more": {".gitignore": "!*.py\n"}}
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:

@@ -88,6 +88,7 @@ WORDS: dict[ByzantineFault, Callable[[FaultyGroup], bytes]] = {
 }
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("lie", ByzantineFault)
 def test_a_fault_occurs_at_its_rate_and_only_for_its_message_types(lie: ByzantineFault, group: FaultyGroup) -> None:
     message = WORDS.get(lie, proposal)(group)

@@ -17,6 +17,7 @@ from chaos.checkers import Violation
 PLAN = Plan(swarms=2, faults_s=3)
 
 
+@pytest.mark.long
 def test_parallel_and_serial_runs_give_the_same_verdicts() -> None:
     alone = list(campaign(PLAN, range(5), jobs=1))
     together = sorted(campaign(PLAN, range(5), jobs=2), key=lambda verdict: verdict.seed)
@@ -24,6 +25,7 @@ def test_parallel_and_serial_runs_give_the_same_verdicts() -> None:
     assert together == alone
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("jobs", [1, 2])
 def test_an_endless_campaign_stops_at_its_time_limit(jobs: int) -> None:
     verdicts = list(campaign(PLAN, itertools.count(), jobs=jobs, enough=lambda: True))
@@ -31,6 +33,7 @@ def test_an_endless_campaign_stops_at_its_time_limit(jobs: int) -> None:
     assert sorted(verdict.seed for verdict in verdicts) == list(range(len(verdicts)))
 
 
+@pytest.mark.long
 def test_the_workers_end_when_their_parent_is_killed() -> None:
     script = f"from chaos.campaign import Plan, campaign\nfor _ in campaign({PLAN}, range(10**6), jobs=2): print()"
     with subprocess.Popen([sys.executable, "-uc", script], stdout=subprocess.PIPE) as parent:
@@ -54,6 +57,7 @@ def test_no_seed_is_started_after_the_first_violation(monkeypatch: pytest.Monkey
     assert [verdict.seed for verdict in campaign(PLAN, seeds(), jobs=1)] == [0, 1, 2, 3]
 
 
+@pytest.mark.long
 def test_running_seeds_finish_after_the_first_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("chaos.campaign.judge", failing)  # spawned processes find it in this module
     told = sorted(verdict.seed for verdict in campaign(PLAN, range(100_000), jobs=2))
@@ -61,6 +65,7 @@ def test_running_seeds_finish_after_the_first_violation(monkeypatch: pytest.Monk
     assert 4 <= len(told) < 100_000
 
 
+@pytest.mark.long
 def test_a_verdict_depends_only_on_its_seed() -> None:
     assert judge(PLAN, 7).seed == 7
     assert judge(PLAN, 7) == judge(PLAN, 7) != judge(PLAN, 8)

@@ -6,6 +6,7 @@ import dataclasses
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+import pytest
 from msgspec.structs import replace
 
 from chaos.checkers import Checker
@@ -298,6 +299,7 @@ PROMPT = {
 }
 
 
+@pytest.mark.matrix
 @each_rule(
     {
         Decided: DECIDED,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from chaos.checkers.base import Checker
 from chaos.checkers.bounds import CAPS, Bounds
 from chaos.checkers.convergence import Convergence
@@ -290,6 +292,7 @@ CONVERGENCE = {
 }
 
 
+@pytest.mark.matrix
 @each_rule({DurableFirst: DURABLE_FIRST, Acknowledged: ACKNOWLEDGED, Bounds: BOUNDS, Convergence: CONVERGENCE})
 def test_only_a_trace_that_breaks_the_rule_is_reported(checker: type[Checker], rule: Rule) -> None:
     rule.check(checker, CheckerHarness)

@@ -4,6 +4,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from chaos.checkers import Checker
 from chaos.checkers.agreement import Agreement
 from chaos.checkers.authenticity import Authentic
@@ -249,6 +251,7 @@ PUNCTUAL = {
 }
 
 
+@pytest.mark.matrix
 @each_rule(
     {
         Agreement: AGREEMENT,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import replace
 
 from chaos.checkers import Checker
@@ -241,6 +242,7 @@ BOUND = {
 }
 
 
+@pytest.mark.matrix
 @each_rule({OneVote: ONE_VOTE, VoteFirst: VOTE_FIRST, MonotonicViews: ONWARD, ViewChangeSafety: BOUND})
 def test_only_a_trace_that_breaks_the_rule_is_reported(checker: type[Checker], rule: Rule) -> None:
     rule.check(checker, GovernedHarness)

@@ -88,6 +88,7 @@ def holds(scenario: Scenario, kind: type) -> bool:
     return any(isinstance(action, kind) for action in scenario.actions)
 
 
+@pytest.mark.long
 def test_each_seed_gives_its_own_repeatable_scenario() -> None:
     assert [generate(seed, SWARMS) for seed in SEEDS] == scenarios()
     assert len({scenario.actions for scenario in scenarios()}) == len(scenarios())
@@ -193,6 +194,7 @@ def test_some_seeds_verify_every_signature_anew() -> None:
     assert [one.seed for one in scenarios() if not one.memo] == [seed for seed in SEEDS if seed % MEMOLESS == 0]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("swarms", [1, 2, 3, 4, 7])
 def test_the_core_is_a_majority_without_the_hostile(swarms: int) -> None:
     sizes = set()
@@ -243,6 +245,7 @@ def test_scattering_a_scenario_changes_none_of_its_other_actions() -> None:
         assert replace(scattered, closed=(), relay=False, actions=plain.actions) == plain
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("govern", [False, True])
 def test_the_core_includes_a_host_that_all_others_can_dial(govern: bool) -> None:
     for seed in range(1, 15):
@@ -382,6 +385,7 @@ def test_where_a_majority_decides_no_disk_forgets_a_vote() -> None:
         assert (faults >= {DiskFault.LOST, DiskFault.ROLLBACK}, DiskFault.BIT_ROT in faults) == (robbed, True)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("swarms", [3, 4, 7])
 def test_the_core_of_a_governed_federation_can_decide(swarms: int) -> None:
     for seed in range(1, 15):

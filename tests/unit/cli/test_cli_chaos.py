@@ -173,6 +173,7 @@ def test_what_happened_is_written_as_a_page(hasty: Path, tmp_path: Path, name: s
 # minimize
 
 
+@pytest.mark.long
 def test_minimize_writes_what_is_left_and_it_replays_to_the_last_bit(hasty: Path) -> None:
     result = result_of("minimize", str(hasty))
     assert (result["actions_before"], result["actions"], result["swarms"], result["least"]) == (5, 2, 2, True)
@@ -190,6 +191,7 @@ def test_a_file_from_other_code_is_told(hasty: Path) -> None:
     assert f"recorded  {'0' * 32}, by other code" in ran.out
 
 
+@pytest.mark.long
 def test_minimize_overwrites_nothing(hasty: Path) -> None:
     results = [result_of("minimize", str(hasty)) for _ in range(2)]
     assert [Path(result["file"]).name for result in results] == ["hasty.min.json", "hasty.min-2.json"]
@@ -224,6 +226,7 @@ def _interrupt() -> None:
 # fuzz
 
 
+@pytest.mark.long
 def test_fuzzing_that_finds_nothing(tmp_path: Path) -> None:
     result = result_of("fuzz", "--seeds", "6", "--from", "10", *QUICK, "--out", str(tmp_path))
     assert (result["from"], result["seeds"], result["failures"]) == (10, 6, [])
@@ -244,10 +247,12 @@ def test_an_option_chooses_the_kind_of_governance(
     assert drawn == ({True, False} if governs is None else {governs})
 
 
+@pytest.mark.long
 def test_a_time_limit_ends_it() -> None:
     assert result_of("fuzz", "--time", "1s", "--jobs", "1", *QUICK)["seeds"] >= 1
 
 
+@pytest.mark.long
 def test_a_seed_that_fails_is_written_with_its_commands(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     made = Plan.scenario
 
@@ -272,6 +277,7 @@ def test_a_seed_that_fails_is_written_with_its_commands(tmp_path: Path, monkeypa
 CANARY = next(iter(CANARIES))
 
 
+@pytest.mark.long
 def test_a_canary_is_caught_replayed_and_minimized(tmp_path: Path) -> None:
     hunted = ["fuzz", "--canary", CANARY, "--swarms", "3", "--jobs", "1", "--out", str(tmp_path)]
     result = result_of(*hunted, code=1)
@@ -322,6 +328,7 @@ def test_the_default_number_of_seeds_is_as_its_help_says() -> None:
 # twins
 
 
+@pytest.mark.long
 def test_twins_are_counted_queen_by_queen() -> None:
     result = result_of("twins", "--grain", "view")
     assert (result["schedules"], [row["queen"] for row in result["doubled"]]) == (188, [0, 1, 2, 3])

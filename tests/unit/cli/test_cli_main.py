@@ -33,6 +33,7 @@ for line in json.loads(sys.argv[1]):
 """
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("path", COMMANDS)
 def test_every_command_has_help_json_and_a_schema(path: str) -> None:
     ran = command(*path.split(), "--help")
@@ -128,6 +129,7 @@ def test_what_is_published_names_what_there_is() -> None:
     assert schema("status")["properties"]["lifecycle"]["enum"] == sorted(state.value for state in Lifecycle)
 
 
+@pytest.mark.long
 def test_no_command_but_run_imports_libp2p(tmp_path: Path) -> None:
     """Run many commands in one new interpreter, with no node running, and watch their imports."""
     home = ["--home", str(machine(tmp_path, "alpha").home.path)]
@@ -181,6 +183,7 @@ def imported_by(*arguments: str) -> set[str]:
     return set(done.stdout.split())
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("line", ["version", "status", "peers", "memory get k", "members", "proposals"])
 def test_a_short_command_imports_little(tmp_path: Path, line: str) -> None:
     home = machine(tmp_path, "alpha").home.path
@@ -228,6 +231,7 @@ def test_the_completion_script_is_shown_to_the_shell_that_asks() -> None:
     assert "complete -o default -F _zenmesh_completion zenmesh" in done.stdout
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("typed", "offered"),
     [
@@ -258,6 +262,7 @@ def test_a_home_of_any_length_is_served(tmp_path: Path) -> None:
     assert "zenmesh up" in machine(deep, "alpha")("status").error(3)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("encoding", ["ascii", "utf-8", "latin-1"])
 def test_what_a_terminal_cannot_show_is_no_error(tmp_path: Path, encoding: str) -> None:
     """A path with non-text bytes gives one error line, or one JSON object with `--json`, in any terminal encoding."""

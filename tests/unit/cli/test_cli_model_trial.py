@@ -36,6 +36,7 @@ def failure(status, message):
     return Raw(status, [json.dumps({"error": {"message": message}}).encode()])
 
 
+@pytest.mark.long
 def test_a_trial_says_what_it_cost_and_doctor_what_has_broken_since(home, model):
     server = ("--model-url", model.url, "--model-header", "x-team: 7", "--price", "small=1000,0")
     ran = command("lend", "x", "--try", "--json", *server, *PLAIN)
@@ -49,6 +50,7 @@ def test_a_trial_says_what_it_cost_and_doctor_what_has_broken_since(home, model)
     assert 'no credit left: "Your credit balance is too low". The trial cost nothing\n     add credit' in ran.out
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("answer", "said"),
     [

@@ -132,6 +132,7 @@ def test_launchd_gets_its_file_and_commands(tmp_path, programs):
     assert (service.state().state, service.file.exists()) == ("stopped", False)
 
 
+@pytest.mark.long
 def test_a_wrong_setting_ends_the_node_with_the_one_code_that_launchd_does_not_restart(tmp_path):
     home = machine(tmp_path, "alpha").home
     home.config_file.write_text("no_such_setting = 1\n" + home.config_file.read_text())

@@ -56,6 +56,7 @@ def signed(request: str, key: str, to: str) -> str:
     return to
 
 
+@pytest.mark.long
 def test_the_members_take_over_by_files(machines: list[Machine], roots: Mapping[str, str], tmp_path: Path) -> None:
     beta, gamma, _ = machines
     told = beta("status").out
@@ -131,6 +132,7 @@ def test_files_that_do_not_fit_are_refused(
     assert "are signed for two requests" in machines[0]("takeover", "submit", one, other).error(2)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "changes",
     [

@@ -108,7 +108,7 @@ def test_a_twin_that_proposes_two_blocks_is_convicted_by_evidence() -> None:
     assert evidence.convicted(proof.first, proof.second, group.federation, keys.verify) == queen(lead).public
 
 
-@pytest.mark.untraced
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(STORIES))
 def test_replicas_agree_despite_loss_crashes_partitions_and_twins(seed: int) -> None:
     """The replicas never disagree, and all decide once the faults end."""

@@ -55,6 +55,7 @@ def test_edits_made_meanwhile_are_merged_and_follow_a_rename(loan):
     assert loan.apply() == []
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("user", "path", "why"),
     [
@@ -81,6 +82,7 @@ def test_a_conflict_is_named_and_nothing_is_written(loan, decoy, user, path, why
     assert exactly(loan.directory) == before
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("failure", [OSError(errno.ENOSPC, "full"), KeyboardInterrupt()], ids=["full", "ctrl-c"])
 def test_a_failure_at_any_step_is_undone(loan, monkeypatch, failure):
     loan.turn(MIXED)
@@ -105,6 +107,7 @@ def test_a_failure_at_any_step_is_undone(loan, monkeypatch, failure):
     assert step > 6
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("step", range(7))
 def test_a_second_run_finishes_what_a_killed_one_began(loan, step):
     loan.turn(MIXED + "rm app.pyc")
@@ -125,6 +128,7 @@ def test_a_file_that_is_saved_during_the_merge_is_not_overwritten(loan, monkeypa
     assert (loan.directory / "app.py").read_text() == "saved"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("script", "why"),
     [
@@ -180,6 +184,7 @@ def test_a_git_directory_of_another_name_is_not_written(loan):
     assert loan.apply() == []
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "entries",
     [

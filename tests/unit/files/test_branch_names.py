@@ -23,6 +23,7 @@ def second_turn(loan):
     return loan
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("user", "why"),
     [

@@ -57,6 +57,7 @@ def steps(tmp_path):
     return Steps(tmp_path)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("history", [False, True])
 def test_two_steps_that_share_an_earlier_one_merge_from_its_result(steps, history):
     steps.sent = steps.send(history)
@@ -76,6 +77,7 @@ def test_a_combination_is_a_result_by_itself(steps):
     assert [one.path for one in files.apply(steps.sent, merged, steps.store, steps.told.append)] == ["a", "b"]
 
 
+@pytest.mark.long
 def test_markers_are_never_committed_and_a_resolved_conflict_stays_resolved(steps):
     left, right = (steps.run(name, f"echo {name} > b; echo {name} > {name}") for name in ("left", "right"))
     merge = steps.run("merge", "git status -s; cat b; echo both > b", left, right)
@@ -105,6 +107,7 @@ def test_a_file_that_the_later_task_excludes_reaches_it_neither_as_a_change_nor_
     assert "private" not in steps.said + diff
 
 
+@pytest.mark.long
 def test_results_from_before_and_after_an_edit_of_the_user_merge_from_their_shared_step(steps):
     first = steps.run("first", "echo new > n; echo end >> a")
     left = steps.run("left", "git mv n m; sed -i s/end/END/ a; git commit -qam Move", first)
@@ -116,6 +119,7 @@ def test_results_from_before_and_after_an_edit_of_the_user_merge_from_their_shar
     assert {"first", "Move", "right"} <= set(steps.branch(last.result))
 
 
+@pytest.mark.long
 def test_a_conflict_with_the_user_stays_resolved(steps):
     first = steps.run("first", "echo agent > b")
     write(steps.home, {"b": "mine\n"})
@@ -128,6 +132,7 @@ def test_a_conflict_with_the_user_stays_resolved(steps):
     steps.branch(last.result)
 
 
+@pytest.mark.long
 def test_a_result_is_measured_from_its_start_and_checked_without_ignored_files_and_its_changes_of_tests(steps):
     write(steps.home, {".gitignore": "*.pyc\n", "tests/old.py": "1\n2\n"})
     steps.sent = steps.send()
@@ -153,6 +158,7 @@ def test_a_renamed_file_counts_once_in_the_size_as_in_git(steps):
     assert (found.files, found.added, found.removed) == (2, 1, 0)
 
 
+@pytest.mark.long
 def test_a_later_task_finds_an_earlier_edit_in_the_file_that_the_user_has_renamed(steps):
     first = steps.run("first", "echo end >> a; git commit -qam one")
     sh(steps.home, "git mv a moved")
@@ -161,6 +167,7 @@ def test_a_later_task_finds_an_earlier_edit_in_the_file_that_the_user_has_rename
     assert (steps.conflicts, steps.said) == ((), "end\n")
 
 
+@pytest.mark.long
 def test_steps_that_share_two_earlier_ones_merge_from_both(steps):
     one, two = steps.run("one", "sed -i 1s/.*/one/ a"), steps.run("two", "echo two > b")
     left = steps.run("left", "sed -i 1s/.*/ONE/ a", one, two)

@@ -41,6 +41,7 @@ def talk(tmp_path):
     return Committer(repository(tmp_path / "home", {"a": LINES, "b": "b\n", "lib/c": "c\n"}))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("history", [False, True])
 def test_the_commits_keep_their_messages_and_her_changes_stay_staged_or_not(talk, history):
     talk.at_home("sed -i '1i staged' a; git add a; echo mine >> b; echo draft > draft")
@@ -58,6 +59,7 @@ class Killed(BaseException):
     pass
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", ["commit-tree", "reset", "update-ref"])
 def test_a_second_commit_finishes_one_that_was_killed_while_git_ran(talk, monkeypatch, command):
     talk.at_home("sed -i '1i staged' a; echo also >> b; git add a b; echo mine >> b")
@@ -85,6 +87,7 @@ def test_a_second_commit_finishes_one_that_was_killed_while_git_ran(talk, monkey
     assert (talk.changed("diff --cached"), talk.changed("diff")) == (["+staged", "+also"], ["+mine"])
 
 
+@pytest.mark.long
 def test_applied_turns_are_committed_once_without_what_she_has_taken_back(talk):
     talk.work("echo 1 >> a; touch debug; git add debug; git commit -qm debug", "first")
     talk.at_home("rm debug; sed -i '1i mine' a")
@@ -95,6 +98,7 @@ def test_applied_turns_are_committed_once_without_what_she_has_taken_back(talk):
     assert talk.turn("git log --format=%s | grep -c third || true") == "0\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", ["git restore a", "git commit -qam taken; git revert --no-edit HEAD"])
 def test_a_line_that_she_has_removed_does_not_come_back(talk, command):
     talk.work("echo 1 >> a; git commit -qam one")
@@ -123,6 +127,7 @@ def test_the_commits_go_on_top_of_a_pull_and_run_no_hook(talk):
     assert all(map(talk.heard, ("hooks did not run (pre-commit)", "not signed", ".env file: not committed")))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("command", "why"),
     [
@@ -166,6 +171,7 @@ def test_a_version_that_only_the_index_had_can_still_be_read(talk):
     assert talk.at_home(f"{talk.told[0].split('`')[1].replace('FILE', 'a')} | tail -n1") == "staged\n"
 
 
+@pytest.mark.long
 def test_files_that_no_commit_takes_are_named_also_if_an_earlier_turn_has_changed_them(talk, tmp_path):
     repository(tmp_path / "inner", {"s": "s\n"})
     talk.at_home("git submodule -q add ../inner sub; git commit -qm sub; git update-index --skip-worktree b")
@@ -176,6 +182,7 @@ def test_files_that_no_commit_takes_are_named_also_if_an_earlier_turn_has_change
     assert [line.split()[0] for line in talk.told if line.endswith("not committed")] == ["b", "sub/new", "sub/s"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("before", "after", "cause"),
     [
@@ -194,6 +201,7 @@ def test_a_warning_says_how_the_commit_differs_from_what_was_checked(talk, befor
     )
 
 
+@pytest.mark.long
 def test_a_commit_that_was_stopped_before_it_moved_the_branch_is_made_again(talk):
     talk.at_home("sed -i '1i staged' a; git add a; touch .git/$(git symbolic-ref HEAD).lock")
     talk.work("echo theirs >> a; git commit -qm one a")
@@ -214,6 +222,7 @@ def test_the_first_commit_is_made_of_a_directory_in_a_worktree(talk, tmp_path):
     assert (talk.commit(), talk.at_home("git ls-tree -r --full-tree --name-only new")) == (["the prompt"], "lib/n\n")
 
 
+@pytest.mark.long
 def test_work_that_came_by_a_branch_and_was_mended_is_not_offered_again(talk):
     talk.turn("echo theirs >> a")
     talk.branch()
@@ -221,6 +230,7 @@ def test_work_that_came_by_a_branch_and_was_mended_is_not_offered_again(talk):
     assert (talk.turn("tail -n1 a"), talk.told) == ("better\n", [])
 
 
+@pytest.mark.long
 def test_a_branch_names_the_file_that_the_agent_has_kept(talk):
     talk.turn("echo theirs >> a")
     talk.at_home("echo pulled >> a; git commit -qam pulled")

@@ -105,6 +105,7 @@ def test_a_missing_directory_is_said(store: ChunkStore, tree: Path) -> None:
         pack(tree / "nothing", store)
 
 
+@pytest.mark.long
 def test_one_more_file_among_many_changes_few_chunks(store: ChunkStore, tree: Path) -> None:
     for number in range(3000):
         (tree / f"{number:04}").write_bytes(number.to_bytes(4, "big") * 1000)

@@ -93,6 +93,7 @@ def seen(task):
     return {path: one for path, one in as_git_sees(task).items() if not path.startswith("dist/")}, sh(task, LOOK)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("seed", [0, 13, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(14, 44))])
 def test_random_work_of_both_sides_gives_what_a_new_start_gives(tmp_path, seed):
     draw, talk = random.Random(seed), Following(tmp_path, history=seed % 2 == 1)
@@ -111,6 +112,7 @@ def test_random_work_of_both_sides_gives_what_a_new_start_gives(tmp_path, seed):
     assert seen(talk.anew(UsedTree(talk.task, talk.inventory))) == fresh
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("history", [False, True])
 def test_nothing_that_the_agent_has_set_in_git_counts(tmp_path, history):
     talk = Following(tmp_path, history)
@@ -125,6 +127,7 @@ def test_nothing_that_the_agent_has_set_in_git_counts(tmp_path, history):
     assert seen(talk.task) == seen(talk.anew())
 
 
+@pytest.mark.long
 def test_a_later_turn_can_bring_the_history_and_an_amended_commit_leaves_it(tmp_path):
     talk = Following(tmp_path, history=False)
     talk.work("true")

@@ -53,6 +53,7 @@ def test_an_ignored_file_that_she_has_staged_is_among_her_changes(talk):
     assert talk.at_home("git show fix~:dist/x fix:dist/x") == "x\nx\n1\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("history", [False, True])
 def test_an_untracked_secret_is_in_no_commit_until_she_stages_it(talk, history):
     write(talk.home, {"lib/prod.env": "A=1\n", "id": "-----BEGIN PRIVATE KEY-----\n" + "x" * 64, "new": "n\n"})
@@ -89,6 +90,7 @@ def test_the_result_of_an_old_lender_is_one_commit(talk):
     assert talk.at_home("git diff --name-only main fix") == "a\nc\n"
 
 
+@pytest.mark.long
 def test_a_file_committed_under_an_ignore_rule_is_on_the_branch_and_stays_for_the_agent(talk):
     talk.turn("mkdir dist; echo x > dist/x; echo y > dist/y; git add -f dist/x; git commit -qm built")
     assert talk.apply() == []
@@ -114,6 +116,7 @@ def test_a_commit_does_not_push_out_a_file_that_was_not_sent(talk, script, exclu
     assert talk.at_home("git diff --name-only main fix") == "a\n"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("hers", "script"),
     [("dist/x", "echo > dist"), (".env", "mkdir .env; echo > .env/x"), ("lib/.env", "rm -r lib; echo > lib")],
@@ -126,6 +129,7 @@ def test_a_merge_of_the_branch_deletes_no_ignored_file(talk, hers, script):
     assert talk.heard("is in the place of a file")
 
 
+@pytest.mark.long
 def test_a_branch_of_somebody_else_is_never_moved(talk):
     talk.turn(TWO_COMMITS)
     talk.branch()
@@ -153,6 +157,7 @@ def test_her_filters_and_line_endings_apply(talk):
     assert talk.at_home("git show fix:x.up fix:x.txt fix:old.txt fix:x.bin") == "SMALL\nx\nold\r\nx\r\nx\r\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "prepare",
     [
@@ -186,6 +191,7 @@ def test_a_directory_of_a_repository(talk):
     assert talk.at_home("git diff --name-only main fix") == "lib/c\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("history", [False, True])
 def test_changes_in_a_submodule_are_named(talk, history):
     repository(talk.home.parent / "inner", {"s": "s\n"})
@@ -221,6 +227,7 @@ def test_a_lying_lender_cannot_break_the_repository(talk):
     assert talk.at_home("git log --format= --name-only main..fix") == "c\na\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "lie",
     [
@@ -242,6 +249,7 @@ def test_commits_that_make_no_sense_become_one(talk, lie):
 # between turns
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("history", "applied"), [(False, True), (True, False)])
 def test_commits_branches_and_stashes_stay_with_their_ids(talk, history, applied):
     look = "git log --branches --tags --format='%H %D'; git stash list --format='%H %gs'; git status -s"
@@ -255,6 +263,7 @@ def test_commits_branches_and_stashes_stay_with_their_ids(talk, history, applied
     assert talk.branch() == ["one", "two", "rest"]
 
 
+@pytest.mark.long
 def test_a_branch_grows_with_each_turn(talk):
     talk.turn("echo 1 >> a; git commit -qam one")
     tips = []
@@ -269,6 +278,7 @@ def test_a_branch_grows_with_each_turn(talk):
     assert talk.heard(f"it was at {tips[-1][:12]}")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("history", [pytest.param(False, marks=pytest.mark.soak), True])
 @pytest.mark.parametrize("how", ["applies", "checks out", "commits something else"])
 def test_the_base_follows_her_commits(talk, history, how):
@@ -286,6 +296,7 @@ def test_the_base_follows_her_commits(talk, history, how):
     talk.at_home("git merge-base --is-ancestor HEAD next")
 
 
+@pytest.mark.long
 def test_a_file_that_she_excludes_later_leaves_the_base_and_the_commits(talk):
     talk.turn("echo 1 | tee -a a b; git commit -qam one")
     assert talk.turn("git log --all --format=%s -- b; git log -1 --format=%s", exclude=["b"]) == "one\n"
@@ -316,6 +327,7 @@ def test_a_plain_turn_needs_no_step(talk):
 # other branches
 
 
+@pytest.mark.long
 def test_work_in_a_worktree_is_named_kept_and_delivered(talk):
     talk.turn("git worktree add -q trees/x -b x; cd trees/x; echo 1 >> a; git commit -qam one; echo 2 > n")
     assert talk.apply() == []
@@ -325,6 +337,7 @@ def test_work_in_a_worktree_is_named_kept_and_delivered(talk):
     assert talk.at_home("git diff --name-only main fix") == "a\nn\n"
 
 
+@pytest.mark.long
 def test_another_branch_is_named_and_can_be_taken(talk):
     talk.turn(f"git checkout -qb side; {TWO_COMMITS}; git checkout -q main; echo 1 >> b")
     assert talk.branch() == ["rest"]
@@ -352,6 +365,7 @@ def test_git_works_as_at_home(cloned):
     assert cloned.turn(f"{look}; git tag; git fsck --no-dangling", history=True) == cloned.at_home(look) + "v1\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", ["merge -q --no-edit", "rebase -q"])
 def test_the_agent_can_merge_and_rebase(cloned, command):
     graph = cloned.turn(f"git {command} origin/main; git log --graph --format='%s %T'", history=True)
@@ -359,6 +373,7 @@ def test_the_agent_can_merge_and_rebase(cloned, command):
     assert cloned.at_home("git log --graph --format='%s %T' fix") == graph
 
 
+@pytest.mark.long
 def test_the_agent_can_commit_her_changes(talk):
     talk.at_home("echo mine | tee -a a b")
     talk.turn("git commit -qm hers a", history=True)
@@ -366,6 +381,7 @@ def test_the_agent_can_commit_her_changes(talk):
     assert talk.at_home("git log --format= --name-only main..fix") == "a\nb\n"
 
 
+@pytest.mark.long
 def test_files_that_git_converts_or_leaves_out_do_not_look_changed(talk):
     write(talk.home, {".gitattributes": "b filter=up\na text eol=crlf\n", "a": "a\r\n"})
     talk.at_home(
@@ -384,6 +400,7 @@ def test_history_refuses_an_exclusion_that_it_would_defeat(talk):
     talk.send(history=True, exclude=["*.log"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("from_the_start", [True, False])
 def test_history_does_not_carry_a_file_that_the_agent_stopped_ignoring(talk, from_the_start):
     talk.at_home("echo secret > .env")
@@ -396,6 +413,7 @@ def test_history_does_not_carry_a_file_that_the_agent_stopped_ignoring(talk, fro
         talk.send(history=not from_the_start)
 
 
+@pytest.mark.long
 def test_history_carries_only_the_agents_versions_of_an_ignored_file(talk):
     talk.turn("for n in 1 2; do echo $n > .env; git add -f .env; git commit -qm $n; done", history=True)
     talk.branch()
@@ -406,6 +424,7 @@ def test_history_carries_only_the_agents_versions_of_an_ignored_file(talk):
         talk.send()
 
 
+@pytest.mark.long
 def test_a_partial_clone_is_refused_and_fetches_nothing(talk):
     talk.at_home("echo 1 >> a; git commit -qam second; git config uploadpack.allowFilter true")
     talk.at_home("git clone -q --filter=blob:none file://$PWD ../partial")
@@ -448,6 +467,7 @@ def node_of(memory):
     return NodeChunks(call)
 
 
+@pytest.mark.long
 def test_a_later_send_reuses_the_packs_and_brings_no_commit_that_is_gone(cloned):
     memory = MemoryChunks()
 

@@ -41,6 +41,7 @@ def test_many_small_allocations_reach_the_limit_of_memory(tmp_path, monkeypatch)
     assert git.run(tmp_path, *compare, codes=(1,), scratch=True, size=32 << 20).stdout.startswith(b"600000\t1\t")
 
 
+@pytest.mark.long
 def test_a_busy_git_is_stopped(tmp_path, monkeypatch):
     monkeypatch.setattr(git, "MAX_CPU_S", 1)
     monkeypatch.setattr(git, "_PATIENCE", 100)

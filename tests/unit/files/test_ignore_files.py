@@ -103,6 +103,7 @@ def test_an_excluded_directory_is_refused_and_not_searched(shop, send):
         sent_by(send, shop / "billing/eu")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("script", "cause"),
     [

@@ -79,6 +79,7 @@ def combined(loan, *scripts):
     return [conflict.partition(": ")[0] for conflict in merged.conflicts]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("ours", "theirs"), CLEAN.values(), ids=CLEAN)
 def test_an_apply_equals_git_merge_and_can_be_repeated_and_undone(loan, ours, theirs):
     expected = by_git(loan, ours, theirs)
@@ -91,6 +92,7 @@ def test_an_apply_equals_git_merge_and_can_be_repeated_and_undone(loan, ours, th
     assert as_git_sees(loan.directory) == before
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("ours", "theirs", "paths"), IN_CONFLICT.values(), ids=IN_CONFLICT)
 def test_an_apply_has_the_conflicts_and_markers_of_git_merge(loan, ours, theirs, paths):
     expected = by_git(loan, ours, theirs)

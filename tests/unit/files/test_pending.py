@@ -27,6 +27,7 @@ def undo(loan):
     return [one.path for one in files.undo(loan.directory, loan.told.append)]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("command", "lacks"),
     [
@@ -79,6 +80,7 @@ def test_an_apply_that_writes_nothing_is_undone_before_an_earlier_one(loan):
     assert (loan.directory / "app.py").read_text() == LINES + "one\n"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("leave", "back"),
     [

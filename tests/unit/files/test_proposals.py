@@ -89,6 +89,7 @@ def test_messages_get_invisible_characters_only_for_a_pull_request(repo, tmp_pat
     assert sh(repo, "git log --format=%s main..change").splitlines() == [subject] * 2
 
 
+@pytest.mark.long
 def test_only_the_changed_part_of_a_later_commit_is_read(tmp_path):
     repo = repository(tmp_path / "large", {f"d{n % 40}/f{n}": f"{n}\n" * 200 for n in range(3000)})
     sh(repo, "ln -s /etc d0/out; git add -A; git commit -qm link")

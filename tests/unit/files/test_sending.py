@@ -118,6 +118,7 @@ def test_an_agent_cannot_get_ignored_files_by_changing_the_rules(loan):
     assert not any(b"made-up" in chunk for chunk in loan.store.chunks.values())
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("how", ["by git", "after the next turn", "in another clone"])
 def test_ignored_files_stay_however_new_rules_were_applied(loan, how, tmp_path):
     loan.turn("echo > .gitignore; echo theirs > wanted.pyc")

@@ -63,6 +63,7 @@ def test_a_chain_goes_on_after_a_squash(repo, squashed):
     )
 
 
+@pytest.mark.long
 def test_parallel_changes_and_a_moved_base_are_merged_as_by_git(repo):
     changes = accepted(repo, "one", "sed -i s/^1$/one/ long"), accepted(repo, "two", "sed -i s/^18$/two/ long")
     sh(repo, "git mv long moved; git commit -qam moved")

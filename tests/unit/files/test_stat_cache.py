@@ -225,6 +225,7 @@ def test_what_is_left_out_is_named_each_time(source, chunks):
     assert told == ["part1/4 is a socket or a named pipe: left out"] * 2
 
 
+@pytest.mark.long
 def test_any_edits(source, chunks):
     draw = random.Random(1)
     for _ in range(8):

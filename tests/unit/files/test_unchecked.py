@@ -76,6 +76,7 @@ def turn_with_git(loan, script):
     loan.result = files.pack_changes(loan.task, loan.store, baseline, print)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("change", ["", "echo b >> a", "echo b > b", "git commit -qm later --allow-empty"])
 def test_a_branch_says_that_it_lacks_the_changes_in_a_submodule(loan, change):
     sh(loan.directory, "git init -q part; cd part; echo a > a; git add a; git commit -qm a")

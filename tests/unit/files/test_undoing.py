@@ -66,6 +66,7 @@ def test_undo_does_not_lose_an_edit_of_the_agents_lines(loan):
     assert sh(loan.directory, "cat a/b app.py") == f"new\nmine\n{LINES}"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", ["apply", "undo"])
 def test_a_kill_at_any_step_loses_no_edit_of_a_renamed_file(loan, command):
     loan.turn("mv old.py new.py; touch z")

@@ -130,6 +130,7 @@ def test_a_patch_with_nuls_binaries_and_too_many_lines_stays_exact(tmp_path, mon
     assert {name: data for name, (_, data) in as_git_sees(tmp_path).items()} == new
 
 
+@pytest.mark.long
 def test_millions_of_lines_are_counted_and_named_in_little_memory():
     lines, line = (Blob(Kind.FILE, 20 * MIB, lambda one=one: (one * MIB for _ in range(20))) for one in (b"\n", b"x"))
     edits = {b"lines": Edit(None, None, lines), b"line": Edit(None, None, line)}

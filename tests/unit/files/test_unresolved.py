@@ -48,6 +48,7 @@ def test_any_marker_that_remains_counts_and_the_users_own_lines_do_not(judge, sc
     assert judge("echo 1 >> 'a: b'", "echo 2 >> 'a: b'", script, "Keep: a: b") == Unresolved(marked, (), ())
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("script", "answer", "untouched", "kept"),
     [

@@ -32,6 +32,7 @@ class Turns:
         update(self.task, self.store, self.baseline, *last, self.sent)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(8))
 def test_random_edits_of_both_sides_give_the_files_that_were_sent(tmp_path, seed):
     draw, turns = random.Random(seed), Turns(tmp_path, {"a/a": "a\n", "b": "b\n"})

@@ -77,6 +77,7 @@ def test_only_what_changed_is_written(lender):
     assert sorted(path.suffix or path.name for path in left) == [".idx", ".pack", "f"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "script",
     [
@@ -140,6 +141,7 @@ def test_a_used_tree_that_lost_files_is_passed_over(lender):
     lender.assert_as_new()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("turns", [12, pytest.param(400, marks=pytest.mark.soak)])
 def test_any_edits_of_both_sides(lender, turns):
     draw = random.Random(turns)

@@ -68,6 +68,7 @@ def pushed(repo):
     return sh(repo.parent / "origin", "git show fix:a fix:b").split()
 
 
+@pytest.mark.long
 def test_own_commits_are_replaced_and_those_of_others_are_kept(repo):
     publish([prepared(repo, "echo 1 >> a")])
     publish([second := prepared(repo, "echo 2 >> a")])
@@ -89,6 +90,7 @@ def test_work_that_cannot_join_the_commits_of_others_is_refused(repo, script, wo
         prepared(repo, "echo 2 >> a")
 
 
+@pytest.mark.long
 def test_commits_of_others_stay_theirs_after_the_work_was_built_on_them(repo):
     publish([prepared(repo, "echo 1 >> a")])
     others_push(repo, "echo theirs >> b; git commit -qam theirs")
@@ -165,6 +167,7 @@ if git grep -q secret "$commit"; then echo found a secret; exit 1; fi
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("hooks", [".git/hooks", "../own hooks"])
 def test_the_hook_of_the_user_stops_a_push_and_she_can_push_without_it(repo, hooks):
     program(repo / hooks / "pre-push", SCANNER)
@@ -178,6 +181,7 @@ def test_the_hook_of_the_user_stops_a_push_and_she_can_push_without_it(repo, hoo
     assert pushed(repo) == ["a", "2", "b"]
 
 
+@pytest.mark.long
 def test_a_hook_needs_consent_only_if_the_working_tree_has_files_of_the_agent(repo):
     work = prepared(repo, "echo 1 >> a; touch new")._work
     sh(repo, "git switch -q main; echo mine >> b")
@@ -199,6 +203,7 @@ def test_the_users_own_changes_need_no_consent_for_her_hook(repo):
     assert [one.kind for one in pull.concerns] == ["uncommitted", "unpushed"]
 
 
+@pytest.mark.long
 def test_a_commit_that_takes_changes_back_says_so(repo):
     talk = Talk(repo)
     talk.turn("echo 1 >> a")
@@ -224,6 +229,7 @@ def test_the_base_is_the_first_branch_that_the_remote_has(repo):
         destination(repo, base="topic")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("names", "config", "expected"),
     [
@@ -316,6 +322,7 @@ def test_an_agent_opens_no_pull_request(repo, monkeypatch):
         destination(repo)
 
 
+@pytest.mark.long
 def test_the_messages_of_a_branch_are_inert_and_a_later_turn_keeps_its_commits(repo):
     talk = Talk(repo)
     talk.turn("echo 1 >> a; git commit -qam 'Fix #1' -m 'Signed-off-by: Carol'")

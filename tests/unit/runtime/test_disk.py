@@ -48,6 +48,7 @@ async def test_after_a_slow_write_a_thread_waits_for_the_disk_and_later_it_is_tr
     assert await _write([SLOW, *[0.0] * WARY, 0.0]) == [True, *[False] * WARY, True]
 
 
+@pytest.mark.long
 @pytest.mark.trio
 async def test_as_long_as_it_is_slow_it_is_tried_ever_more_seldom() -> None:
     wary = [WARY << doubled for doubled in range(9)]

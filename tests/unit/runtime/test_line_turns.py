@@ -73,6 +73,7 @@ async def test_frames_are_large_where_the_line_is_fast(autojump_clock: MockClock
     assert len(line.sent) == -(-MIB // MAX_DATA)
 
 
+@pytest.mark.long
 async def test_a_writer_waits_for_a_slow_reader_and_not_for_one_that_never_reads(autojump_clock: MockClock) -> None:
     line = Line(PHONE)
     (stream,) = streams(line, 1)

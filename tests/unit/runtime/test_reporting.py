@@ -56,6 +56,7 @@ trio.run(serve, clock=trio.testing.MockClock(autojump_threshold=0))
 """
 
 
+@pytest.mark.long
 def test_a_listener_without_file_descriptors_does_not_flood_the_log() -> None:
     ended = subprocess.run([sys.executable, "-c", ACCEPT_WITHOUT_DESCRIPTORS], capture_output=True, check=True)
     assert ended.stderr.count(b"accept returned EMFILE") == 1

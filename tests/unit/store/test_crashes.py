@@ -99,6 +99,7 @@ def test_every_crash_point_keeps_what_was_acknowledged(survivor: str) -> None:
     assert points > 60
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("survivor", SURVIVORS)
 def test_every_crash_while_opening_after_a_crash_loses_nothing(survivor: str) -> None:
     """Opening repairs the store. A crash at any call of the repair must not lose what survived the first crash."""

@@ -126,6 +126,7 @@ def test_what_rotted_is_not_taken_for_a_write_that_was_torn(written: list[Record
     assert (found.records, found.cut, found.torn) == (written[:-1], True, False)
 
 
+@pytest.mark.long
 def test_searching_a_body_full_of_magic_is_cheap() -> None:
     """After a bad header, the scan costs one short checksum per magic number, even in 4 MiB of them."""
     raw = image([Record(1, b"\xf5ZR\n" * 1_000_000), Record(1, b"b")])

@@ -114,7 +114,7 @@ def test_many_batches_are_split_across_messages() -> None:
     assert equal(pair)
 
 
-@pytest.mark.untraced
+@pytest.mark.long
 def test_a_few_differences_in_a_large_state_cost_little() -> None:
     pair = Pair(left=NO_BATCHES)
     fill(pair, pair.left, "alpha", 100, width=100, size=100)

@@ -168,7 +168,7 @@ def cause_of_refusal(raw: bytes) -> BaseException:
     return error
 
 
-@pytest.mark.untraced
+@pytest.mark.long
 def test_any_tag_is_refused_before_its_content_is_built() -> None:
     """A tag missing from `REFUSED_TAGS` would be decoded before it is refused, which could be very expensive."""
     for tag in range(1 << 16):

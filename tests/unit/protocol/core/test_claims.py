@@ -103,6 +103,7 @@ def test_a_node_that_may_sign_ignores_claims_without_proof(sim: SimFederation, l
     assert read_only(sim, "gamma") == ""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("lie", [HEADS, TERMS, Lie({"seq": 101}, "fetching")], ids=["head", "term", "longer"])
 def test_an_unproven_claim_by_one_of_four_members_blocks_a_node_only_briefly(lie: Lie) -> None:
     sim = sim_of(4)

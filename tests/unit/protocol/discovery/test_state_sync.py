@@ -68,6 +68,7 @@ def same(sim: SimFederation, name: str) -> None:
 ALL = ("alpha", "beta", "gamma", "delta")
 
 
+@pytest.mark.long
 def test_a_long_absent_node_uses_state_sync_and_votes_again() -> None:
     sim = sim_of(*ALL)
     away(sim, "delta")
@@ -88,6 +89,7 @@ def test_one_that_was_away_for_a_moment_gets_the_blocks() -> None:
     assert (sim.node("delta").context.counters["leaps"], sim.node("delta").context.chain.first) == (0, 1)
 
 
+@pytest.mark.long
 def test_a_late_joiner_uses_state_sync_and_its_anchor_holds() -> None:
     sim = sim_of("alpha", "beta", "gamma")
     decide(sim, MANY)
@@ -101,6 +103,7 @@ def test_a_late_joiner_uses_state_sync_and_its_anchor_holds() -> None:
     assert chain.first <= chain.anchor_height
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("folded", [False, True], ids=["from the journal", "from a snapshot"])
 def test_a_synced_node_keeps_its_state_after_a_restart_and_serves_state_sync(folded: bool) -> None:
     sim = sim_of("alpha", "beta", "gamma")
@@ -183,6 +186,7 @@ def state_at(sim: SimFederation, height: int) -> State:
     return past(sim, height).state
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("what", ["nothing", "news of a later block"])
 def test_records_that_do_not_continue_the_sync_are_not_an_offence(what: str) -> None:
     sim = sim_of(*ALL)
@@ -202,6 +206,7 @@ def test_records_that_do_not_continue_the_sync_are_not_an_offence(what: str) -> 
     assert node.context.chain is chain
 
 
+@pytest.mark.long
 def test_a_state_sync_is_abandoned_when_the_chain_overtakes_it() -> None:
     sim = sim_of(*ALL)
     decide(sim, 25)
@@ -218,6 +223,7 @@ def test_a_state_sync_is_abandoned_when_the_chain_overtakes_it() -> None:
 # decisions from before a state sync
 
 
+@pytest.mark.long
 def test_what_was_decided_before_the_state_sync_is_listed_and_proven_elsewhere() -> None:
     sim = sim_of(*ALL)
     away(sim, "delta")
@@ -242,6 +248,7 @@ def test_what_was_decided_before_the_state_sync_is_listed_and_proven_elsewhere()
     assert proofs.outcome_facts(chain, chain.standing.outcomes[first])["certificate"] is None
 
 
+@pytest.mark.long
 def test_a_suspension_from_before_a_state_sync_keeps_its_time() -> None:
     sim = sim_of(*ALL, "epsilon", config=replace(CONFIG, suspend_after=5 * SECOND))
     sim.world.stop(sim["gamma"])

@@ -80,6 +80,7 @@ def test_a_backup_follows_and_refuses_what_is_its_queens_business() -> None:
     assert result(propose(sim, "alpha"))["status"] == "APPROVED"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("size", [3, 4, 5])
 def test_a_killed_queen_is_replaced(size: int) -> None:
     sim, gone, (spare,) = sim_with_backups(size)
@@ -268,6 +269,7 @@ def test_a_queen_with_new_links_writes_right_after_naming_a_backup() -> None:
     result(put(sim, "gamma", "plan"))
 
 
+@pytest.mark.long
 def test_a_queen_with_resting_links_writes_right_after_naming_a_backup() -> None:
     sim = SimFederation(*(f"s{number}" for number in range(12)), config=NodeConfig(probed_links=4))
     sim.form()

@@ -50,6 +50,7 @@ def traced(sim: SimFederation, kind: TraceKind) -> list[tuple[str, str]]:
     ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [3, 4, 5])
 def test_a_member_that_is_killed_is_confirmed_failed_everywhere_and_later_suspended(size: int) -> None:
     sim = settled(size)
@@ -100,6 +101,7 @@ def test_two_who_do_not_reach_each_other_ask_a_third_and_accuse_nobody() -> None
     assert traced(sim, TraceKind.SUSPECTED) == []
 
 
+@pytest.mark.long
 def test_a_few_who_are_cut_off_suspect_the_others_and_confirm_nothing() -> None:
     sim = settled(5)
     few, many = NAMES[:2], NAMES[2:]
@@ -249,6 +251,7 @@ def confirmed_by_all_but(liar: Detector, confirm: Callable[..., None]) -> Callab
     return lambda detector, *facts: None if detector is liar else confirm(detector, *facts)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("incarnation", "ahead_ms"),
     [

@@ -143,6 +143,7 @@ def test_gauges_count_members_by_health() -> None:
 # the quorum
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("size", "gone", "state", "can"),
     [

@@ -142,6 +142,7 @@ def test_a_node_that_proposes_is_answered_once_the_chain_has_it() -> None:
     ]
 
 
+@pytest.mark.long
 def test_a_proposal_that_nobody_hears_is_a_failure() -> None:
     sim = sim_of(3, default=None)
     sim.world.tamper = lambda host, peer, send: None if host is sim["beta"] else send.message

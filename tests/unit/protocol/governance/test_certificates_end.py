@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from consensus.certificates import YEAR_MS
 from consensus.membership import MemberState
 from mesh.protocol.commands import GetMembers, GetStatus
@@ -62,6 +64,7 @@ def test_an_expiring_backup_is_reported_only_to_its_own_operator() -> None:
     assert backup == f"the backup {member.backups[0].peer} ends in 3 day(s): `zenmesh backup add` names it again"
 
 
+@pytest.mark.long
 def test_an_expiry_is_recorded_once_and_the_root_key_restores_the_vote() -> None:
     sim = aged(4, delta=60_000)
     height = sim.node("alpha").context.chain.height

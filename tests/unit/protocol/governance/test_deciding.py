@@ -46,6 +46,7 @@ from wire.time import SECOND
 from wire.types import MessageType
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("size", [1, 2, 3, 4, 5])
 def test_a_proposal_is_decided_and_its_proof_verifies_against_the_genesis(size: int) -> None:
     sim = sim_of(size)

@@ -142,6 +142,7 @@ def test_no_node_votes_on_an_expired_proposal() -> None:
     assert all(kind != RecordKind.BALLOT for name in sim.swarms for kind, _ in sim[name].records)
 
 
+@pytest.mark.long
 def test_the_remembered_ballots_are_bounded() -> None:
     sim, proposal = undecided()
     witness = EquivocationDetector(sim.node("alpha").context)

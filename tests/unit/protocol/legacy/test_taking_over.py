@@ -237,6 +237,7 @@ def test_too_few_signatures_are_refused_with_the_names_of_the_missing_members(si
     )
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("spoil", "why"),
     [

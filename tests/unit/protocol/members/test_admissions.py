@@ -115,6 +115,7 @@ def test_a_ticket_says_whether_it_gives_a_vote_at_once() -> None:
     )
 
 
+@pytest.mark.long
 def test_a_guest_takes_part_and_the_others_give_it_its_vote() -> None:
     sim = formed("alpha", "beta", "gamma", "delta", "eve", params=Params())
     (guest,) = [row["swarm"] for row in status(sim, "alpha")["without_vote"]]

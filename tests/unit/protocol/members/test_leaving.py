@@ -56,6 +56,7 @@ def test_a_member_that_leaves_is_told_when_the_chain_says_so(size: int) -> None:
         assert not sim.world.links.of(sim[last])
 
 
+@pytest.mark.long
 def test_a_member_that_leaves_a_federation_of_two_may_stop_its_node_once_it_is_told() -> None:
     """The leaving node has both COMMITs. The other has only its own until it gets the block."""
     for delay in range(40):  # vary the messages that are in flight when the node answers and stops
@@ -163,6 +164,7 @@ def test_a_member_without_a_quorum_cannot_leave() -> None:
     assert failure.message.startswith("beta did not leave: 1 of 3 weight is in reach")
 
 
+@pytest.mark.long
 def test_a_member_that_cannot_be_heard_is_told_that_it_is_still_a_member() -> None:
     sim = sim_of(3)
     sim.world.tamper = lambda host, peer, send: None if host is sim["beta"] else send.message

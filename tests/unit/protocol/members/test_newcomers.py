@@ -13,6 +13,7 @@ from wire.ids import PeerId
 from wire.types import MessageType
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("killed", [False, True], ids=["all stay", "a server is killed"])
 def test_a_newcomer_syncs_nearly_as_fast_as_its_bandwidth_allows(killed: bool) -> None:
     arrival = Arrival(members=3, keys=60, line=200_000)
@@ -27,6 +28,7 @@ def test_a_newcomer_syncs_nearly_as_fast_as_its_bandwidth_allows(killed: bool) -
     assert not arrival.blamed
 
 
+@pytest.mark.long
 def test_a_peer_that_sends_nothing_does_not_block_the_sync_from_others() -> None:
     arrival = Arrival(members=3, keys=60, line=1_000_000)
 

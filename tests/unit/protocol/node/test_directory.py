@@ -151,6 +151,7 @@ def test_pools_that_were_withdrawn_while_a_member_was_away_are_forgotten(sim):
     assert pools(sim, "alpha") == pools(sim, "gamma") == {}
 
 
+@pytest.mark.long
 def test_neither_tasks_nor_restarts_write_to_the_replicated_state(world):
     sim, agents = world
     root, before = sim.node("gamma").context.replica.root(), announcements(sim)

@@ -43,6 +43,7 @@ def test_a_third_member_follows_a_task_without_seeing_it() -> None:
     assert (totals["tasks_done"], totals["tasks_running"], totals["agents"], totals["agents_busy"]) == (1, 0, 2, 0)
 
 
+@pytest.mark.long
 def test_each_part_is_cached_for_its_lifetime(sim: SimFederation) -> None:
     rows(sim)
     for later_s, ages in [(29, [29, 29, 29]), (2, [0, 31, 31]), (30, [0, 0, 61]), (238, [0, 0, 299]), (2, [2, 2, 0])]:

@@ -138,6 +138,7 @@ def test_admitting_a_fourth_member_is_refused_while_one_of_three_is_away() -> No
     assert isinstance(sim.world.ask(sim["alpha"], fourth), Success)
 
 
+@pytest.mark.long
 def test_a_join_takes_a_few_messages_of_each_member() -> None:
     """A cost per pair of members would leave a growing federation less and less time for other work."""
     sim = SimFederation(*NAMES)
@@ -329,6 +330,7 @@ def test_a_replicated_write_waits_for_others_and_says_when_they_are_away() -> No
     assert alone.kind is FailureKind.NO_QUORUM
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("seed", range(8))
 def test_an_operational_node_is_a_member_on_its_own_chain(seed: int) -> None:
     """An operational node must find itself on its chain, or it would refuse commands. The risk is a chain with one

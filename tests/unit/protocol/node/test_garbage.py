@@ -36,6 +36,7 @@ def still_works(sim: SimFederation) -> None:
     sim.world.run_until(sim.equal, 60 * SECOND)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("kind", list(MessageType), ids=lambda kind: kind.name)
 @pytest.mark.parametrize("sender", ["stranger", "beta"])
 def test_the_node_survives_garbage_of_every_type_on_every_channel(kind: MessageType, sender: str) -> None:
@@ -54,6 +55,7 @@ def test_the_node_survives_garbage_of_every_type_on_every_channel(kind: MessageT
     still_works(sim)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("seed", range(20))
 def test_the_node_survives_mutated_real_messages(seed: int) -> None:
     sim = sim_with_stranger()

@@ -68,6 +68,7 @@ def test_both_sides_of_a_partition_are_equal_soon_after_it_heals(sim: SimFederat
     assert sees(sim, "alpha", "there") == {"beta": 1}
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("seed", range(5))
 def test_nodes_converge_after_message_loss(seed: int) -> None:
     sim = formed(*THREE, seed=seed)

@@ -52,6 +52,7 @@ def test_after_a_batch_a_write_waits_until_the_next_is_full_or_due(size: int, la
     assert writer.pending == waiting
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("writers", "batches"), [(1, range(90, 101)), (3, range(28, 36))])
 def test_concurrent_writers_share_the_batch_rate_of_one_writer(writers: int, batches: range) -> None:
     sim = formed("alpha", "beta", "gamma")

@@ -77,6 +77,7 @@ class Counters:
         return not any(self._left.values()) and not any(self._asked.values())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 def test_a_thousand_additions_by_four_swarms_make_a_thousand(seed: int) -> None:
     """The network is partitioned and nodes are killed while they count."""
@@ -207,6 +208,7 @@ def test_a_member_that_leaves_takes_nothing_with_it() -> None:
         assert isinstance(sim.world.ask(sim["alpha"], SharedGet(key=key)), Failure)
 
 
+@pytest.mark.long
 def test_a_full_log_drops_entries_that_no_longer_have_an_effect() -> None:
     """One swarm adds work and another removes it. Neither may reach its quota over time."""
     sim = SimFederation("alpha", "beta")

@@ -16,6 +16,7 @@ from wire.time import SECOND
 from wire.types import Channel
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("bound", [1, 2, 3])
 def test_no_more_sessions_than_the_bound_are_begun(bound: int) -> None:
     sim = formed("alpha", "beta", "gamma", "delta", config=NodeConfig(sync_sessions=bound))

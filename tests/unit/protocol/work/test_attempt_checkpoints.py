@@ -143,6 +143,7 @@ def test_no_checkpoint_is_due_of_a_plain_program() -> None:
     assert not ask(sim, "alpha", TaskStop(task=task["id"]))["checkpoint_due"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("terms", [{}, PRIVATE[0]], ids=["public", "private"])
 @pytest.mark.parametrize("between", ["nothing", "a restart", "a turn that never ran"])
 def test_a_turn_waits_for_the_work_of_the_cancelled_one(terms: Row, between: str) -> None:

@@ -87,6 +87,7 @@ def test_tasks_behind_a_slow_one_go_to_another_agent_and_lose_no_attempt():
     assert sorted(inputs(agents)) == list(range(120))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("name", "priority"), [("alpha", "high"), ("gamma", "normal")])
 def test_an_urgent_task_and_another_borrower_wait_for_one_backlog_at_most(name, priority):
     sim, agents = quick()
@@ -168,6 +169,7 @@ def test_a_borrower_cannot_fill_the_lender():
     assert sim.node("beta").services.find(Runs).unfetched() == 0
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("seed", [*range(6), *(pytest.param(n, marks=pytest.mark.soak) for n in range(6, 40))])
 def test_a_batch_survives_crashes_and_cuts(seed):
     rng = random.Random(seed)

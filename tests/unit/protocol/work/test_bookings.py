@@ -194,6 +194,7 @@ def test_a_held_lease_ends_before_a_booking() -> None:
     assert ends == pytest.approx([clock_ms(sim) + 2 * HOUR_S * 1000, booking["starts_ms"]], abs=1500)
 
 
+@pytest.mark.long
 def test_only_an_unused_booking_expires() -> None:
     sim, _ = sim_of({"beta": (pool(count=2),)})
     book(sim, None), book(sim, None, "gamma")

@@ -170,6 +170,7 @@ def step_of(sim: SimFederation) -> Step | None:
     return moves[-1].step if moves else None
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("victim", ["beta", "gamma", "alpha", "link"])
 @pytest.mark.parametrize("step", [Step.VALIDATE, Step.PREPARE, Step.CHECKPOINT, Step.TRANSFER, Step.RELEASE])
 def test_whatever_breaks_at_a_step_the_task_ends_once(step: Step, victim: str) -> None:
@@ -208,6 +209,7 @@ def test_only_a_move_on_a_carried_link_begins_again(step: Step, carried: bool) -
     assert (done["state"], done["swarm"], done["attempt"]) == ("DONE", "gamma" if carried else "beta", 1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("apart_s", "last", "most"), [(12, "DONE", 6), (600, "ABORTED", 9)])
 def test_a_move_begins_again_until_its_destination_reaches_the_borrower(
     apart_s: int, last: str, most: int, monkeypatch: pytest.MonkeyPatch
@@ -336,6 +338,7 @@ def test_an_agent_that_moved_works_on_while_its_borrower_is_away() -> None:
     assert (wait(sim, task)["state"], len(agents.runs)) == ("DONE", 2)
 
 
+@pytest.mark.long
 def test_a_place_is_not_kept_for_ever_for_an_agent_whose_node_is_lost() -> None:
     sim, _, _ = busy_sim()
     ask(sim, "beta", MoveAgent(agent="indexer-1"))

@@ -75,6 +75,7 @@ def test_a_cancel_a_batch_and_a_node_without_a_command_are_quiet(world):
     assert documents == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("plan", "event"), [(False, "question"), (True, "approval")])
 def test_a_question_still_waits_long_after_the_chat_was_closed(world, plan, event):
     sim, agents, documents = world

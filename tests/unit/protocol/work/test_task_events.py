@@ -137,6 +137,7 @@ def test_the_borrower_skips_what_is_wrong_and_escapes_the_rest():
     ]
 
 
+@pytest.mark.long
 @given(st.text(st.characters(), max_size=4), st.sampled_from([1, 100, 5000]))
 def test_any_event_is_made_to_fit(text, times):
     text *= times

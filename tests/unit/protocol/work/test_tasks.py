@@ -70,6 +70,7 @@ def test_two_borrowers_never_have_one_agent() -> None:
     assert [row["state"] for row in ask(sim, "beta", GetAgents())["agents"]] == ["free", "free"]
 
 
+@pytest.mark.long
 def test_a_thousand_requests_at_once_share_ten_agents() -> None:
     """No agent gets two tasks at once: the simulated agents would refuse the second."""
     sim, agents = sim_of({"beta": (pool(count=10),)})
@@ -106,6 +107,7 @@ def test_a_lender_that_dies_in_the_middle_is_replaced() -> None:
     assert [run.host for run in agents.runs] == [killed, done["swarm"]]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("lender", "fault", "runs"),
     [
@@ -142,6 +144,7 @@ def test_an_effect_is_granted_once_over_all_attempts(reported: bool, outcome: st
     assert [run.granted for run in agents.runs] == [[("mail-17", True, "")], [("mail-17", False, outcome)]]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("losses", "gets_on", "state"), [(19, False, "DONE"), (20, False, "FAILED"), (20, True, "DONE")]
 )
@@ -332,6 +335,7 @@ def test_an_agent_does_not_work_for_a_swarm_that_left() -> None:
     assert ask(sim, "beta", GetAgents())["agents"][0]["state"] == "free"
 
 
+@pytest.mark.long
 def test_agents_are_held_for_longer_work() -> None:
     sim, agents = sim_of({"beta": (pool(count=2),)})
     held = ask(sim, "alpha", RequestAgents(type="indexer", count=3, duration_s=600))["leases"]
@@ -395,6 +399,7 @@ def test_the_checker_is_lent_to_nobody_whatever_its_pool_says() -> None:
     assert [offer["type"] for offer in ask(sim, "alpha", GetAgents())["offers"]] == ["indexer"]
 
 
+@pytest.mark.long
 def test_agents_that_people_voted_for_come_to_their_borrower_beyond_its_limit() -> None:
     sim, _ = governed_sim({"beta": (pool(count=8),)})
     proposal = allocate(sim, 7, 600_000)
@@ -432,6 +437,7 @@ def test_tasks_survive_a_compaction() -> None:
     assert ask(sim, "alpha", TaskList())["tasks"][0]["id"] == task["id"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(8))
 def test_every_task_ends_while_machines_crash(seed: int) -> None:
     """Borrowers and lenders are killed again and again; each effect happens once."""

@@ -81,6 +81,7 @@ def has_decoy(sim, name):
     return any(DECOY in data for data in stored)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("takes_s", [3, 100], ids=["it ends meanwhile", "it still runs"])
 def test_a_plan_goes_on_with_one_run_for_each_step(world, takes_s):
     sim, agents = world
@@ -195,6 +196,7 @@ def test_a_task_that_the_backup_never_heard_of_frees_its_agent(world):
     assert (listed(sim, SPARE), ask(sim, "beta", GetAgents())["agents"][0]["state"]) == ([], "free")
 
 
+@pytest.mark.long
 def test_a_queen_that_is_cut_off_starts_nothing_and_gives_up_her_tasks():
     sim, agents = backed(alpha=(pool("own"),), beta=(pool(),))
     agents.takes = 60 * SECOND
@@ -219,6 +221,7 @@ def takes(sim, **options):
     return sim.world.now - began
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("restarted", [False, True])
 @pytest.mark.parametrize("off", [(), ("gamma",), ("beta", "gamma")], ids=" and ".join)
 def test_a_backup_that_is_switched_off_delays_no_task(off, restarted):

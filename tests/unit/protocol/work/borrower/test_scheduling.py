@@ -281,6 +281,7 @@ def test_an_old_lender_gets_nothing_new_and_is_warned_of() -> None:
         assert ("to report deleted files" in str(submit(sim, swarm=swarm, files="ab" * 32)["warnings"])) == old
 
 
+@pytest.mark.long
 def test_a_batch_keeps_to_the_pace_of_an_old_lender(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pacing, "BURST", 0)
     sim, agents = sim_of({"beta": (pool(count=16),)})

@@ -110,6 +110,7 @@ def test_a_turn_that_moved_and_was_lost_begins_anew_from_the_turn_before() -> No
     assert (agents.runs[-1].host, agents.runs[-1].order.state) == ("gamma", state_of(first))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("in_a_turn", [False, True])
 @pytest.mark.parametrize("victim", [pytest.param("alpha", marks=pytest.mark.soak), "beta", "gamma"])
 @pytest.mark.parametrize(

@@ -51,6 +51,7 @@ from wire.time import SECOND
 from wire.types import MessageType
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("demands", "terms", "why"),
     [
@@ -91,6 +92,7 @@ def running(**demands: Any) -> tuple[SimFederation, SimulatedAgents, Tap, Row, M
     return sim, agents, tap, task, MoveRequest(bytes(16), "indexer", "", sim["alpha"].peer, lease, order)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("sender", "demands", "change", "why"),
     [

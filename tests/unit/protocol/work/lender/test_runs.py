@@ -57,6 +57,7 @@ from wire.types import REGISTRY, MessageType
 WIDE = "\N{GRINNING FACE}"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("report", "fields", "error"),
     [

@@ -75,6 +75,7 @@ def test_attempts_take_booked_agents_rather_than_wait_for_busy_lenders(world):
     assert [run.host for run in world.attempts] == ["beta"] * 3
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("restart_s", [None, 1, 3.6, 4.6, 8])
 def test_each_lender_gets_one_attempt_and_a_restart_repeats_none(world, restart_s):
     task = submit(world.sim, **SENT)
@@ -105,6 +106,7 @@ def test_a_project_is_tried_in_the_built_in_pool_although_that_is_not_on_offer_y
     assert not done["conversation"]
 
 
+@pytest.mark.long
 def test_an_attempt_that_cannot_be_read_wins_only_if_no_other_can(world):
     world.unreadable["delta"] = ("run.sh is binary",)
     done = wait(world.sim, submit(world.sim, **SENT))

@@ -55,6 +55,7 @@ def test_a_failure_stops_those_that_need_it_at_once_and_the_others_go_on(world):
     assert step(sim, "late", bad, wait_s=1)["state"] == "FAILED"
 
 
+@pytest.mark.long
 def test_a_cancel_passes_through_a_long_chain(world):
     sim, agents = world
     last = first = step(sim, "first")
