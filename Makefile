@@ -18,7 +18,8 @@ CORE := $(addprefix tests/unit/,wire crdt crdt_types sync consensus) tests/golde
 REAL_TIME = $(sort $(shell grep -rl --include='test_*.py' mark.smoke $(FEDERATIONS))) tests/unit/agents tests/runtime
 FEDERATIONS := tests/processes tests/simulation tests/web
 INTEROP := tests/interop tests/model
-UNIT := tests $(addprefix --ignore=,$(CORE) $(FEDERATIONS) $(INTEROP) tests/unit/agents tests/runtime tests/code)
+PROTOCOL := tests/unit/protocol tests/unit/chaos
+UNIT := tests $(addprefix --ignore=,$(CORE) $(PROTOCOL) $(FEDERATIONS) $(INTEROP) tests/unit/agents tests/runtime tests/code)
 # Without the unit tests that start processes or simulate whole federations.
 FAST := tests/unit tests/laws tests/golden tests/code $(addprefix --ignore=tests/unit/,agents chaos cli files protocol pulls)
 ANY_USER := not (soak or root or netns)
@@ -28,13 +29,13 @@ SHORT := $(ANY_USER) and not long
 unexport $(filter-out PYTHON,$(filter PYTHON%,$(.VARIABLES))) MYPYPATH
 
 STAGE := @$(BIN)/python -m tests.support.stages
-TOGETHER := $(MAKE) --no-print-directory --keep-going --jobs=3
+TOGETHER := $(MAKE) --no-print-directory --keep-going --jobs=4
 PYTEST := $(BIN)/pytest -q -rN
 # The order of files is that of tests/conftest.py: xdist would run those with few, slow tests last.
 BY_FILE := --dist loadfile --no-loadscope-reorder
 
-.PHONY: help run lint check test test-all test-fast test-nodes test-unit test-core test-long test-root downloads interop \
-	bench bench-long targets soak mutants clean
+.PHONY: help run lint check test test-all test-fast test-nodes test-unit test-protocol test-code test-core test-long \
+	test-root downloads interop bench bench-long targets soak mutants clean
 
 help:
 	@echo "make run      the main job on this machine: a failing test goes to a lent coding agent, and a branch comes back"
@@ -76,7 +77,8 @@ test-fast: $(READY)
 	$(STAGE) fast $(PYTEST) -n $(JOBS) --dist worksteal --hypothesis-profile quick -m "$(SHORT) and not history" $(FAST)
 
 test: $(READY)
-	$(STAGE) "make test" $(TOGETHER) test-nodes test-unit lint test-core TRACE=$(filter test-all,$(MAKECMDGOALS))
+	$(STAGE) "make test" $(TOGETHER) test-nodes test-unit test-protocol lint test-core test-code \
+		TRACE=$(filter test-all,$(MAKECMDGOALS))
 	@echo "Not in this run: long tests (make test-all), root's (make test-root), those of other programs (make interop)."
 
 # Collecting once fills the caches of byte code, which each worker would otherwise compute again.
@@ -84,19 +86,26 @@ test-nodes: $(READY)
 	@$(PYTEST) --collect-only $(REAL_TIME) >/dev/null || true
 	$(STAGE) nodes $(PYTEST) -n $$(($(JOBS) + 1)) $(BY_FILE) -m "$(SHORT)" $(REAL_TIME)
 
+# The other stages are one process each, because every worker of xdist collects all tests again.
 test-unit: $(READY)
-	@$(PYTEST) --collect-only $(UNIT) >/dev/null || true
-	$(STAGE) unit $(PYTEST) -n $(JOBS) --dist worksteal -m "$(SHORT)" $(UNIT)
+	$(STAGE) unit $(PYTEST) -m "$(SHORT)" $(UNIT)
+
+test-protocol: $(READY)
+	$(STAGE) protocol $(PYTEST) -m "$(SHORT)" $(PROTOCOL)
+
+test-code: $(READY)
+	$(STAGE) code $(PYTEST) -m "$(SHORT) and not history" tests/code
 
 # Tracing doubles a test's time, so only `make test-all` does it. Tests with random examples take branches by luck.
 test-core: $(READY)
-	@$(BIN)/coverage erase
-	$(STAGE) core $(if $(TRACE),$(BIN)/coverage run) $(PYTEST) -m "$(SHORT) and not hypothesis" $(CORE)
+ifeq ($(TRACE),test-all)
+	$(STAGE) core $(BIN)/coverage run $(PYTEST) -m "$(SHORT) and not hypothesis" $(CORE)
 	$(STAGE) core $(PYTEST) -m "$(SHORT) and hypothesis" $(CORE)
-	$(STAGE) code $(PYTEST) -m "$(SHORT) and not history" tests/code
+else
+	$(STAGE) core $(PYTEST) -m "$(SHORT)" $(CORE)
+endif
 
 test-all: test
-	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report --fail-under=100
 	@$(MAKE) --no-print-directory test-long
 

@@ -16,6 +16,7 @@ import pytest
 import trio
 import trio.testing
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from tests.support import forking, images, stages, surroundings, tiers
 from tests.support.needs import NEEDS, SOAK, require
@@ -30,6 +31,8 @@ settings.register_profile("sampled", max_examples=20, derandomize=True, database
 settings.register_profile("quick", settings.get_profile("sampled"), max_examples=10)
 settings.register_profile("soak", max_examples=2_000, derandomize=False, print_blob=True, **_UNTIMED)
 settings.load_profile("soak" if SOAK else "sampled")
+if not SOAK:  # Hypothesis draws constants from all loaded modules, so examples would vary with the other tests
+    providers._get_local_constants = lambda: providers._local_constants
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -92,9 +95,13 @@ def _in_virtual_time(test: Any, clock: trio.abc.Clock | None = None, **options: 
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Iterator[Any]:
+def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Iterator[Any]:
     """Add to a failure's report the command that repeats the test. With `--no-skips`, turn skips into failures."""
     report = yield
+    if report.skipped and isinstance(skip := call.excinfo.value.__context__, BaseExceptionGroup):
+        while isinstance(skip, BaseExceptionGroup):  # pytest-trio drops the reason
+            skip = skip.exceptions[0]
+        report.longrepr = (*report.longrepr[:2], str(skip))
     if report.skipped and item.config.getoption("--no-skips"):
         report.outcome, report.longrepr = "failed", report.longrepr[-1]
     if report.failed:

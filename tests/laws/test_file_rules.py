@@ -167,6 +167,7 @@ STEPS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "seeds", [range(2), pytest.param(range(2, 300), marks=pytest.mark.soak)], ids=["some", "many"]
 )

@@ -23,6 +23,7 @@ def places(seeds: range, top: Path):
         files.remove(here)
 
 
+@pytest.mark.long
 def test_a_tree_is_exact_after_a_task_and_a_move(seeds, tmp_path):
     for here, draw in places(seeds, tmp_path):
         store, tree = MemoryChunks(), write(here / "tree", {"first": ""})
@@ -38,6 +39,7 @@ def test_a_tree_is_exact_after_a_task_and_a_move(seeds, tmp_path):
         assert set(files.deleted(change, store)) == exactly(tree).keys() - exactly(here / "task").keys()
 
 
+@pytest.mark.long
 def test_a_conversation_ends_in_the_agents_tree_whichever_turns_were_applied(seeds, tmp_path):
     for here, draw in places(seeds, tmp_path):
         loan = LentDirectory(repository(here / "repo", {"first": ""}), here / "task")
@@ -59,6 +61,7 @@ def test_a_conversation_ends_in_the_agents_tree_whichever_turns_were_applied(see
         assert (loan.apply(), loan.told) == ([], [])
 
 
+@pytest.mark.long
 def test_git_applies_the_diff(seeds, tmp_path):
     for here, draw in places(seeds, tmp_path):
         loan = LentDirectory(repository(here / "repo", {"first": ""}), here / "task")
@@ -68,6 +71,7 @@ def test_git_applies_the_diff(seeds, tmp_path):
         assert as_git_sees(loan.directory) == as_git_sees(loan.task)
 
 
+@pytest.mark.long
 def test_new_files_come_back_unless_git_ignores_them(seeds, tmp_path):
     parts = ["a", "b", "*", "**", "*.o", "x.?", "[ab]", "[^a]", r"\#", r"x.[[:digit:]]", "x*"]
     paths = [one + two + name for one in ("", "a/", "b/") for two in ("", "a/", "c/") for name in ("x.o", "x.1", "#")]

@@ -108,6 +108,7 @@ def test_noise_is_refused(name: str, raw: bytes) -> None:
     accept_or_refuse(name, raw)
 
 
+@pytest.mark.matrix
 @every_parser
 @given(data=st.data())
 def test_input_with_changed_bytes_is_accepted_or_refused_cleanly(name: str, data: st.DataObject) -> None:
@@ -115,6 +116,7 @@ def test_input_with_changed_bytes_is_accepted_or_refused_cleanly(name: str, data
     accept_or_refuse(name, data.draw(flipped(good)), good)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("name", [name for name in PARSERS if name not in ENVELOPES])
 @given(data=st.data())
 def test_input_with_a_changed_field_is_accepted_or_refused_cleanly(name: str, data: st.DataObject) -> None:

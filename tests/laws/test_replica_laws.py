@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -45,6 +46,7 @@ def agree_where_equal(replicas: Sequence[Replica]) -> None:
                 assert seen.setdefault((row.author, row.seq, row.hash), entries) == entries
 
 
+@pytest.mark.long
 @given(first=stories, second=stories, other=stories, data=st.data())
 def test_all_converge_whatever_arrived_first(first: Story, second: Story, other: Story, data: st.DataObject) -> None:
     ring = Ring()
@@ -68,6 +70,7 @@ def test_all_converge_whatever_arrived_first(first: Story, second: Story, other:
             assert replica.logs[writer.author].entries == writer.log.entries
 
 
+@pytest.mark.long
 @given(forked=forked_logs(), data=st.data())
 def test_forks_and_closes_cut_everyone_alike_in_whatever_order_they_come(
     forked: ForkedLog, data: st.DataObject
@@ -138,6 +141,7 @@ def test_any_two_batches_for_one_place_convict_their_author_and_nobody_else(
     assert replica.logs[neighbour.author].flag is Flag.LIVE
 
 
+@pytest.mark.long
 @given(forked=forked_logs(), data=st.data())
 def test_loading_a_snapshot_loses_nothing_and_is_idempotent(forked: ForkedLog, data: st.DataObject) -> None:
     main = forked.tongues[0]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -127,6 +128,7 @@ def test_reading_agrees_with_a_log_of_all_writes(terms: list[Story], data: st.Da
         assert (found.value if found else None) == plain_register(writes, key)
 
 
+@pytest.mark.long
 @given(first=stories, second=stories, other=stories, data=st.data())
 def test_a_removed_value_never_returns(first: Story, second: Story, other: Story, data: st.DataObject) -> None:
     """This holds even if older batches arrive late or a fork cuts them off: the newer term saw the removal."""

@@ -71,6 +71,7 @@ def test_state_sync_of_a_creators_chain_equals_replay(builder: ChainBuilder, spa
     follows(Chain.from_genesis(chain.genesis.raw), chain, spacing, min(start, chain.height))
 
 
+@pytest.mark.long
 @settings(max_examples=settings().max_examples // 6)
 @given(st.lists(st.integers(0, 12), min_size=1, max_size=4), st.integers(2, 12), st.integers(0, 60))
 def test_state_sync_of_a_governed_chain_equals_replay(epochs: list[int], spacing: int, start: int) -> None:
@@ -78,6 +79,7 @@ def test_state_sync_of_a_governed_chain_equals_replay(epochs: list[int], spacing
     follows(Chain.from_genesis(chain.genesis.raw), chain, spacing, min(start, chain.height))
 
 
+@pytest.mark.long
 @given(st.integers(0, 90), st.booleans())
 def test_a_snapshot_gives_its_state_back(height: int, whole: bool) -> None:
     story = told()

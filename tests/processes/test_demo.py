@@ -51,6 +51,7 @@ def assert_in_order(told: str, *parts: str) -> None:
         assert found, f"{part!r} does not follow:\n{told}"
 
 
+@pytest.mark.smoke
 @pytest.mark.sandbox
 def test_a_coding_agent_moves_outlives_its_lender_and_returns_a_branch(surroundings: dict[str, str]) -> None:
     told = zenmesh("demo", env=surroundings, patience_s=PATIENCE_S).out
@@ -73,6 +74,7 @@ def test_a_coding_agent_moves_outlives_its_lender_and_returns_a_branch(surroundi
     assert told.count("I added the test.") == 1, "the answer has come as live output already"
 
 
+@pytest.mark.smoke
 def test_without_a_sandbox_its_own_script_plays_the_same_story(surroundings: dict[str, str], tmp_path: Path) -> None:
     (tmp_path / "bwrap").write_text("#!/bin/sh\necho 'No permissions to create new namespace' >&2\nexit 1\n")
     (tmp_path / "bwrap").chmod(0o755)
@@ -93,7 +95,6 @@ def test_without_a_sandbox_its_own_script_plays_the_same_story(surroundings: dic
     )
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("count", [2, 4])
 def test_without_git_and_bubblewrap_it_names_both_and_shows_the_rest(
     surroundings: dict[str, str], tmp_path: Path, count: int
@@ -108,7 +109,6 @@ def test_without_git_and_bubblewrap_it_names_both_and_shows_the_rest(
     assert ended["directory"] is None
 
 
-@pytest.mark.long
 def test_a_terminated_demo_cleans_up(surroundings: dict[str, str]) -> None:
     with QUICK([*ZENMESH, "demo", "--swarms", "2"], stdout=subprocess.PIPE, env=os.environ | surroundings) as demo:
         assert any(b"zenmesh peers" in line for line in demo.stdout)

@@ -1,4 +1,4 @@
-"""Random scenarios break no invariant. `make test` runs a few seeds, and `make soak` runs many."""
+"""Random scenarios break no invariant. `make test-all` runs a few seeds, and `make soak` runs many."""
 
 from __future__ import annotations
 

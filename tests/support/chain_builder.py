@@ -6,8 +6,8 @@ builder.order(builder.promote("beta"), builder.bump("beta", 2))
 """
 
 from __future__ import annotations
-import functools
 
+import functools
 from typing import Any
 
 from consensus.blocks import (

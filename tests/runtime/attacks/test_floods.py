@@ -92,6 +92,7 @@ async def test_a_peer_that_reads_nothing_is_dropped_and_others_are_served_meanwh
             await victim.until(PeerDown, peer=peer)
 
 
+@pytest.mark.long
 async def test_pings_from_a_peer_that_reads_nothing_end_its_link(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(tcp._PATIENCE, "TCP_USER_TIMEOUT", 1_000 * 2 * PATIENCE_S)  # so it is not TCP that ends it
     with within(PATIENCE_S):

@@ -63,6 +63,7 @@ async def test_a_flood_of_gossip_is_dropped_slowed_and_charged(monkeypatch: pyte
             assert victim.network.stats["dropped_gossip"] >= 140
 
 
+@pytest.mark.long
 async def test_gossip_within_bounds_all_arrives() -> None:
     with within(PATIENCE_S):
         async with open_station(1) as victim, connected_attacker(victim.address, TOPIC) as attacker:

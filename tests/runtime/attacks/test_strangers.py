@@ -46,6 +46,7 @@ SECURITY = {
 }
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("security", "muxer"),
     [
@@ -118,6 +119,7 @@ def is_closed(stream: trio.SocketStream) -> bool:
             return False
 
 
+@pytest.mark.long
 async def test_unfinished_handshakes_are_bounded() -> None:
     room = 8
     with within(PATIENCE_S):

@@ -211,6 +211,7 @@ def test_a_long_plan_is_shown_whole(adapter, tmp_path):
     adapter.answer()
 
 
+@pytest.mark.long
 def test_choices_hold_in_a_process_that_stays_and_in_the_next(adapter, tmp_path):
     def choices(home, **order):
         return adapter.begin(home, "choices", **order).answer().splitlines()[-1].split(", process: ")
@@ -229,6 +230,7 @@ def test_an_agent_that_died_between_two_turns_is_started_again(adapter, tmp_path
     assert adapter.begin(tmp_path, "next").answer().endswith("pid\nnext")
 
 
+@pytest.mark.long
 def test_an_agent_says_what_it_cannot_do(adapter, plain, tmp_path):
     assert adapter.begin(tmp_path, "a", model="huge").answer().endswith("model huge; choose small or large")
     assert plain.begin(tmp_path, "a", plan=True).answer() == "error: this agent has no plan mode"
@@ -256,6 +258,7 @@ def test_a_form_loses_its_fields_for_free_text_and_keeps_its_types():
     assert form.values(reply) == {"q": ["s", "Huge"], "how many": 3, "sure": False}
 
 
+@pytest.mark.long
 async def test_a_run_carries_words_files_and_a_new_deadline_and_leaves_no_command(tmp_path):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         text, image = (files.pack_file(*file, driver.chunks) for file in (("a.md", b"In cents."), ("b", b"GIF89a")))
@@ -296,6 +299,7 @@ async def test_no_check_sends_an_agent_to_work_after_its_own_plan_was_rejected(t
         assert ((await turn.ended()).check, await turn.changed()) == (None, [])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("approved", [False, True])
 async def test_checkpoints_have_changes_only_after_the_approval(tmp_path, monkeypatch, approved):
     monkeypatch.setattr(mid_turn, "SAVE_S", 0.01)

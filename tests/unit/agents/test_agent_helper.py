@@ -42,6 +42,7 @@ async def test_values_errors_and_output_reach_the_node(tmp_path: Path, closed: b
     assert any(("tool", "ls") in report.lines for report in driver.history if isinstance(report, RunOutput))
 
 
+@pytest.mark.long
 async def test_a_task_is_cancelled_or_moves_with_what_it_saved(tmp_path: Path) -> None:
     body = """if task.resumed: return task.saved
     task.save({"step": task.input}); task.progress(0.5); task.sleep(600)"""

@@ -56,6 +56,7 @@ async def test_saved_work_outlives_the_node(tmp_path: Path, cancelled: bool) -> 
         assert (await driver.work("test-1", "wait", key="k")).value == RESUMED
 
 
+@pytest.mark.long
 async def test_saved_work_is_removed_in_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     kept = tmp_path / "agents" / ".private" / "interrupted"
     monkeypatch.setattr(cache, "LOOK_S", 0.01)

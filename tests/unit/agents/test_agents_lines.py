@@ -332,6 +332,7 @@ for line in heard():
     assert log.stat().st_size <= 1024 * 1024
 
 
+@pytest.mark.long
 async def test_an_agent_with_all_that_it_starts_keeps_to_its_memory(tmp_path: Path) -> None:
     code = """
 for line in heard():
@@ -353,6 +354,7 @@ async def test_an_order_of_an_earlier_owner_is_refused(tmp_path: Path) -> None:
     assert ended.error == "agent test-1 has moved: this order comes from an earlier owner"
 
 
+@pytest.mark.long
 async def test_a_process_that_waits_loaded_takes_the_place_of_one_that_ended(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -141,7 +141,7 @@ async def said_by(driver: AgentDriver, agent: str, script: str) -> Any:
     return json.loads((await driver.ended(await driver.start(agent, [script]))).value)
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("standby", [0, 1])
 @pytest.mark.parametrize(("state", "seen"), [(False, "source"), (True, "host")])
 async def test_neither_agent_loses_files_by_a_move(tmp_path: Path, state: bool, seen: str, standby: int) -> None:

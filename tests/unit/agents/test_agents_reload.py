@@ -14,6 +14,7 @@ from tests.support.agents import eventually, python, shell, working
 WAIT = b"echo begun >&2; until test -e go; do sleep 0.01; done; echo old"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("mode", [Mode.ONCE, Mode.LINES])
 @pytest.mark.parametrize("removed", [False, True])
 async def test_a_running_task_ends_with_the_old_settings(tmp_path: Path, mode: Mode, removed: bool) -> None:
@@ -54,6 +55,7 @@ async def test_claude_code_gets_a_new_time_limit_for_its_commands(tmp_path: Path
         assert await driver.printed("echo $BASH_MAX_TIMEOUT_MS") == "7200000"
 
 
+@pytest.mark.long
 async def test_standbys_follow_their_pool(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLOUR", "green")
     pool = shell(Mode.LINES, standby=1)

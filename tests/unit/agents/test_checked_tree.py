@@ -21,6 +21,7 @@ def returned(driver, order, ended):
     return tree_id(order["files"], edits_of(SentTree(order["files"], driver.chunks), ended.files, driver.chunks))
 
 
+@pytest.mark.long
 async def test_a_check_names_the_tree_that_comes_back(tmp_path):
     project = Project(setup="touch a.o", check="touch report src/a.c")
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
@@ -108,6 +109,7 @@ async def test_a_check_gets_a_fresh_set_up_of_the_agents_dependencies(work):
     assert (added.check.output.split(), added.log.count("runs again")) == (["2", "3"], 1)
 
 
+@pytest.mark.long
 async def test_a_set_up_that_the_agent_broke_fails_the_check_and_keeps_the_last_result(work):
     commands = {"setup": "mkdir deps; grep 1 deps.lock > deps/lib", "check": "true"}
     ended = await work("echo 2 > deps.lock", **commands)
@@ -120,6 +122,7 @@ async def test_a_set_up_that_edits_its_lock_file_runs_once(work):
     assert ended.check.output == "1\nmore"
 
 
+@pytest.mark.long
 async def test_a_file_in_a_directory_of_the_set_up_comes_back_or_is_named(driver, work):
     setup = "mkdir -p db/migrations env; touch env/python"
     for conversation in "112":
@@ -129,6 +132,7 @@ async def test_a_file_in_a_directory_of_the_set_up_comes_back_or_is_named(driver
     assert "left out" not in (await work("true", "3", setup=setup)).log
 
 
+@pytest.mark.long
 async def test_a_saved_set_up_does_not_hide_the_file_of_an_earlier_step(driver, work):
     setup = "mkdir -p env; touch env/python"
     await work("true", "1", setup=setup)
@@ -204,6 +208,7 @@ async def test_a_reused_set_up_names_the_manifests_of_many_packages_once(work):
     assert "the same deps.lock, package.json (2 more with these names)" in ended.log
 
 
+@pytest.mark.long
 async def test_a_check_names_the_settings_that_the_agent_put_into_its_home(work):
     commands = {"setup": "echo mine > /home/agent/.npmrc", "check": "true"}
     script = "cd /home/agent; mkdir -p .config/ruff; touch .config/ruff/ruff.toml .pylintrc history"
@@ -212,6 +217,7 @@ async def test_a_check_names_the_settings_that_the_agent_put_into_its_home(work)
     assert (await work("true", "two", **commands)).check.tree.beside == ()
 
 
+@pytest.mark.long
 async def test_git_lists_the_new_files_of_the_agent_to_a_check(work):
     ended = await work("echo BAD > new.c", check="! git grep -q BAD")
     assert ended.check.exit_status == 1

@@ -63,7 +63,7 @@ def failure(status, headers=(), **error):
     return Raw(status, [json.dumps({"error": error}).encode()], dict(headers))
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("api", "path", "body"),
     [

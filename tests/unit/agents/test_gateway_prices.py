@@ -257,6 +257,7 @@ def test_a_limit_in_dollars_names_a_model_without_a_price(open_run, model, limit
     assert (run.close().of_task, len(run.ended_by), model.requests) == (of_task, 1, [])
 
 
+@pytest.mark.long
 def test_requests_with_images_run_in_parallel_within_the_default_quota(open_run, model):
     together = threading.Barrier(8, timeout=20)
     model.queue.extend([lambda _: Say(str(together.wait()))] * 8)

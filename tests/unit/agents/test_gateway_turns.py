@@ -45,7 +45,7 @@ def failure(status, **error):
     return Raw(status, [json.dumps({"error": error}).encode()])
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("streamed", [False, True])
 @pytest.mark.parametrize(
     ("api", "path"),

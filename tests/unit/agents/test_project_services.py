@@ -45,6 +45,7 @@ async def test_a_service_can_need_the_set_up_and_an_earlier_service(driver, tmp_
     assert await driver.printed("cat /tmp/page", **turn(driver, tmp_path, project=project)) == "page"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("service", "said"),
     [

@@ -157,6 +157,7 @@ async def test_the_node_limits_and_counts_tokens_also_of_a_lost_worker(on_worker
             assert (await driver.script(ASK)).error == "it cannot begin: the lender's node cannot read its API key"
 
 
+@pytest.mark.long
 async def test_the_known_project_follows_the_lender(on_workers, tmp_path):
     bubblewrap()
     project = repository(tmp_path / "project", {"old": "", "secret": "", ".gitignore": "secret"})

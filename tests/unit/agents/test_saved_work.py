@@ -107,6 +107,7 @@ async def test_a_failed_check_goes_back_to_the_agent_so_often(tmp_path, rounds, 
     assert (told.count("failed with exit status 1"), "Go on with" in told) == (tries, False)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("check", "left"),
     [("mkdir out; cp work out; cp work a.out", "work"), ("test -e moved || mv work moved", "moved")],
@@ -119,6 +120,7 @@ async def test_files_that_a_check_builds_are_no_changes(tmp_path, check, left):
         assert contents(driver, ended.files, tmp_path) == {left: "x"}
 
 
+@pytest.mark.long
 async def test_an_agent_hears_of_a_set_up_that_fails_in_a_later_turn(tmp_path):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         first = await driver.work("test-1", "hello", **order(driver, tmp_path))
@@ -127,6 +129,7 @@ async def test_an_agent_hears_of_a_set_up_that_fails_in_a_later_turn(tmp_path):
     assert "````\n``` broken lock file\n````" in told
 
 
+@pytest.mark.long
 async def test_an_agent_is_told_if_its_workspace_is_not_that_of_its_last_turn(tmp_path):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         first = await driver.work("test-1", "one", **order(driver, tmp_path))

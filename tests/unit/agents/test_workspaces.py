@@ -43,6 +43,7 @@ def kept(tmp_path):
     return list(map(Path, glob.glob(f"{tmp_path}/agents/.private/workspaces/test.*/*")))
 
 
+@pytest.mark.long
 async def test_the_next_turn_has_ignored_files_and_installs_and_nobody_else_has(tmp_path):
     leave = "mkdir -p deps/x $XDG_CACHE_HOME; touch deps/x/lib src/a.o $XDG_CACHE_HOME/wheel; chmod 500 deps/x */"
     look = "echo $(find deps src $ZENMESH_STATE -type f | sort)"
@@ -127,6 +128,7 @@ async def test_setup_files_say_what_a_set_up_depends_on(tmp_path):
     assert found[0] == found[1] != found[2]
 
 
+@pytest.mark.long
 async def test_what_a_set_up_makes_is_no_change_even_if_git_does_not_ignore_it(tmp_path):
     project = Project(setup="mkdir 'my env'; touch 'my env/python'")
     script = "test -e 'my env/python' && touch new && git status -s"
@@ -240,6 +242,7 @@ async def test_thousands_of_files_of_a_set_up_are_no_change_whatever_the_rules(t
         assert changed(driver, await driver.script("touch new", **turn(driver, tmp_path, **fields))) == ["new"]
 
 
+@pytest.mark.long
 async def test_output_that_was_built_from_other_sources_is_older_than_these(tmp_path):
     build, look = "touch -d '1 minute ago' src/a.o", "find src -type f -newer src/a.o"
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:

@@ -17,6 +17,7 @@ names = st.from_regex(r"[a-z][a-z0-9_]{0,20}[a-z0-9]", fullmatch=True).filter(la
 numbers = st.integers(0, 1 << 62) | st.floats(0, 1e18)
 
 
+@pytest.mark.long
 @given(st.dictionaries(names, numbers), st.dictionaries(names, numbers), st.dictionaries(names, st.text()))
 def test_the_librarys_parser_reads_what_was_written(
     counters: dict[str, float], gauges: dict[str, float], info: dict[str, str]

@@ -375,6 +375,7 @@ def test_hostile_and_frail_hosts_leave_a_quorum(members: int, most: int) -> None
     assert not any(set(groups["hostile"]) & set(groups["frail"]) for groups in drawn)
 
 
+@pytest.mark.long
 def test_where_a_majority_decides_no_disk_forgets_a_vote() -> None:
     """With majority quorums, no disk is lost or rolled back. Two majorities may share only one queen, so one
     forgotten vote would void all guarantees.

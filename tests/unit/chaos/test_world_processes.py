@@ -56,6 +56,7 @@ def write(world: World, size: int = 32) -> None:
     perform(world, Write(at_ms=0, host="s1", key="plan", size=size))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("steps", range(1, 8))
 def test_a_crash_strikes_at_any_call_to_the_disk_and_any_effect(steps: int) -> None:
     """After a crash at any point of a write, the host restarts with all acknowledged data."""
@@ -79,6 +80,7 @@ def test_a_crash_strikes_at_any_call_to_the_disk_and_any_effect(steps: int) -> N
     assert states(world, "s1")[-1] == "started"
 
 
+@pytest.mark.long
 def test_a_crash_after_more_steps_happens_later() -> None:
     moments = []
     for steps in range(0, 60, 6):

@@ -72,6 +72,7 @@ def hasty(tmp_path: Path) -> Path:
 # run
 
 
+@pytest.mark.long
 def test_a_run_that_holds() -> None:
     result = result_of("run", "partition", *QUICK, "--seed", "7")
     assert (result["scenario"], result["seed"], result["swarms"], result["violations"]) == ("partition", 7, 3, [])
@@ -96,6 +97,7 @@ def test_a_run_that_breaks_an_invariant_is_exit_1(monkeypatch: pytest.MonkeyPatc
     assert (ran.code, ran.out.splitlines()[-1]) == (1, f"again     {result['command']}")
 
 
+@pytest.mark.long
 def test_a_run_is_saved_to_be_edited(tmp_path: Path) -> None:
     mine = str(tmp_path / "mine.json")
     result = result_of("run", "partition", *QUICK, "--save", mine)

@@ -285,6 +285,7 @@ def test_a_user_who_waits_in_vain_is_told_where_to_look(
     assert f"`zenmesh decisions --id {'0a' * 16}`" in str(told.value)
 
 
+@pytest.mark.long
 def test_members_come_and_go(tmp_path: Path) -> None:
     sim = sim_of(4)
     with serving_sim(sim, tmp_path, "alpha", "delta") as (alpha, delta):

@@ -200,6 +200,7 @@ def test_submitting_a_task_loads_no_pydantic(tmp_path: Path) -> None:
     assert not modules & {"mesh.protocol.commands", "zenmesh.results", "zenmesh._plan"}
 
 
+@pytest.mark.long
 def test_the_chat_loads_for_its_prompt_only_what_that_needs() -> None:
     watch = "import sys, bootstrap.cli.first_steps.chat, bootstrap.chat.app; print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-c", watch], capture_output=True, text=True, check=True).stdout.split()
@@ -224,6 +225,7 @@ def test_a_shell_can_ask_for_its_completion(shell: str, monkeypatch: pytest.Monk
     assert f"_ZENMESH_COMPLETE=complete_{shell}" in ran.out
 
 
+@pytest.mark.long
 def test_the_completion_script_is_shown_to_the_shell_that_asks() -> None:
     line = f"{shlex.quote(sys.executable)} -m bootstrap.cli --show-completion; exit $?"
     done = subprocess.run(["bash", "-c", line], capture_output=True, text=True, timeout=60)
@@ -231,7 +233,7 @@ def test_the_completion_script_is_shown_to_the_shell_that_asks() -> None:
     assert "complete -o default -F _zenmesh_completion zenmesh" in done.stdout
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("typed", "offered"),
     [

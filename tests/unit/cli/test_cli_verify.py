@@ -74,6 +74,7 @@ def test_a_decision_printed_where_there_is_no_utf_8_holds(files: Files) -> None:
     assert check(text, files) == ""
 
 
+@pytest.mark.long
 def test_no_byte_can_be_another(files: Files) -> None:
     text = files.decision.read_bytes()
     random = Random(5)
@@ -84,6 +85,7 @@ def test_no_byte_can_be_another(files: Files) -> None:
         assert check(bytes(changed), files), f"byte {place} of {len(text)} may be {changed[place]:#x}"
 
 
+@pytest.mark.long
 def test_no_byte_of_the_last_certificate_can_be_another_in_both_places(files: Files) -> None:
     """Tampering is detected even if both copies of the certificate, alone and in the proof, change alike."""
     document = json.loads(files.decision.read_text())

@@ -28,6 +28,7 @@ def forge(loan, script):
     loan.result = files.snapshot(loan.task, loan.store, pytest.fail)
 
 
+@pytest.mark.long
 def test_edits_renames_modes_and_binaries_come_back(loan):
     loan.turn(MIXED)
     expected = {"app.py": "modified", "new.py": "renamed", "lib/util.py": "deleted"}

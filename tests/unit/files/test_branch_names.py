@@ -58,6 +58,7 @@ def test_a_branch_that_a_rebase_will_move_stays(second_turn):
         make_branch(second_turn)
 
 
+@pytest.mark.long
 def test_a_branch_that_is_checked_out_while_its_commits_are_built_stays(second_turn, monkeypatch):
     commit, before = CommitWriter.commit, sh(second_turn.directory, "git rev-parse fix")
     monkeypatch.setattr(

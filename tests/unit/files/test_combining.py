@@ -70,6 +70,7 @@ def test_two_steps_that_share_an_earlier_one_merge_from_its_result(steps, histor
     assert sh(steps.home, "git ls-tree -r --name-only all").split() == ["a", "b", "link", "n/x", "private/d"]
 
 
+@pytest.mark.long
 def test_a_combination_is_a_result_by_itself(steps):
     parts = [steps.run(name, f"echo {name} >> {name}") for name in "ab"]
     merged = combine(steps.sent, parts, steps.store).root
@@ -89,6 +90,7 @@ def test_markers_are_never_committed_and_a_resolved_conflict_stays_resolved(step
     assert "<<<<" not in sh(steps.home, "git log -p -m all")
 
 
+@pytest.mark.long
 def test_the_edits_of_the_user_since_the_earlier_task_stay(steps):
     first = steps.run("first", "echo end >> a; git commit -qam one")
     write(steps.home, {"a": "mine\n" + LINES})
@@ -97,6 +99,7 @@ def test_the_edits_of_the_user_since_the_earlier_task_stay(steps):
     assert (steps.conflicts, steps.said) == ((), f"mine\n{LINES}end\n")
 
 
+@pytest.mark.long
 def test_a_file_that_the_later_task_excludes_reaches_it_neither_as_a_change_nor_in_a_diff(steps):
     first = steps.run("first", "echo more >> private/d; echo more >> b; git commit -qam both")
     steps.sent = steps.send(exclude=["private"])
@@ -147,6 +150,7 @@ def test_a_result_is_measured_from_its_start_and_checked_without_ignored_files_a
     assert [word in with_my_tests for word in ("+weak", "conftest", "old.py", "+mine", "+x")] == [0, 0, 0, 1, 1]
 
 
+@pytest.mark.long
 def test_a_long_prompt_ends_at_a_word_in_the_subject_of_its_commit(steps):
     first = steps.run("Add the currency" + " to orders" * 9, "echo end >> a")
     steps.run("second", "git log -1 --format=%s", first)
@@ -176,6 +180,7 @@ def test_steps_that_share_two_earlier_ones_merge_from_both(steps):
     assert (steps.conflicts, steps.said) == ((), "ONE\nTWO\n")
 
 
+@pytest.mark.long
 def test_a_committed_file_that_git_ignores_outlives_a_later_step_and_an_uncommitted_one_is_named(steps):
     write(steps.home, {".gitignore": "*.log\n"})
     steps.sent = steps.send()

@@ -107,6 +107,7 @@ def test_a_line_that_she_has_removed_does_not_come_back(talk, command):
     assert (talk.commit(), talk.changed("diff")) == (["the prompt"], ["+mine"])
 
 
+@pytest.mark.long
 def test_her_edit_of_the_agents_lines_is_committed_with_them_and_named(talk):
     talk.work("echo theirs >> a; git commit -qam one")
     talk.at_home("sed -i s/theirs/better/ a")
@@ -114,6 +115,7 @@ def test_her_edit_of_the_agents_lines_is_committed_with_them_and_named(talk):
     assert talk.told == ["a is committed with your edits, since they touch the agent's"]
 
 
+@pytest.mark.long
 def test_the_commits_go_on_top_of_a_pull_and_run_no_hook(talk):
     talk.turn("echo theirs >> a; git commit -qam one; echo KEY=made-up > .env")
     talk.at_home("sed -i '1i pulled' a; git commit -qam pulled; git config commit.gpgSign true")
@@ -146,6 +148,7 @@ def test_nothing_is_committed_while_something_is_unfinished(talk, command, why):
     assert talk.at_home("git rev-parse HEAD") == head
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("setting", "end"),
     [("git config core.autocrlf true", ""), ("echo '* text=auto' > .gitattributes; sed -i 's/$/\\r/' a", "\r")],
@@ -164,6 +167,7 @@ def test_a_file_that_she_has_moved_is_not_committed_as_deleted(talk):
     assert talk.told == ["a was changed by the agent, and you have moved or deleted it: not committed"]
 
 
+@pytest.mark.long
 def test_a_version_that_only_the_index_had_can_still_be_read(talk):
     talk.at_home("echo staged >> a; git add a; git show HEAD:a > a")
     talk.work("echo theirs >> a")
@@ -182,7 +186,7 @@ def test_files_that_no_commit_takes_are_named_also_if_an_earlier_turn_has_change
     assert [line.split()[0] for line in talk.told if line.endswith("not committed")] == ["b", "sub/new", "sub/s"]
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("before", "after", "cause"),
     [

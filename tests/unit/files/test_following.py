@@ -93,7 +93,7 @@ def seen(task):
     return {path: one for path, one in as_git_sees(task).items() if not path.startswith("dist/")}, sh(task, LOOK)
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [0, 13, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(14, 44))])
 def test_random_work_of_both_sides_gives_what_a_new_start_gives(tmp_path, seed):
     draw, talk = random.Random(seed), Following(tmp_path, history=seed % 2 == 1)
@@ -143,6 +143,7 @@ def test_a_later_turn_can_bring_the_history_and_an_amended_commit_leaves_it(tmp_
     assert sum(not path.exists() or path.stat().st_ino != inode for path, inode in kept.items()) == 1
 
 
+@pytest.mark.long
 def test_a_worktree_of_the_agent_needs_another_repository(tmp_path):
     talk = Following(tmp_path, history=False)
     talk.work("git worktree add -q dist/tree")

@@ -27,6 +27,7 @@ def talk(tmp_path):
 # the branch
 
 
+@pytest.mark.long
 def test_a_branch_has_her_changes_the_commits_and_the_rest_and_touches_nothing_else(talk):
     talk.at_home("echo mine >> b; echo new > n; git rm -q lib/c; echo secret > .env; mkdir .git/hooks")
     hook = write(talk.home, {".git/hooks/reference-transaction": "#!/bin/sh\ntouch hooked\n"})
@@ -66,6 +67,7 @@ def test_an_untracked_secret_is_in_no_commit_until_she_stages_it(talk, history):
     assert talk.at_home("git show fix:lib/prod.env") == "A=1\nB=2\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("mark", "history"), [("skip-worktree", True), ("assume-unchanged", False)])
 def test_an_edit_that_she_hides_from_git_is_in_no_commit(talk, mark, history):
     talk.at_home(f"git update-index --{mark} b; echo password >> b")
@@ -100,6 +102,7 @@ def test_a_file_committed_under_an_ignore_rule_is_on_the_branch_and_stays_for_th
     assert talk.at_home("git diff --name-only main fix; git show fix:dist/x") == "dist/x\nx\nmore\n"
 
 
+@pytest.mark.long
 def test_a_commit_changes_no_file_that_was_not_sent(talk):
     talk.at_home("echo secret > .env")
     talk.turn("echo 1 | tee -a a b .env; git add -Af; git commit -qm all", exclude=["b"])
@@ -109,6 +112,7 @@ def test_a_commit_changes_no_file_that_was_not_sent(talk):
     assert talk.heard("b is excluded")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("script", "excluded"), [("mkdir b; echo > b/x", "b"), ("rm -rf lib; echo > lib", "lib/c")])
 def test_a_commit_does_not_push_out_a_file_that_was_not_sent(talk, script, excluded):
     talk.turn(f"{script}; echo 1 >> a; git add -A; git commit -qm all", exclude=[f"/{excluded}", "!/b/"])
@@ -116,7 +120,7 @@ def test_a_commit_does_not_push_out_a_file_that_was_not_sent(talk, script, exclu
     assert talk.at_home("git diff --name-only main fix") == "a\n"
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("hers", "script"),
     [("dist/x", "echo > dist"), (".env", "mkdir .env; echo > .env/x"), ("lib/.env", "rm -r lib; echo > lib")],
@@ -145,6 +149,7 @@ def test_a_branch_of_somebody_else_is_never_moved(talk):
         talk.branch()
 
 
+@pytest.mark.long
 def test_her_filters_and_line_endings_apply(talk):
     write(talk.home, {".gitattributes": "*.up filter=up\n*.txt text=auto\n"})
     talk.at_home(
@@ -179,6 +184,7 @@ def test_other_kinds_of_repositories(talk, prepare):
     assert talk.at_home("git show fix:a fix:b fix:c") == "a\n1\nb\n2\n"
 
 
+@pytest.mark.long
 def test_a_directory_of_a_repository(talk):
     talk.at_home("echo mine >> a")
     inner = Talk(talk.home / "lib")
@@ -214,6 +220,7 @@ HOSTILE_PATHS = [
 ]
 
 
+@pytest.mark.long
 def test_a_lying_lender_cannot_break_the_repository(talk):
     def forge(work):
         commit = work["commits"][0]
@@ -359,6 +366,7 @@ def cloned(talk):
     return clone
 
 
+@pytest.mark.long
 def test_git_works_as_at_home(cloned):
     cloned.at_home("echo mine >> a; echo n > n; git add n; rm lib/c; echo u > u")
     look = "git log --format=%H; git blame -s a; git describe; git diff HEAD; git diff origin/main; git branch -a"
@@ -436,6 +444,7 @@ def test_a_partial_clone_is_refused_and_fetches_nothing(talk):
     assert "?" in partial.at_home("git rev-list --objects --missing=print HEAD")
 
 
+@pytest.mark.long
 def test_the_remedy_for_a_partial_clone_works_with_the_git_that_it_names(talk):
     talk.at_home("echo 1 >> a; git commit -qam second; git config uploadpack.allowFilter true")
     talk.at_home("git clone -q -c maintenance.auto=false --filter=blob:none file://$PWD ../partial")
@@ -448,6 +457,7 @@ def test_the_remedy_for_a_partial_clone_works_with_the_git_that_it_names(talk):
     assert partial.turn("git show HEAD~:a", history=True) == "a\n"
 
 
+@pytest.mark.long
 def test_history_is_sent_by_a_git_whose_default_hash_is_sha256(talk, tmp_path, monkeypatch):
     default = '[ "$word" != index-pack ] || set -- "$@" --object-format=sha256'
     script = f'for word do shift; set -- "$@" "$word"; {default}; done; exec {shutil.which("git")} "$@"'
@@ -484,6 +494,7 @@ def test_a_later_send_reuses_the_packs_and_brings_no_commit_that_is_gone(cloned)
     assert (subjects, third[:32]) == (["topic3"], first[:32])
 
 
+@pytest.mark.long
 def test_large_packs_are_made_once_although_she_amends_and_commits_without_a_remote(talk, monkeypatch):
     monkeypatch.setattr("zenmesh.files.borrower.history.MAX_LAYERS", 6)
     store = node_of(MemoryChunks())

@@ -155,6 +155,7 @@ def test_a_file_works_as_people_save_it(tmp_path, data):
     assert sent_by(files.send_directory, tmp_path) == {name for name in others if not name.endswith(NAME)}
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "script",
     [

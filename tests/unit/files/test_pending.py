@@ -52,6 +52,7 @@ def test_the_files_say_what_is_left_to_apply(loan, command, lacks):
         )
 
 
+@pytest.mark.long
 def test_some_paths_are_applied_and_undone_by_themselves(loan):
     loan.turn(WORK)
     with pytest.raises(files.DirectoryError, match=r"has not changed new\.py"):
@@ -80,7 +81,7 @@ def test_an_apply_that_writes_nothing_is_undone_before_an_earlier_one(loan):
     assert (loan.directory / "app.py").read_text() == LINES + "one\n"
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("leave", "back"),
     [

@@ -189,6 +189,7 @@ def test_a_repeated_order_finds_its_branch_under_any_name(repo, tmp_path):
     assert branches(repo) == ["main", "renamed"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("name", "why"),
     [

@@ -70,6 +70,7 @@ def test_excludes(loan, encoding):
     assert [entry.path for entry in files.entries_of(root, loan.store)] == [b"app.py"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("how", ["not", "by zenmesh", "by git"])
 def test_the_next_turn_has_the_work_of_both_however_it_was_applied(loan, how):
     loan.turn("echo one >> app.py; echo new > new.py", "lib")

@@ -94,6 +94,7 @@ def test_another_spelling_is_another_file_on_other_disks(loan, tracked, private)
     assert loan.turn("ls").split() == ["app.py", "lib", "old.py"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("agent", "twin"),
     [

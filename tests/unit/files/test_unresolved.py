@@ -33,6 +33,7 @@ def without(pattern):
     return f"{{ head -n 3 'a: b'; tail -n +4 'a: b' | grep -Ev '{pattern}'; }} > new; mv new 'a: b'"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("script", "marked"),
     [

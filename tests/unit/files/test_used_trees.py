@@ -141,7 +141,7 @@ def test_a_used_tree_that_lost_files_is_passed_over(lender):
     lender.assert_as_new()
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("turns", [12, pytest.param(400, marks=pytest.mark.soak)])
 def test_any_edits_of_both_sides(lender, turns):
     draw = random.Random(turns)

@@ -79,6 +79,7 @@ def test_own_commits_are_replaced_and_those_of_others_are_kept(repo):
         assert (pushed(repo), pull.concerns) == (["a", word, "b", "theirs"], [])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("script", "words"),
     [("echo 3 > a; git commit -qam theirs", "conflicts with"), ("git commit -q --amend -m theirs", "would replace")],
@@ -100,6 +101,7 @@ def test_commits_of_others_stay_theirs_after_the_work_was_built_on_them(repo):
         prepared(repo, "echo 3 >> a")
 
 
+@pytest.mark.long
 def test_a_push_of_others_at_the_last_moment_is_not_overwritten(repo):
     publish([prepared(repo, "echo 1 >> a")])
     pull = prepared(repo, "echo 2 >> a")
@@ -110,6 +112,7 @@ def test_a_push_of_others_at_the_last_moment_is_not_overwritten(repo):
     assert pushed(repo) == ["a", "1", "b", "theirs"]
 
 
+@pytest.mark.long
 def test_a_shallow_clone_of_one_branch_can_replace_its_push(repo, tmp_path):
     sh(repo, "git commit -qm two --allow-empty; git push -q origin main")
     sh(repo, f"git clone -q --depth 1 file://{tmp_path}/origin ../ci")
@@ -221,6 +224,7 @@ def test_only_the_branch_is_pushed(repo):
     assert sh(repo, "git -C ../origin for-each-ref --format='%(refname:short)'").split() == ["fix", "main"]
 
 
+@pytest.mark.long
 def test_the_base_is_the_first_branch_that_the_remote_has(repo):
     sh(repo, "git push -q origin main:dev main:pushed; git branch -q --track topic origin/dev")
     assert [destination(repo, start).base for start in ("pushed", "topic", "")] == ["pushed", "dev", "main"]

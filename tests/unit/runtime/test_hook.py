@@ -101,6 +101,7 @@ FAILURES = [
 ]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("code", "why"), FAILURES)
 async def test_a_failure_is_counted_and_told_without_secrets(
     code: str, why: str, caplog: pytest.LogCaptureFixture

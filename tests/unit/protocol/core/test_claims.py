@@ -72,6 +72,7 @@ def test_a_false_claim_keeps_a_node_read_only_until_it_is_checked(sim: SimFedera
     assert isinstance(sim.world.ask(sim["gamma"], MemoryPut(key="k", value=b"2")), Success)
 
 
+@pytest.mark.long
 @either
 def test_a_claim_that_cannot_be_checked_keeps_a_node_read_only(sim: SimFederation, lie: Lie) -> None:
     """The node stays read-only while it cannot check a claim about its log, because all sync messages are lost."""

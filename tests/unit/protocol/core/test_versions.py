@@ -52,6 +52,7 @@ def test_a_node_cannot_approve_a_protocol_version_that_it_does_not_know(sim: Sim
     result(sim.world.ask(sim["beta"], Vote(proposal=proposal, choice="reject")))
 
 
+@pytest.mark.long
 def test_a_new_version_is_decided_by_an_updated_quorum_and_outdated_nodes_stop(sim: SimFederation) -> None:
     sim["delta"].may_halt = True
     proposal = ask(sim)
@@ -75,6 +76,7 @@ def test_a_new_version_is_decided_by_an_updated_quorum_and_outdated_nodes_stop(s
     assert sim.equal()
 
 
+@pytest.mark.long
 def test_a_node_that_was_away_stops_at_the_block_that_changed_the_rules(sim: SimFederation) -> None:
     sim.world.stop(sim["delta"])
     ask(sim)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from mesh.protocol.commands import MemoryPut
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.timers import Timers
@@ -85,6 +87,7 @@ def test_a_node_that_is_alone_says_nothing_and_speaks_up_at_the_first_link() -> 
     assert said(timers_of(node.context), MessageType.HEARTBEAT, end) == []
 
 
+@pytest.mark.long
 def test_a_node_that_may_not_sign_for_its_swarm_yet_says_where_it_is() -> None:
     """Its disk was damaged, and some members that could confirm its log are absent."""
     sim = SimFederation("alpha", "beta", "gamma")

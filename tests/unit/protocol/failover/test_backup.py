@@ -122,6 +122,7 @@ def test_the_old_queen_comes_back_as_a_backup_of_the_new_one() -> None:
     assert isinstance(put(sim, gone, "again"), Success), "and takes over in its turn"
 
 
+@pytest.mark.long
 def test_a_queen_in_a_later_term_abstains_after_a_rollback_of_her_disk() -> None:
     """Only the queen's log of the current term shows a rollback, however long her log of an earlier term is."""
     sim, gone, (spare,) = sim_with_backups(4)
@@ -201,6 +202,7 @@ def test_the_first_backup_takes_over_and_the_second_if_the_first_is_gone() -> No
     assert member_of(sim, gone).peer == sim.swarms[second].peer
 
 
+@pytest.mark.long
 def test_a_backup_that_comes_late_takes_over_from_a_suspended_queen() -> None:
     sim, gone, (spare,) = sim_with_backups(4)
     sim.world.crash(sim[spare])
@@ -222,6 +224,7 @@ def test_a_backup_that_is_restarted_after_it_took_over_is_queen() -> None:
     assert isinstance(put(sim, spare, "new"), Success)
 
 
+@pytest.mark.long
 def test_nobody_takes_over_without_a_quorum_or_from_a_queen_that_answers() -> None:
     sim, gone, (spare,) = sim_with_backups(3)
     sim.world.run(60 * SECOND)

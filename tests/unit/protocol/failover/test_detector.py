@@ -67,6 +67,7 @@ def test_a_member_that_is_killed_is_confirmed_failed_everywhere_and_later_suspen
     assert {about for _, about in traced(sim, TraceKind.FAILED)} == {NAMES[size - 1]}
 
 
+@pytest.mark.long
 def test_a_member_that_was_suspended_comes_back_by_proving_that_it_is_alive() -> None:
     sim = settled(3)
     gone = swarm(sim, "gamma")
@@ -79,6 +80,7 @@ def test_a_member_that_was_suspended_comes_back_by_proving_that_it_is_alive() ->
     assert health(sim, "alpha", gone) is Health.ACTIVE
 
 
+@pytest.mark.long
 def test_four_members_still_need_three_votes_while_one_is_suspended() -> None:
     sim = settled(4)
     gone = swarm(sim, "delta")
@@ -128,6 +130,7 @@ def test_a_member_that_was_cut_off_does_not_count_that_time_as_silence_of_others
     assert [about for name, about in traced(sim, TraceKind.SUSPECTED) if name == "delta"] == []
 
 
+@pytest.mark.long
 def test_old_accusations_do_not_fail_a_member_that_answers_again() -> None:
     sim = settled(4)
     sim.world.partition([sim["alpha"]], [sim[name] for name in NAMES[1:4]])
@@ -166,6 +169,7 @@ def slander(
             sim.world.hear(sim[name], sim[liar], Channel.PRIORITY, message)
 
 
+@pytest.mark.long
 def test_a_member_that_is_slandered_refutes_it_and_is_believed() -> None:
     sim = settled(4)
     victim = swarm(sim, "beta")
@@ -251,7 +255,7 @@ def confirmed_by_all_but(liar: Detector, confirm: Callable[..., None]) -> Callab
     return lambda detector, *facts: None if detector is liar else confirm(detector, *facts)
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("incarnation", "ahead_ms"),
     [

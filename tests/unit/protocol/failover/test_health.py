@@ -56,6 +56,7 @@ def state_of(sim: SimFederation, name: str) -> MemberState:
 ACTIVE = {"state": "active", "since_ms": None, "accused_by": []}
 
 
+@pytest.mark.long
 def test_health_follows_a_member_from_active_to_suspended_and_back() -> None:
     sim = settled(4)
     assert [health(sim, "alpha", name) for name in ("alpha", "beta", "gamma", "delta")] == [ACTIVE] * 4
@@ -191,6 +192,7 @@ def test_a_member_that_reaches_all_cannot_decide_when_they_do_not_reach_each_oth
     assert quorum(sim, "alpha")["state"] == "QUORATE"
 
 
+@pytest.mark.long
 def test_a_suspended_member_that_still_counts_is_listed_as_awaited() -> None:
     sim = settled(4)
     sim.world.crash(sim["delta"])

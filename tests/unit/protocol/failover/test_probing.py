@@ -151,6 +151,7 @@ def accused_twice(post: Post) -> None:
     post.probes.heed(post.swarm("beta"), post.began + PERIOD)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("what", "since"),
     [

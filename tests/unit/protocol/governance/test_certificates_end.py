@@ -98,6 +98,7 @@ def test_nobody_is_said_to_have_expired_while_the_creator_governs() -> None:
     assert "has ended" in warnings(sim, "beta")[0]
 
 
+@pytest.mark.long
 def test_a_member_that_was_past_its_end_at_the_handover_has_a_month_to_renew() -> None:
     """Expiry was not enforced under the creator. No member may lose its vote before its operator can act."""
     sim = formed("alpha", "beta", "gamma", config=CREATORS_RULE, lives_ms={"alpha": 5_000, "beta": 5_000})

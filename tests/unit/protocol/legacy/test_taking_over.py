@@ -156,6 +156,7 @@ def is_back(sim: SimFederation) -> None:
     assert sim.node("beta").context.chain.creator.term == 2
 
 
+@pytest.mark.long
 def test_a_creator_that_was_cut_off_and_went_on_is_on_a_fork(sim: SimFederation) -> None:
     """Each side keeps the block that it got first, and treats the other one as an offence."""
     drafted = draft(sim, "beta")

@@ -35,6 +35,7 @@ def pending(sim: SimFederation, name: str) -> dict[str, str]:
     return dict(found)
 
 
+@pytest.mark.long
 def test_join_requests_of_strangers_do_not_use_up_the_proposals_of_a_member() -> None:
     sim = SimFederation("alpha", *STRANGERS, params=Params(admission="vote"))
     sim.form(["alpha"])

@@ -27,7 +27,7 @@ def saved_by(chain: Chain) -> bytes:
     return checkpoint.encode(chain.saved(newest))
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("compacted", [0, 20, 10_000], ids=["journal", "both", "snapshot"])
 @pytest.mark.parametrize("state", ["good", "missing", "cut", "of another chain"])
 def test_a_start_verifies_only_the_blocks_after_a_valid_checkpoint(state: str, compacted: int) -> None:

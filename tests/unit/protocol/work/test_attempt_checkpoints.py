@@ -242,6 +242,7 @@ def test_a_part_that_could_not_be_saved_does_not_undo_the_checkpoint_before() ->
     assert checkpoint_of(sim, task).roots == [b"c" * 32, before.state]
 
 
+@pytest.mark.long
 def test_an_answer_whose_history_does_not_come_keeps_its_changes() -> None:
     sim, agents, task = in_a_turn()
     agents.ends = lambda run: {"state": NOWHERE}
@@ -281,6 +282,7 @@ def test_the_next_turn_follows_a_held_lease() -> None:
     assert_goes_on(agents)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("unfit", ["another preset", "an old node", "a plain program"])
 def test_only_the_same_coding_agent_goes_on(unfit: str) -> None:
     gamma = {"another preset": coder(preset="codex"), "an old node": coder(), "a plain program": pool()}[unfit]
@@ -415,6 +417,7 @@ def test_conversations_that_move_here_count_for_the_quota() -> None:
 # the project's commands
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("make", "runs"),
     [

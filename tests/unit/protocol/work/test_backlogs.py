@@ -76,6 +76,7 @@ def test_other_tasks_wait_at_the_borrower(slow, width):
     assert [order.ahead for order in tap.to("beta", MessageType.TASK, TaskOrder)] == [False] * 4
 
 
+@pytest.mark.long
 def test_tasks_behind_a_slow_one_go_to_another_agent_and_lose_no_attempt():
     sim, agents = quick([60], beta=pool(count=2))
     tap = Tap(sim)
@@ -169,7 +170,7 @@ def test_a_borrower_cannot_fill_the_lender():
     assert sim.node("beta").services.find(Runs).unfetched() == 0
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [*range(6), *(pytest.param(n, marks=pytest.mark.soak) for n in range(6, 40))])
 def test_a_batch_survives_crashes_and_cuts(seed):
     rng = random.Random(seed)

@@ -1,5 +1,7 @@
 """A task's limit holds over lost lenders, and a conversation's limit over its turns."""
 
+import pytest
+
 from mesh.protocol.agent_io import RunUsage
 from mesh.protocol.features import Feature
 from mesh.protocol.spending import micro_usd
@@ -91,6 +93,7 @@ def test_a_run_that_was_allowed_no_more_starts_again():
     assert (done["state"], done["warnings"], agents.runs[1].order.max_tokens) == ("DONE", [], 500)
 
 
+@pytest.mark.long
 def test_an_old_lender_holds_the_whole_limit_so_the_task_waits_for_it():
     sim, agents = two_lenders()
     forget_feature(sim, "beta", Feature.ALLOWANCES)

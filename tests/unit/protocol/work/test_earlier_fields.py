@@ -19,6 +19,7 @@ from wire import cbor
 from wire.types import MessageType
 
 
+@pytest.mark.long
 @pytest.mark.history
 def test_each_message_goes_to_df3967e_with_its_own_fields_and_bounds(tmp_path):
     """A struct that grows must say in EARLIER_FIELDS how many fields it had."""
@@ -38,6 +39,7 @@ def test_the_fullest_result_stays_within_the_24_items_of_5b0be0d():
     assert earlier == msgspec.structs.replace(result, usage=Usage(3, 4), checkpoint=None, check=None)
 
 
+@pytest.mark.long
 @pytest.mark.history
 def test_ae92933_reads_the_fullest_result_with_a_checked_tree(tmp_path):
     names = ("x" * 128,) * MAX_NAMED

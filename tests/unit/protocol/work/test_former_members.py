@@ -117,6 +117,7 @@ def test_a_lender_deletes_the_work_of_a_former_member_once_and_keeps_the_rest(wo
     assert files["alpha"] in chunks.keep
 
 
+@pytest.mark.long
 def test_a_reinstated_swarm_works_again_and_a_second_expulsion_deletes_again():
     sim = SimFederation("alpha", "beta", "gamma", "delta", config=NodeConfig(voting=APPROVE))
     SimulatedAgents(sim, {"beta": (MAINTAINER,)})

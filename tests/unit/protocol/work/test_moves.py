@@ -229,6 +229,7 @@ def test_a_move_begins_again_until_its_destination_reaches_the_borrower(
     assert len(more) + 2 <= most
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("travels", [True, False])
 def test_a_large_copy_has_as_long_as_it_travels(travels: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """The timeout of a move restarts while data flows, because two gigabytes may take over two minutes."""
@@ -326,6 +327,7 @@ def test_a_destination_whose_disk_lost_the_handoff_stops_waiting_for_it() -> Non
     assert list(arrivals.under_way()) == []
 
 
+@pytest.mark.long
 def test_an_agent_that_moved_works_on_while_its_borrower_is_away() -> None:
     sim, agents, task = busy_sim()
     agents.runs[0].takes = 100 * SECOND

@@ -264,6 +264,7 @@ def test_a_first_parcel_that_comes_before_the_chain_is_soon_repeated():
     assert copy_of(sim)["changes"] == 0
 
 
+@pytest.mark.long
 def test_the_work_comes_back_with_a_second_takeover(world):
     sim, agents = world
     agents.takes = 80 * SECOND

@@ -49,7 +49,7 @@ def nonsense(sim: SimFederation, rng: random.Random, order: TaskOrder) -> None:
             says(sim, name, kind, body)
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [pytest.param(seed, marks=[pytest.mark.soak] * (seed > 3)) for seed in range(60)])
 def test_every_task_ends_once(seed: int) -> None:
     rng = random.Random(seed)

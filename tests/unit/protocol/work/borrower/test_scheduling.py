@@ -142,6 +142,7 @@ def test_waiting_for_many_returns_those_that_have_ended() -> None:
     assert [row["key"] for row in ask(sim, "alpha", TaskWaitMany(tasks=ids))["tasks"]] == ["k0", "k1"]
 
 
+@pytest.mark.long
 def test_the_work_for_one_task_does_not_grow_with_the_queue() -> None:
     def calls(queued: int) -> int:
         sim, agents = sim_of({"beta": (pool(),)})

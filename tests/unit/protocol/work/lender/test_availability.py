@@ -83,6 +83,7 @@ def test_the_coming_shifts_of_the_local_zone_are_found(monkeypatch: pytest.Monke
     assert found == LocalTime(utc_offset_s=3600, shifts=((spring, 7200), (autumn, 3600)))
 
 
+@pytest.mark.long
 def test_a_task_waits_for_the_window_and_moves_at_its_end() -> None:
     """The simulation starts on a Friday at 08:00 UTC."""
     sim, agents = lenders(beta=pool(available="Fri 10:01-10:02", cost_milli=500), gamma=pool())

@@ -126,6 +126,7 @@ def test_no_crash_in_a_move_loses_the_conversation(side: str, step: str, victim:
     next_turn(sim, agents, ended(sim, last))
 
 
+@pytest.mark.long
 def test_a_staged_conversation_waits_for_a_source_that_is_away_for_long() -> None:
     sim, agents, first = after_one_turn()
     ask(sim, "beta", MoveAgent(agent="indexer-1"))

@@ -116,6 +116,7 @@ def test_each_line_arrives_once_and_in_order_over_broken_links() -> None:
     assert [event["text"] for event in events if event["kind"] == "text"] == [str(number) for number in range(20)]
 
 
+@pytest.mark.long
 def test_the_lender_works_on_and_keeps_the_last_lines_while_the_borrower_is_away() -> None:
     sim, agents = lenders(beta=pool())
     agents.takes = 80 * SECOND
