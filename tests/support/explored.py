@@ -1,6 +1,6 @@
 """The expected counts of `zenmesh chaos twins`: schedules and states for each plan and each duplicated queen.
 
-`make test` explores `SAMPLE` and `make soak` explores everything. Both compare their counts with these. The number of
+`make test-all` explores `SAMPLE` and `make soak` explores everything. Both expect these counts. The number of
 schedules depends only on the plan. The number of states also depends on a replica's fields: update the numbers when
 those change.
 """
