@@ -1,4 +1,4 @@
-"""Talks to a member of a federation from a command: to pair with it, or to be admitted before a switch.
+"""Talks to a member from a command: to learn its federation, to pair with it, or to be admitted before a switch.
 
 The command listens on no port, and stores nothing. So a node of the same home can go on working meanwhile.
 """
@@ -7,10 +7,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
+from consensus.admission import JoinRequest, JoinResponse
+from consensus.genesis import Genesis, parse_genesis
 from consensus.tickets import Ticket
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.core.context import WallReading
@@ -52,41 +55,74 @@ class PairingVisit:
 
     def until(self, done: Callable[[Newcomer], object]) -> None:
         """Repeat the request until `done` holds. Raises Rejected, or Unavailable if the member is silent."""
+        newcomer = self.newcomer
+
+        def request() -> bytes | None:
+            return None if done(newcomer) else pack(MessageType.PAIR_REQUEST, newcomer.request())
+
+        def hear(payload: bytes) -> None:
+            newcomer.hear(cbor.decode_as(payload, PairResponse))
+
         try:
-            _visit(self._key, lambda network: self._ask(network, done))
+            _visit(self._key, partial(_ask, self._peer, self._addresses, request, MessageType.PAIR_RESPONSE, hear))
         except RemoteError as error:
             raise Rejected(f"that machine broke the rules of a pairing, so do not trust it: {error.detail}") from None
 
-    async def _ask(self, network: Libp2pNetwork, done: Callable[[Newcomer], object]) -> None:
-        linked, dialing, trouble = False, False, _SILENT
-        heard = started = trio.current_time()
-        while not done(self.newcomer):
-            if trio.current_time() > heard + ANSWER_S:
-                raise Unavailable(f"the member was asked in vain: {trouble}")
-            if trio.current_time() > started + DECISION_S:
-                raise Unavailable("the member has not decided in time: ask again")
-            request = self.newcomer.request()
-            if linked:
-                network.send(self._peer, Channel.JOIN, pack(MessageType.PAIR_REQUEST, request))
-            elif not dialing:  # a member closes a stranger's link after some seconds
-                dialing = True
-                network.dial(self._peer, self._addresses)
-            with trio.move_on_after(_AGAIN_S):
-                while request == self.newcomer.request() and not done(self.newcomer):
-                    match await network.receive():
-                        case PeerUp(peer=self._peer):
-                            linked, dialing, trouble = True, False, _SILENT
-                            break
-                        case PeerDown(peer=self._peer):
-                            linked = False
-                        case DialFailed(address=address, cause=cause, final=final):
-                            dialing = dialing and not final
-                            trouble = f"{address} cannot be reached ({cause}). Is its port open to this machine?"
-                        case MessageReceived(peer=self._peer, channel=Channel.JOIN, message=message):
-                            code, payload = unpack_message(message)
-                            if code == MessageType.PAIR_RESPONSE:
-                                self.newcomer.hear(cbor.decode_as(payload, PairResponse))
-                                heard = trio.current_time()
+
+def federation_of(peer: PeerId, addresses: Sequence[str]) -> Genesis:
+    """Ask a member for the genesis of its federation. Raises Rejected, or Unavailable if the member is silent."""
+    told: list[Genesis] = []
+
+    def request() -> bytes | None:
+        return None if told else pack(MessageType.JOIN_REQUEST, JoinRequest(None, None, None, None))
+
+    def hear(payload: bytes) -> None:
+        told.append(parse_genesis(cbor.decode_as(payload, JoinResponse).genesis or b""))
+
+    try:
+        _visit(SigningKey(os.urandom(32)), partial(_ask, peer, addresses, request, MessageType.JOIN_RESPONSE, hear))
+    except RemoteError as error:
+        raise Rejected(f"that machine names no valid federation: {error.detail}") from None
+    return told[0]
+
+
+async def _ask(
+    peer: PeerId,
+    addresses: Sequence[str],
+    next_request: Callable[[], bytes | None],
+    answer: MessageType,
+    hear: Callable[[bytes], None],
+    network: Libp2pNetwork,
+) -> None:
+    """Repeat the next request until there is none. `hear` gets the body of each answer."""
+    linked, dialing, trouble = False, False, _SILENT
+    heard = started = trio.current_time()
+    while (request := next_request()) is not None:
+        if trio.current_time() > heard + ANSWER_S:
+            raise Unavailable(f"the member was asked in vain: {trouble}")
+        if trio.current_time() > started + DECISION_S:
+            raise Unavailable("the member has not decided in time: ask again")
+        if linked:
+            network.send(peer, Channel.JOIN, request)
+        elif not dialing:  # a member closes a stranger's link after some seconds
+            dialing = True
+            network.dial(peer, tuple(addresses))
+        with trio.move_on_after(_AGAIN_S):
+            while request == next_request():
+                match await network.receive():
+                    case PeerUp(peer=other) if other == peer:
+                        linked, dialing, trouble = True, False, _SILENT
+                        break
+                    case PeerDown(peer=other) if other == peer:
+                        linked = False
+                    case DialFailed(address=address, cause=cause, final=final):
+                        dialing = dialing and not final
+                        trouble = f"{address} cannot be reached ({cause}). Is its port open to this machine?"
+                    case MessageReceived(peer=other, channel=Channel.JOIN, message=message) if other == peer:
+                        code, payload = unpack_message(message)
+                        if code == answer:
+                            hear(payload)
+                            heard = trio.current_time()
 
 
 def get_admitted(node: SigningKey, applicant: Applicant, ticket: Ticket, tell: Callable[[str], None]) -> None:

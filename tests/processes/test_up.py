@@ -9,10 +9,11 @@ import pytest
 
 from bootstrap.cli.first_steps.up import name_from
 from tests.support.commands import command, conforms
+from tests.support.pairings import code_at
 from tests.support.processes import LOOPBACK, ZENMESH, Federation, Home
 
 
-def up(home: Home, *arguments: str, typed: str = "") -> Home:
+def start_up(home: Home, *arguments: str, typed: str = "") -> Home:
     line = [*ZENMESH, "up", "--home", str(home.directory), "--listen", LOOPBACK, "--no-mdns", *arguments]
     project = home.directory.with_name("Grüne Shop")
     project.mkdir(exist_ok=True)
@@ -20,7 +21,11 @@ def up(home: Home, *arguments: str, typed: str = "") -> Home:
         stdin.write(typed.encode())
         stdin.seek(0)
         home.process = home.launch(line, stdin=stdin, stdout=log, stderr=log, cwd=project)
-    home.wait_ready(60)
+    return home
+
+
+def up(home: Home, *arguments: str, typed: str = "") -> Home:
+    start_up(home, *arguments, typed=typed).wait_ready(60)
     return home
 
 
@@ -52,8 +57,38 @@ def test_up_founds_joins_and_starts_again(tmp_path: Path) -> None:
         assert stranger.cli("federation", "genesis").json["federation_name"] == "elsewhere"
 
 
-def test_a_bad_ticket_makes_no_home(tmp_path: Path) -> None:
-    assert command("up", "--join", "zm1nonsense", "--home", str(tmp_path / "new")).code == 2
+@pytest.mark.processes
+def test_an_address_and_the_yes_of_its_member_are_enough(tmp_path: Path) -> None:
+    with Federation(tmp_path) as federation:
+        alice = up(federation.home("alice"), "--swarm", "alice")
+        line = "--swarm", "bob", "--bootstrap", alice.addresses()[0]
+        bob = start_up(federation.home("bob"), *line)
+        code = code_at(alice)
+        assert len(alice.status()["members"]) == 1
+        alice.cli("federation", "admit", "bob", "--code", code)
+        bob.wait_ready(60)
+        assert f"--code {code}" in bob.log()
+        bob.stop()
+        assert len(up(bob, *line).status()["members"]) == 2
+        assert f"zenmesh up --bootstrap {line[-1]}\n" in alice.log()
+
+
+@pytest.mark.processes
+def test_an_address_leads_to_a_vote_where_the_policy_says_so(tmp_path: Path) -> None:
+    with Federation(tmp_path) as federation:
+        alice, bob = federation.home("alice").init(), federation.home("bob").init()
+        alice.cli("federation", "create", "--name", "guild", "--admission", "vote")
+        assert bob.cli("join", up(alice).addresses()[0]).json["state"] == "kept"
+        start_up(bob)
+        asked = alice.wait_until(lambda status: status["pending_joins"], "a request to join")
+        assert (len(asked["members"]), asked["pairings"]) == (1, [])
+        alice.cli("federation", "admit", "bob")
+        bob.wait_ready(60)
+
+
+@pytest.mark.parametrize("way", [("--join", "zm1nonsense"), ("--bootstrap", "/ip4/127.0.0.1/tcp/4150")])
+def test_a_bad_ticket_or_address_makes_no_home(tmp_path: Path, way: tuple[str, str]) -> None:
+    assert command("up", *way, "--home", str(tmp_path / "new")).code == 2
     assert not (tmp_path / "new").exists()
 
 

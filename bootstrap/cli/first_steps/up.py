@@ -18,11 +18,13 @@ from bootstrap.cli.asking import Result, client_of, hand_over, typed_ticket, war
 from bootstrap.cli.console import say
 from bootstrap.cli.maintenance import service
 from bootstrap.cli.node import nodes, pairing
+from bootstrap.cli.node.federations import member_address
 from bootstrap.cli.node.relay import keep_relays, typed_relays
 from bootstrap.cli.options import HomeOption, JsonOption, MapPortOption
 from bootstrap.system import git_variables
 from mesh.protocol.commands import Join
 from wire.errors import NotRunning, UsageError
+from zenmesh._session import given
 
 if TYPE_CHECKING:
     from bootstrap.client.lan_discover import Found
@@ -31,8 +33,8 @@ if TYPE_CHECKING:
 
 Tell = Callable[[str], None]
 _KEEPS_OPTIONS = (
-    "a running node keeps its --listen, --mdns and --map-port. To change them, stop it and run this again."
-    " If it is a service, add --service instead"
+    "a running node keeps its --bootstrap, --listen, --mdns and --map-port. To change them, stop it and run this"
+    " again. If it is a service, add --service instead"
 )
 _MAX_NAME = 40
 
@@ -68,6 +70,12 @@ def up(
     as_service: Annotated[
         bool, typer.Option("--service", help="Run it as a service, and save these options in config.toml.")
     ] = False,
+    bootstrap: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--bootstrap", metavar="MULTIADDR", help="Dial this member, and at first ask it to join. Repeatable."
+        ),
+    ] = None,
 ) -> None:
     """Set up what is missing, and run the node. The first time, it makes a home and founds or joins a federation.
 
@@ -76,8 +84,10 @@ def up(
     from bootstrap.cli.node.start_screen import follow
     from consensus.tickets import parse_ticket
 
-    if join is not None and federation is not None:
-        raise UsageError("--federation names a new federation, and --join enters an existing one: give only one")
+    if (join is not None or bootstrap) and federation is not None:
+        option = "--bootstrap" if join is None else "--join"
+        raise UsageError(f"--federation names a new federation, and {option} enters an existing one: give only one")
+    members = [member_address("--bootstrap", text) for text in bootstrap or ()]
     relays = typed_relays(relay or [])
     if as_service:
         service.check_possible(home)
@@ -88,33 +98,36 @@ def up(
     if relays:
         keep_relays(found, relays)
         tell(f"Saved the relay {', '.join(one.name for one in relays)}. Once it is connected, new tickets name it.")
-    nearby = _look(found, listen, mdns) if ticket is None and federation is None else []
+    nearby = _look(found, listen, mdns) if ticket is None and federation is None and not members else []
     able = [member for member in nearby if member.pairs]
     asks = bool(able) and not as_json and pairing.can_ask_user()
     if asks and (member := pairing.offer(able)) is not None:
         ticket = pairing.pair(found, member.peer, member.addresses)
-    if ticket is None:
+    if ticket is not None:
+        _join(found, ticket, next(iter(members), None))
+    elif members:
+        _join_at(found, members)
+    else:
         _found_federation(found, federation, tell)
         for line in pairing.other_federations(nearby):
             warn(line) if as_json else say(line)
-    else:
-        _join(found, ticket)
     if as_service:
-        service.up_as_service(found, {"listen": listen or None, "mdns": mdns, "map_port": map_port}, as_json)
+        options = {"listen": listen or None, "mdns": mdns, "map_port": map_port, "bootstrap": members or None}
+        service.up_as_service(found, options, as_json)
         return
     with suppress(NotRunning):
         status: Result = client_of(found).call("status")
-        joining = ticket is not None and status["role"] == "applicant"
+        joining = bool(ticket or members) and status["role"] == "applicant"
         if relays or joining:
             status = follow(lambda: client_of(found).call("status"), tell, until_ready=joining)
         result = {name: status[name] for name in ("pid", "swarm", "peer_id", "addresses", "lifecycle")}
         running = f"{status['swarm']} is up already, as process {status['pid']}."
         hand_over({"home": str(found.path), **result}, as_json, lambda _: say(running))
-        if listen or mdns is not None or map_port is not None:
+        if listen or mdns is not None or map_port is not None or (members and not joining):
             warn(_KEEPS_OPTIONS)
         return
     tell("In another terminal: `zenmesh invite` brings in a teammate, and `zenmesh web` shows the federation.")
-    nodes.run(listen=listen, mdns=mdns, home=home, as_json=as_json, map_port=map_port)
+    nodes.run(listen=listen, bootstrap=members, mdns=mdns, home=home, as_json=as_json, map_port=map_port)
 
 
 def name_from(text: str, fallback: str) -> str:
@@ -179,23 +192,46 @@ def _found_federation(home: Home, name: str | None, tell: Tell) -> None:
         tell(f"Founded the federation {name}.")
 
 
-def _join(home: Home, ticket: Ticket) -> None:
+def _join(home: Home, ticket: Ticket, member: str | None) -> None:
     from bootstrap.cli.node.switching import lone_federation, switch_refusal
-    from bootstrap.identity.founding import genesis_of, keep_join
+    from bootstrap.identity.founding import genesis_of
 
     genesis = genesis_of(home)
     if genesis is not None and genesis.federation_id == ticket.federation:
         return
     if (leaving := lone_federation(home)) is not None:
         raise switch_refusal(leaving)
+    _ask(home, Join(ticket=ticket.text, peer=member))
+
+
+def _join_at(home: Home, members: list[str]) -> None:
+    """Ask one of these members to join, unless the home has a federation, or a valid ticket from one of them."""
+    from bootstrap.identity.founding import genesis_of
+    from bootstrap.identity.identity import load_intent
+
+    if (genesis := genesis_of(home)) is not None:
+        warn(
+            f"this home belongs to the federation {genesis.name!r}, so --bootstrap only dials. If you are alone"
+            " there, `zenmesh join --switch ADDRESS` takes you to another"
+        )
+        return
+    saved = load_intent(home)
+    is_invited = saved and saved.peer in members and saved.ticket and saved.ticket.expires_ms > _now_ms()
+    if not (is_invited or home.backup_file.exists()):
+        _ask(home, pairing.join_at(home, members))
+
+
+def _ask(home: Home, join: Join) -> None:
+    from bootstrap.identity.founding import keep_join
+
     try:
-        client_of(home).call("join", {"ticket": ticket.text})
+        client_of(home).call("join", given(ticket=join.ticket, peer=join.peer, federation=join.federation))
     except NotRunning:
-        keep_join(home, Join(ticket=ticket.text), _now_ms())
+        keep_join(home, join, _now_ms())
 
 
-def _check_same(home: Home, option: str, given: str | None, actual: str) -> None:
-    if given not in (None, actual):
+def _check_same(home: Home, option: str, named: str | None, actual: str) -> None:
+    if named not in (None, actual):
         raise UsageError(f"the {option} of {home.path} is {actual!r}: leave out --{option}, or name another --home")
 
 

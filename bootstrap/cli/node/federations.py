@@ -161,7 +161,8 @@ def join(
         str | None,
         typer.Argument(
             metavar="TICKET",
-            help="The line that `invite` printed; - reads it from standard input, where other users do not see it.",
+            help="The line that `invite` printed, or a member's multiaddr. - reads a ticket from standard input,"
+            " where other users do not see it.",
         ),
     ] = None,
     peer: Annotated[str | None, typer.Option("--peer", metavar="MULTIADDR", help="Ask this member.")] = None,
@@ -185,20 +186,26 @@ def join(
 
     With --ask or --switch, a swarm that is alone leaves its federation. It keeps its pools and conversations.
     """
+    from bootstrap.cli.node.pairing import join_at
     from bootstrap.cli.node.switching import announce_switch, lone_federation, switch, switch_refusal
     from consensus.tickets import parse_ticket
 
     if member is not None and (ticket is not None or peer is not None or lan or federation is not None):
         raise UsageError("--ask gets a ticket from a member: leave out TICKET, --peer, --lan and --federation")
     operation = Join() if member is not None else _operation(ticket, peer, lan, federation)
+    address = operation.peer if ticket is not None else None
     found = home_of(home)
     leaving = lone_federation(found)
     if leaving is not None:
+        if switches and address:
+            member = address  # a switch needs a ticket under every policy
         if member is None and not (switches and operation.ticket):
             raise switch_refusal(leaving)
         announce_switch(found, leaving)
     if member is not None:
         operation = Join(ticket=_pair(found, member))
+    elif address:
+        operation = join_at(found, [address])
     if leaving is None or operation.ticket is None:
         result = _ask_to_join(found, operation)
     else:
@@ -213,7 +220,7 @@ def _pair(home: Home, member: str) -> str:
 
     if not member.startswith("/"):
         return pair(home, *find_member(home, member)).text
-    address, _, peer = _member_address("--ask", member).rpartition("/p2p/")
+    address, _, peer = member_address("--ask", member).rpartition("/p2p/")
     return pair(home, PeerId(peer), [address]).text
 
 
@@ -236,7 +243,8 @@ def _after_switch(home: Home) -> dict[str, Any]:
         return {"state": "kept", "reason": "this swarm is admitted, and its node takes part when it starts"}
 
 
-def _member_address(option: str, text: str) -> str:
+def member_address(option: str, text: str) -> str:
+    """Check an address with its peer id, as the user gave it to `option`. Raises UsageError."""
     from bootstrap.home.multiaddrs import parse_typed
 
     try:
@@ -254,10 +262,14 @@ def _operation(ticket: str | None, peer: str | None, lan: bool, federation: str 
 
     if sum([ticket is not None, peer is not None, lan]) != 1:
         raise UsageError("give exactly one of a TICKET, --ask MEMBER, --peer MULTIADDR and --lan")
+    if ticket is not None and ticket.startswith("/"):
+        if federation is not None:
+            raise UsageError("an address names its federation: leave out --federation, or give it to --peer")
+        return Join(peer=member_address("join", ticket))
     if ticket is not None:
         ticket = parse_ticket(typed_ticket(ticket)).text
     if peer is not None:
-        peer = _member_address("--peer", peer)
+        peer = member_address("--peer", peer)
     if federation is not None and (len(federation) != 64 or not set(federation) <= set("0123456789abcdef")):
         raise UsageError(f"--federation {federation}: a federation id is 64 hexadecimal digits, as `status` shows it")
     return Join(ticket=ticket, peer=peer, lan=lan, federation=federation)

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import time
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from bootstrap.cli.asking import Result, hand_over, home_of, node_of
+from bootstrap.cli.asking import Result, hand_over, home_of, node_of, warn
 from bootstrap.cli.console import facts, on_terminal, say, table
 from bootstrap.cli.node.health_text import duration_text, health_text, quorum_facts
 from bootstrap.cli.node.status_text import Activity, activity_of, attention, summary
 from bootstrap.cli.options import CredentialsOption, HomeOption, JsonOption, MapPortOption, NodeOption
 from bootstrap.run_options import LogFormat, RunOptions
 from bootstrap.system import git_variables
+
+if TYPE_CHECKING:
+    from bootstrap.home.home import Home
 
 _ANSWERS_S = 3
 _SILENT = {
@@ -59,8 +62,23 @@ def run(
         trace=trace,
         map_port=map_port,
     )
-    git_variables.save(path := home_of(home).path, from_shell=False)
+    found = home_of(home)
+    git_variables.save(path := found.path, from_shell=False)
+    if bootstrap and not found.genesis_file.exists() and found.pending_join() is None:
+        _join_by_address(found, bootstrap)
     become_node(Order(home=str(path), options=options, log_format=log_format, as_json=as_json))
+
+
+def _join_by_address(home: Home, addresses: list[str]) -> None:
+    """Do what `join --peer` does. A pairing would delay the node, to which a script may want to give a ticket."""
+    from bootstrap.home.config import override
+    from bootstrap.identity.founding import keep_join
+    from mesh.protocol.commands import Join
+
+    checked = override(home.config(), bootstrap=tuple(addresses)).bootstrap
+    if member := next((one for one in checked if not one.startswith("/dnsaddr/")), None):
+        keep_join(home, Join(peer=member), int(time.time() * 1000))
+        warn(f"this node asks to join. If it needs a ticket, run this in another terminal: zenmesh join {member}")
 
 
 def status(

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from bootstrap.cli.console import clean
 from bootstrap.cli.node.status_text import admit_command, code_text
+from mesh.protocol.commands import Join
 from wire.errors import Rejected, Unavailable, UsageError
 from wire.ids import PeerId
 
@@ -93,8 +94,31 @@ def find_member(home: Home, whom: str) -> tuple[PeerId, tuple[str, ...]]:
     return chosen.peer, chosen.addresses
 
 
-def pair(home: Home, peer: PeerId, addresses: Sequence[str]) -> Ticket:
-    """Get a ticket from a member, once the user and the member have both confirmed the code.
+def join_at(home: Home, members: Sequence[str]) -> Join:
+    """Return the join through the first of these addresses that answers. Pair first, if its policy needs a ticket.
+
+    An address names the member's key, so no other machine can answer, and a script need not confirm the code.
+    """
+    from bootstrap.client.visits import federation_of
+
+    member, *others = members
+    address, _, peer = member.rpartition("/p2p/")
+    _say(f"Asking the member at {address}.")
+    try:
+        genesis = federation_of(PeerId(peer), [address])
+    except Unavailable as error:
+        if not others:
+            raise
+        _say(clean(str(error)))
+        return join_at(home, others)
+    if genesis.params.admission != "ticket":
+        return Join(peer=member, federation=genesis.federation_id.hex())
+    ticket = pair(home, PeerId(peer), [address], confirms=can_ask_user())
+    return Join(ticket=ticket.text, peer=member)  # behind a router, a member may not know this address of its own
+
+
+def pair(home: Home, peer: PeerId, addresses: Sequence[str], *, confirms: bool = True) -> Ticket:
+    """Get a ticket from a member, once the member has confirmed the code, and with `confirms` the user too.
 
     Raises:
         Rejected: one of them says no.
@@ -113,7 +137,7 @@ def pair(home: Home, peer: PeerId, addresses: Sequence[str]) -> Ticket:
     _say(f"You ask {member} to let {name} into the federation {parties.federation_name}. Your code is:")
     _say(f"\n    {code_text(code)}\n")
     _say(f"Talk to {member}: `zenmesh status` there shows your request with a code.")
-    if not _agrees(f"Does {member} see the same code?"):
+    if confirms and not _agrees(f"Does {member} see the same code?"):
         raise Rejected(
             "you did not confirm the code, so nothing was joined. If the codes differ, another machine answered in"
             f" place of {member}: ask again, or get a ticket (`zenmesh invite`)"

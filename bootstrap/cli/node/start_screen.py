@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from bootstrap.cli.asking import Result, client_of, print_json
 from bootstrap.cli.console import clean, on_terminal, rich_console
 from bootstrap.cli.node.status_text import pairing_text
+from mesh.protocol.peers.reach import Reach, reach_of
 from wire.errors import ZenmeshError
 
 if TYPE_CHECKING:
@@ -38,6 +39,7 @@ _RUNNING_S = 1.0
 _PER_MEMBER_S = 0.05
 _GOODBYE_S = 1.0
 _FOLLOW_S = 30.0
+_BEST_FIRST = Reach.PUBLIC, Reach.PRIVATE, Reach.IPV6, Reach.MACHINE  # most routers let no IPv6 connection in
 
 
 class View(Protocol):
@@ -65,6 +67,7 @@ class Story:
     _pairings: list[str] = field(default_factory=list)
     _state: tuple[str, str] = ("", "")
     _percent: int = -1
+    _join_address: str = ""
 
     def news(self, status: Result) -> Iterator[str]:
         if not self._who:
@@ -75,6 +78,7 @@ class Story:
             self._federation = status["federation_id"]
             names = ", ".join(row["swarm"] for row in status["members"])
             yield f"federation {status['federation_name']} ({str(self._federation)[:16]}…), members: {names}"
+        yield from self._new_join_line(status)
         yield from self._new_relays(status)
         yield from self._new_links(status["peers"])
         yield from self._new_state(status)
@@ -86,6 +90,12 @@ class Story:
             if address not in self._addresses:
                 yield f"listening at {address}"
         self._addresses = addresses
+
+    def _new_join_line(self, status: Result) -> Iterator[str]:
+        best = min(status["addresses"], key=lambda one: _BEST_FIRST.index(reach_of(one)), default="")
+        if best not in ("", self._join_address) and status.get("role") == "queen":
+            self._join_address = best
+            yield f"a teammate asks to join with: zenmesh up --bootstrap {best}"
 
     def _new_relays(self, status: Result) -> Iterator[str]:
         lines = [f"the relay {row['name']} is connected" for row in status.get("relays", ()) if row["connected"]]

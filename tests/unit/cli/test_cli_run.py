@@ -100,6 +100,15 @@ def test_options_reach_the_node(
     assert runs == [(alpha.home, options)]
 
 
+@pytest.mark.parametrize("before", [(), ("join", "--lan"), ("federation", "create", "--name", "acme")], ids=" ".join)
+def test_only_a_new_home_asks_its_bootstrap_member_to_join(alpha: Machine, before: tuple[str, ...]) -> None:
+    member = "/ip4/127.0.0.1/tcp/4150/p2p/12D3KooWHZbUg5gTgVBpHwocqjzGs7DrxSLE8egkzyrwVpmQDYWK"
+    if before:
+        alpha.json(*before)
+    order_of(alpha, "--bootstrap", member)
+    assert (alpha.home.pending_join() or {}).get("peer") == (None if before else member)
+
+
 def test_on_a_terminal_the_log_is_quiet(
     alpha: Machine, runs: list[tuple[Home, RunOptions]], monkeypatch: pytest.MonkeyPatch
 ) -> None:

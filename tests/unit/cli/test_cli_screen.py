@@ -83,6 +83,14 @@ def test_the_story_says_everything_once() -> None:
     assert [list(story.news(step)) for step, _ in STEPS] == [lines for _, lines in STEPS]
 
 
+@pytest.mark.parametrize(("role", "count"), [("queen", 1), ("backup", 0), ("applicant", 0)])
+def test_a_queen_prints_the_line_to_join_once_with_her_best_address(role: str, count: int) -> None:
+    addresses = [f"/ip4/{host}/tcp/4150/p2p/{PEER}" for host in ("127.0.0.1", "192.0.2.1", "10.0.0.1")]
+    story, now = Story(), member(role=role, addresses=addresses)
+    lines = [line.partition(": ")[2] for line in (*story.news(now), *story.news(now)) if "--bootstrap" in line]
+    assert lines == [f"zenmesh up --bootstrap {ADDRESS}"] * count
+
+
 def test_following_waits_for_the_relays_and_ends_at_a_refusal() -> None:
     relay, refused = {"name": "r:1", "connected": False}, {"state": "rejected", "reason": "used"}
     steps = [status(relays=[{**relay, "error": error}], pending_join=refused) for error in (None, "wrong token")]
