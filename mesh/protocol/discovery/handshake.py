@@ -92,6 +92,9 @@ class Handshake(Service):
             HeartbeatReceived: self._check_head,
         }
 
+    def stop(self, now: Instant, out: Outbox) -> None:
+        self._context.dialer.save(now, out)
+
     def warnings(self, now: Instant) -> list[str]:
         height = self._context.forked_at
         if height is None:

@@ -241,10 +241,15 @@ class Dialer:
                 self._dial(peer, out)
                 if not self._book[peer].addresses:  # only relays were tried, and the runtime reports no final failure
                     self._missed(peer, self._book[peer], "no relay leads to it", now)
-        if self._dirty and now >= self._next_save:
+        if now >= self._next_save:
+            self.save(now, out)
+        self._set_timer()
+
+    def save(self, now: Instant, out: Outbox) -> None:
+        """Write the book if it has changed."""
+        if self._dirty:
             self._dirty, self._next_save = False, now + self._config.book_interval
             out.add(SaveFile(name=BOOK_FILE, data=self._encoded(), durable=False))
-        self._set_timer()
 
     def next_deadline(self) -> Instant | None:
         soonest = self._next_dial()

@@ -10,6 +10,7 @@ from chaos.links import DIAL_TIMEOUT
 from crdt.owner_log import Flag
 from mesh.protocol.commands import Failure, GetPeers, MemoryGet, MemoryPut, Success
 from mesh.protocol.effects import RecordKind, Send
+from mesh.protocol.events import PeerFound
 from mesh.protocol.lifecycle import Lifecycle
 from tests.support.governed import put, read_only, refused, result
 from tests.support.small_swarms import SimFederation, formed
@@ -42,6 +43,16 @@ def test_restarted_nodes_find_each_other_through_their_address_books(sim: SimFed
         sim.world.start(sim[name])
     sim.settle()
     assert sees(sim, "gamma", "k") == {"alpha": 1}
+
+
+def test_a_clean_stop_loses_no_address(sim: SimFederation) -> None:
+    alpha, beta, addresses = sim["alpha"], sim["beta"].peer, ("/ip4/10.0.9.1/tcp/4150", "/ip4/10.0.9.2/tcp/4150")
+    for address in addresses:
+        sim.world.deliver(alpha, PeerFound(source="bootstrap", peer=beta, addresses=(address,)))
+        sim.world.run(SECOND // 100)
+    sim.world.stop(alpha)
+    sim.world.start(alpha)
+    assert set(sim.node("alpha").context.dialer.addresses(beta)) >= set(addresses)
 
 
 def test_a_crashed_node_catches_up(sim: SimFederation) -> None:
