@@ -15,7 +15,7 @@ from mesh.protocol.discovery.announcing import Announcing
 from mesh.protocol.discovery.capabilities import known_load
 from mesh.protocol.messages import ReportedAgent, ReportedAgents, ReportedBooking
 from mesh.protocol.task_events import escaped
-from mesh.protocol.work.directory.catalog import ListedPool
+from mesh.protocol.work.directory.catalog import ListedPool, listed
 from mesh.protocol.work.directory.known_pools import KnownPools
 from mesh.protocol.work.directory.own_agents import OwnAgents
 
@@ -53,7 +53,11 @@ class Directory:
         }
 
     def _pools(self, member: Member) -> Sequence[ListedPool]:
-        return self._own.pools() if member.peer == self._context.me.peer else self._known.of(member)
+        if member.peer != self._context.me.peer:
+            return self._known.of(member)
+        pools = {pool.type: pool for pool in self._own.pools()}
+        pools |= {type_: listed(offer) for type_, offer in self._known.offers_of(member).items() if member.backups}
+        return [pools[type_] for type_ in sorted(pools)]
 
     def _pool(self, member: Member, pool: ListedPool) -> dict[str, Any]:
         context, offer = self._context, self._known.offers_of(member).get(pool.type)

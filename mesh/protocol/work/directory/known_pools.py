@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from consensus.membership import Member
 from mesh.protocol.core.context import Context
@@ -54,12 +55,17 @@ class KnownPools(Service):
             pools = {pool.type: pool for pool in self._saved.get(member.swarm, ())} | catalog
         else:
             pools = {type_: pool for type_, pool in catalog.items() if self._offers.is_forbidden(type_)}
-            pools |= {type_: listed(offer) for type_, offer in offers.items()}
+        pools |= {type_: listed(offer) for type_, offer in offers.items()}
         return [pools[type_] for type_ in sorted(pools)]
 
     def offers_of(self, member: Member) -> Mapping[str, Offer]:
-        """Return the current offers of a member's queen, by type."""
-        return self._offers.current(PeerId(member.peer))
+        """Return the current offers of a member's nodes by type, with the agents of one type added up."""
+        offers = dict(self._offers.current(PeerId(member.peer)))
+        for backup in member.backups:
+            for type_, offer in self._offers.current(PeerId(backup.peer)).items():
+                known = offers.get(type_) or replace(offer, total=0, free=0)
+                offers[type_] = replace(known, total=known.total + offer.total, free=known.free + offer.free)
+        return offers
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
         return {
@@ -97,7 +103,7 @@ class KnownPools(Service):
                 self._save_soon(now)
             elif (member := self._context.chain.member_by_peer(link.peer)) is not None:
                 self._offers.is_back(link.peer)
-                self._save_offers(member, self.offers_of(member), out)
+                self._save_offers(member, self._offers.current(link.peer), out)
 
     def _save_offers(self, member: Member, offers: Mapping[str, Offer], out: Outbox) -> None:
         public = catalog_of(self._context, member.swarm) if offers else {}

@@ -7,6 +7,7 @@ from mesh.protocol.agent_io import Mode, RunUsage
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.features import Feature
+from mesh.protocol.node.federation_status import GetFederationAgents
 from mesh.protocol.work.backups.copier import Copier
 from mesh.protocol.work.backups.messages import WorkCopy
 from mesh.protocol.work.commands import (
@@ -52,6 +53,12 @@ def world():
 def take_over(sim, old="alpha", new=SPARE):
     sim.world.crash(sim[old])
     await_queen(sim, new)
+
+
+def swap_roles(sim):
+    take_over(sim)
+    sim.world.start(sim["alpha"])
+    sim.world.run(15 * SECOND)
 
 
 def await_queen(sim, name=SPARE):
@@ -358,3 +365,11 @@ def test_the_records_of_the_borrower_travel_and_none_of_the_lender(world):
     kinds = world[0].node("alpha").services.find(Copier)._work.kinds.keys()
     assert kinds >= {RecordKind.TASK, RecordKind.PLAN, RecordKind.LEASE, RecordKind.BOOKING}
     assert kinds.isdisjoint({RecordKind.RUN_RESULT, RecordKind.CONVERSATION, RecordKind.REVIEW, RecordKind.OFFERED})
+
+
+def test_every_node_lists_the_pools_of_a_replaced_queen():
+    sim, _ = backed(alpha=(pool("own", count=2),))
+    swap_roles(sim)
+    for name in ("alpha", SPARE, "beta"):
+        (row,) = (one for one in ask(sim, name, GetFederationAgents())["members"] if one["swarm"] == "alpha")
+        assert [(one["type"], one["free"], one["total"]) for one in row["pools"]] == [("own", 2, 2)]
