@@ -174,6 +174,10 @@ class Context:
         """Return the node that owns what `peer` has borrowed: its swarm's queen if it was replaced, else itself."""
         return self.successors().get(peer, peer)
 
+    def swarm_behind(self, peer: PeerId) -> SwarmId | None:
+        """Return the member swarm that owns the work of `peer`, also if that is a former queen who may not link."""
+        return self.swarm_of(self.heir_of(peer))
+
     def speaks_for(self, peer: PeerId) -> tuple[PeerId, ...]:
         """Return the nodes whose borrowed work `peer` owns, itself first. A replaced queen owns none."""
         successors = self.successors()
@@ -192,7 +196,7 @@ class Context:
         """The name of the swarm of a node, or of a relay; else its peer id."""
         if peer == self.me.peer:
             return self.me.name
-        swarm = self.swarm_of(peer)
+        swarm = self.swarm_behind(peer)
         return self.dialer.name_of_relay(peer) if swarm is None else self.name_of(swarm)
 
     def population(self) -> int:

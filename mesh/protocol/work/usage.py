@@ -99,7 +99,7 @@ class Ledger(Service):
         }
 
     def _account(self, lent: bool, peer: PeerId, type_: str, now: Instant) -> Account:
-        return Account(self._context.wall_ms(now) // DAY_MS, lent, self._context.swarm_of(peer) or b"", type_)
+        return Account(self._context.wall_ms(now) // DAY_MS, lent, self._context.swarm_behind(peer) or b"", type_)
 
     def _book(self, account: Account, peer: PeerId, more: Usage, quota: Limits, out: Outbox) -> None:
         if not more.total:

@@ -87,7 +87,7 @@ class Availability:
         if peer == self._context.me.peer:
             return Quota("", day, Limits(), spent)
         limits = Limits(pool.tokens_per_day or None, micro_usd(pool.usd_per_day) or None, pool.unpriced_quota or None)
-        return Quota((self._context.swarm_of(peer) or b"").hex(), day, limits, spent)
+        return Quota((self._context.swarm_behind(peer) or b"").hex(), day, limits, spent)
 
     def tokens_left(self, peer: PeerId, pool: Pool, now: Instant) -> int | None:
         """Return the rest of today's token quota, or None if there is no such quota."""

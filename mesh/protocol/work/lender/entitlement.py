@@ -42,7 +42,7 @@ class Entitlement:
         """Whether the pool is lent to the swarm of `peer` at all."""
         if peer == self._context.me.peer:
             return True
-        swarm = self._context.swarm_of(peer)
+        swarm = self._context.swarm_behind(peer)
         if swarm is None or self._context.is_out() or pool.type == CHECKER:
             return False
         types = self._context.chain.standing.policy_of(swarm).allowed_types
@@ -58,7 +58,7 @@ class Entitlement:
 
     def swarm_of(self, peer: PeerId) -> SwarmId | None:
         """Return the swarm of a borrower. This node borrows from itself also while it is no member."""
-        return self._context.me.swarm if peer == self._context.me.peer else self._context.swarm_of(peer)
+        return self._context.me.swarm if peer == self._context.me.peer else self._context.swarm_behind(peer)
 
     def is_named(self, swarm: SwarmId, names: Sequence[str]) -> bool:
         """Return True if `names` has the swarm's id, or a name that only this swarm has ever had."""
@@ -81,7 +81,7 @@ class Entitlement:
 
     def priority(self, peer: PeerId) -> int:
         """The priority that the queens decided for a swarm."""
-        swarm = self._context.swarm_of(peer)
+        swarm = self._context.swarm_behind(peer)
         names = ("", "") if swarm is None else (unique_name(self._context.chain, swarm), swarm.hex())
         priorities = self._context.chain.standing.priorities
         found = [priorities[key] for name in names if (key := ("swarm", name)) in priorities]
@@ -103,11 +103,11 @@ class Entitlement:
 
     def room(self, peer: PeerId, *, booked: bool = False) -> int:
         """Return how many more agents `peer` may have. Its open bookings count, except for `booked` agents."""
-        swarm = self._context.swarm_of(peer)
+        swarm = self._context.swarm_behind(peer)
         if swarm is None or peer == self._context.me.peer:
             return self.most(peer)
         leases = self._roster.leases.values()
-        in_use = {lent.agent for lent in leases if self._context.swarm_of(lent.borrower) == swarm}
+        in_use = {lent.agent for lent in leases if self._context.swarm_behind(lent.borrower) == swarm}
         aside = (
             () if booked else (one for one in self._roster.agents.values() if one.booked and one.booked[1] == swarm)
         )
@@ -117,7 +117,7 @@ class Entitlement:
         """Return how many agents `peer` may have at once."""
         if peer == self._context.me.peer:
             return len(self._roster.agents)
-        swarm = self._context.swarm_of(peer)
+        swarm = self._context.swarm_behind(peer)
         return 0 if swarm is None else self._most_agents(swarm)
 
     def _most_agents(self, swarm: SwarmId) -> int:
@@ -126,7 +126,7 @@ class Entitlement:
 
     def longest_s(self, peer: PeerId, wanted_s: int) -> int:
         """Return how long `peer` may have an agent."""
-        swarm = self._context.swarm_of(peer)
+        swarm = self._context.swarm_behind(peer)
         if swarm is None or peer == self._context.me.peer:
             return wanted_s
         decided_ms = self._context.chain.standing.policy_of(swarm).max_duration_ms
@@ -141,7 +141,7 @@ class Entitlement:
         details = read_directive(directive)
         if not isinstance(details, AllocateAgents) or details.agent_type != request.type:
             return None
-        parties = self._context.me.swarm.hex(), (self._context.swarm_of(peer) or b"").hex()
+        parties = self._context.me.swarm.hex(), (self._context.swarm_behind(peer) or b"").hex()
         left_ms = directive.time_ms + details.duration_ms - self._context.chain_ms(now)
         if (details.lender, details.borrower) != parties or left_ms < 1000 or in_use >= details.count:
             return None

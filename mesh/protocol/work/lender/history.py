@@ -139,7 +139,7 @@ class History(Service):
     def _entry_of(self, run: Run, now: Instant) -> Entry:
         return Entry(
             number=run.entry,
-            swarm=self._context.swarm_of(run.borrower) or b"",
+            swarm=self._context.swarm_behind(run.borrower) or b"",
             borrower=self._context.name_of_peer(run.borrower),
             task=run.order.task,
             type=run.pool.type,

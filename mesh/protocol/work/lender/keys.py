@@ -63,7 +63,7 @@ class Keys(Service):
 
     def for_agent(self, borrower: PeerId, type_: str, key: str, now: Instant) -> str:
         """Return the key that the agent gets."""
-        swarm, folded = self._context.swarm_of(borrower) or b"", key.casefold()  # as some file systems do
+        swarm, folded = self._context.swarm_behind(borrower) or b"", key.casefold()  # as some file systems do
         digest = sha256(cbor.encode([type_, folded]))
         bits = [int.from_bytes(digest[4 * n : 4 * n + 4]) % (8 * FILTER_BYTES) for n in range(HASHES)]
         owners = [one for one, held in self._filters.items() if all(held[bit // 8] >> bit % 8 & 1 for bit in bits)]

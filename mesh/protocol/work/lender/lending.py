@@ -122,11 +122,11 @@ class Lending(Service):
             self.end(lent, "its borrower or its lender is no longer a member", now, out)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """End the leases that the queens revoked, and those of nodes that no longer speak for a member."""
+        """End the leases that the queens revoked, and those that no member owns any more."""
         for lent in list(self._roster.leases.values()):
             if lent.state is LentState.IDLE:
                 lent.borrower = self._context.heir_of(lent.borrower)
-            if lent.borrower != self._context.me.peer and self._context.swarm_of(lent.borrower) is None:
+            if lent.borrower != self._context.me.peer and self._context.swarm_behind(lent.borrower) is None:
                 self.end(lent, "its borrower is no longer a member", now, out)
         directives = self._context.chain.standing.directives
         new, self._followed = directives.since(self._followed), directives

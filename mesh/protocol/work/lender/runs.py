@@ -264,7 +264,7 @@ class Runs(Service):
             epoch=lent.lease.epoch,
             checkpoint=run.checkpoint,
             duration_s=duration_s,
-            borrower=(self._context.swarm_of(run.borrower) or b"").hex(),
+            borrower=(self._context.swarm_behind(run.borrower) or b"").hex(),
             raw=order.raw,
             input_files=order.input_files,
             repo=order.repo,
@@ -350,7 +350,7 @@ class Runs(Service):
             if (unclear := ambiguity(self._context.chain, asked.swarm)) is not None:
                 return unclear
             swarm = swarm_named(self._context.chain, asked.swarm)
-            runs = [run for run in runs if self._context.swarm_of(run.borrower) == swarm]
+            runs = [run for run in runs if self._context.swarm_behind(run.borrower) == swarm]
         runs = [run for run in runs if run.order.task == asked.task] or runs
         if not runs:
             return Failure(
@@ -676,7 +676,7 @@ class Runs(Service):
     def _expect(self, run: Run, out: Outbox, *, comes: bool) -> None:
         """Tell a coding agent of a run that has not started, so that it can get ready while the files travel."""
         if run.pool.coding_agent and not run.started:
-            order, borrower = run.order, (self._context.swarm_of(run.borrower) or b"").hex()
+            order, borrower = run.order, (self._context.swarm_behind(run.borrower) or b"").hex()
             expected = ExpectRun(
                 agent=run.loan.agent.name,
                 run=run.name,

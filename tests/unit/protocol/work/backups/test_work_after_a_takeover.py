@@ -373,3 +373,30 @@ def test_every_node_lists_the_pools_of_a_replaced_queen():
     for name in ("alpha", SPARE, "beta"):
         (row,) = (one for one in ask(sim, name, GetFederationAgents())["members"] if one["swarm"] == "alpha")
         assert [(one["type"], one["free"], one["total"]) for one in row["pools"]] == [("own", 2, 2)]
+
+
+def test_giving_the_role_back_keeps_a_running_task_and_its_account(world):
+    sim, agents = world
+    agents.takes = 80 * SECOND
+    swap_roles(sim)
+    task = submit(sim, SPARE)
+    sim.world.run(SECOND)
+    sim.begin_term("alpha", 3)
+    await_queen(sim, "alpha")
+    sim.world.run(SECOND)
+    assert sim.node("beta").context.swarm_of(sim[SPARE].peer) is None, "its key may have been stolen"
+    assert ask(sim, "beta", GetAgents())["agents"][0]["for"] == "alpha"
+    assert (ended(sim, task)["state"], len(agents.runs)) == ("DONE", 1)
+
+
+def test_a_run_of_a_removed_queen_ends_if_her_successor_does_not_know_it(world):
+    sim, agents = world
+    agents.takes = 3600 * SECOND
+    swap_roles(sim)
+    lose_copies(sim)
+    submit(sim, SPARE)
+    sim.world.run_until(lambda: agents.runs)
+    sim.begin_term("alpha", 3)
+    await_queen(sim, "alpha")
+    sim.world.run(40 * SECOND)
+    assert agents.runs[0].ended
