@@ -23,6 +23,7 @@ from typing import Any, Protocol
 import msgspec
 import trio
 
+from mesh.protocol.agent_io import RunUsage
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome
 from mesh.protocol.effects import (
     Compact,
@@ -191,9 +192,14 @@ class NodeLoop:
                 deadline = await self._round()  # type: ignore[unreachable]  # the timer has rung
 
     async def stop(self) -> None:
-        """Carry out the machine's final effects, and mark the store clean. Call it after `run` was cancelled."""
+        """Carry out the machine's final effects, and mark the store clean. Call it after `run` was cancelled.
+
+        Of the waiting events, only usage is handled: the machine is about to record its counts as final.
+        """
         self._stopping = True
-        await self._carry_out(self.machine.stop(clock.now()))
+        spent = [event for event in self._inbox if isinstance(event, Notice) and isinstance(event.body, RunUsage)]
+        booked = [effect for event in spent for effect in self.machine.handle(event, clock.now())]
+        await self._carry_out(booked + self.machine.stop(clock.now()))
         self._disk.close(self.machine.clean_mark())
         self._refuse_waiting()
 

@@ -48,6 +48,7 @@ LOGGER = logging.getLogger("zenmesh.agents")
 
 ANSWER_S = 60.0  # for the process to answer an order, its own start included
 RESTART_S = 1.0
+LAST_USAGE_S = 2.0  # for the process to count the requests that the node's stop cuts
 LINGER_S = 3.0  # the least time that it stays after a run, which may open it again for a check
 _STOPPED = UpstreamError(reason="the lender's model gateway stopped")
 
@@ -258,16 +259,28 @@ class Gateway:
         )
         assert process.stdio is not None, "both are pipes"
         try:
-            async with process.stdio, trio.open_nursery() as nursery:
+            async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._send_orders, process.stdio)
                 nursery.start_soon(self._end_when_idle, running)
                 async for line in json_lines(process.stdio):
                     self._on_report(msgspec.json.decode(line, type=Report))
                 nursery.cancel_scope.cancel()
         finally:
-            process.kill()
             with trio.CancelScope(shield=True):
+                await self._read_last_usage(process.stdio.send_stream, process.stdio.receive_stream)
+                process.kill()
+                await process.stdio.aclose()
                 await process.wait()
+
+    async def _read_last_usage(self, orders: trio.abc.SendStream, reports: trio.abc.ReceiveStream) -> None:
+        """Let the process end by itself, so that it reports the requests under way."""
+        if not any(run.opened.is_set() for run in self._runs.values()):
+            return
+        with trio.move_on_after(LAST_USAGE_S):
+            await orders.aclose()
+            async for line in json_lines(reports):
+                with suppress(msgspec.DecodeError):  # another report, or the rest of a line
+                    self._on_report(msgspec.json.decode(line, type=Spent))
 
     async def _send_orders(self, pipe: trio.abc.SendStream) -> None:
         with suppress(trio.BrokenResourceError):

@@ -456,7 +456,7 @@ class TaskResult(Struct, frozen=True, array_like=True):
     check: Check | None = None
     heard: Annotated[tuple[RemarkId, ...], Meta(max_length=MAX_REMARKS)] = ()  # the remarks that the model has got
     proposal: Proposal | None = None
-    uncounted: bool = False  # the run may have spent more than `usage`: its lender has restarted, or forgotten it
+    uncounted: bool = False  # the run may have spent more than `usage`: its lender has crashed, or forgotten it
 
     EARLIER_FIELDS = 16
 

@@ -52,6 +52,9 @@ class Metering:
         """Return True until the runtime is done with the run."""
         return name in self._meters
 
+    def runs(self) -> list[Run]:
+        return [meter.run for meter in self._meters.values()]
+
     def open(self, run: Run, now: Instant, out: Outbox) -> Quota | None:
         """Start to count. Return the quota of the run's borrower."""
         quota = self._availability.quota(run.borrower, run.loan.agent.pool, now)

@@ -125,6 +125,12 @@ class Results:
             self._context.timers.set(("write", name), now + WRITE_AFTER, write)
         self._unsent.append(name)
 
+    def write_all(self, out: Outbox) -> None:
+        """Write the results that are not on disk yet."""
+        for name, kept in self._kept.items():
+            if self._context.timers.when(("write", name)) is not None:
+                out.persist(RecordKind.RUN_RESULT, cbor.encode_struct(kept))
+
     def flush_soon(self, now: Instant) -> None:
         """Delay the flush briefly, so that the next results can share a frame."""
         if self._context.timers.when("results") is None:

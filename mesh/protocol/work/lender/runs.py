@@ -60,7 +60,7 @@ from mesh.protocol.work.lender.questions import Questions
 from mesh.protocol.work.lender.roster import Covers, LentLease, Run, run_name, task_in
 from mesh.protocol.work.lender.state import LenderState
 from mesh.protocol.work.lender.steering import Steering
-from mesh.protocol.work.lender.unfinished import BOOKED, Turn, Unfinished
+from mesh.protocol.work.lender.unfinished import BOOKED, RESTARTED, Turn, Unfinished
 from mesh.protocol.work.messages import (
     CONVERSATION_S,
     MAX_ATTACHMENT,
@@ -164,6 +164,20 @@ class Runs(Service):
                 self._unfinished.close(turn.name, out)
             elif turn.conversation.agent not in self._roster.agents:
                 self._conclude_turn(turn, RunEnded(run=turn.name, lost=True), now, out)
+
+    def stop(self, now: Instant, out: Outbox) -> None:
+        """Persist what each run has spent, so that its borrower gets back the rest of the allowance.
+
+        A run that has moved here gets no result: it may resume from its copy after the next start.
+        """
+        runs = {run.name: run for run in self._lender.metering.runs()} | self._roster.runs
+        for name, run in runs.items():
+            if self._unfinished.get(name) is not None:
+                self._unfinished.settle(name, run.usage, out)
+            elif run.order.allowance is not None and run.moved is None and not self._results.has(name):
+                result = TaskResult(run.order.run, None, RESTARTED, lost=True, others_wait=True, usage=run.usage)
+                self._results.keep(run.borrower, result, now, out, type_=run.pool.type)
+        self._results.write_all(out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         for peer in self._context.speaks_for(link.peer):
@@ -563,7 +577,8 @@ class Runs(Service):
         """Send the result and checkpoint of a run whose lease has ended. Include the agent's answer, if any."""
         borrower, run = turn.conversation.borrower, turn.conversation.run
         result = TaskResult(run, None, turn.why, lost=True, log=ended.log, others_wait=True, usage=turn.usage)
-        result = replace(result, uncounted=not self._lender.metering.has(turn.name), trouble=turn.why == BOOKED)
+        counted = turn.counted or self._lender.metering.has(turn.name)
+        result = replace(result, uncounted=not counted, trouble=turn.why == BOOKED)
         if ended.value is not None or (turn.expired and ended.error and not ended.lost):
             result = replace(result, value=ended.value, error=ended.error, lost=False, trouble=False)
             result = replace(result, check=ended.check)

@@ -37,6 +37,7 @@ class Turn(Struct, frozen=True, array_like=True, kw_only=True):
     expired: bool = False  # its time is over, so another attempt would be useless
     over: bool = False
     usage: Usage = NO_USAGE  # so far; it is not persisted as it grows
+    counted: bool = False  # `usage` is final, since the node stopped cleanly
 
     @property
     def name(self) -> str:
@@ -76,6 +77,10 @@ class Unfinished:
         """Record a run's usage, also after its lease has ended, because its last model request may finish later."""
         if name in self._turns:
             self._turns[name] = replace(self._turns[name], usage=usage)
+
+    def settle(self, name: str, usage: Usage, out: Outbox) -> None:
+        """Persist a run's final usage."""
+        self.open(replace(self._turns[name], usage=usage, counted=True), out)
 
     def stop(self, name: str, why: str, *, expired: bool) -> None:
         """Record that the run has lost its lease."""

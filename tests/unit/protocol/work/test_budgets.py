@@ -73,12 +73,28 @@ def test_what_a_lost_lender_may_spend_stays_reserved_until_it_reports():
     assert shown(sim, task)["usage"]["input_tokens"] == 450
 
 
-def test_a_lender_that_has_restarted_cannot_say_what_was_spent():
+def test_a_lender_that_has_crashed_cannot_say_what_was_spent():
     sim, agents = two_lenders()
     start_at(sim, "beta", max_tokens=1000)
     restart(sim, "beta")
     sim.world.run_until(lambda: len(agents.runs) == 2)
     assert agents.runs[1].order.max_tokens == 500
+
+
+@pytest.mark.parametrize("away_s", [1, 60])
+@pytest.mark.parametrize("lent", [METERED, coder(model_api="anthropic")], ids=["a program", "a coding agent"])
+def test_a_clean_restart_of_a_lender_costs_only_what_was_spent(lent, away_s):
+    sim, agents = lenders(beta=lent)
+    agents.takes = 200 * SECOND
+    task = submit(sim, max_tokens=1000)
+    cut_off(sim, "beta")
+    spend(sim, agents.runs[0], 100)
+    sim.world.stop(sim["beta"])
+    sim.world.heal()
+    sim.world.run(away_s * SECOND)
+    sim.world.start(sim["beta"])
+    sim.world.run_until(lambda: len(agents.runs) == 2)
+    assert (agents.runs[1].order.max_tokens, shown(sim, task)["warnings"]) == (900, [])
 
 
 def test_a_run_that_was_allowed_no_more_starts_again():
