@@ -2,6 +2,8 @@
 
 The node keeps a step only if it gets the very same root again. But a root also has times, the commit and the plan's
 own file. So the last run's root is sent again if the new one differs in nothing else, or if the plan keeps its base.
+
+After a takeover, that root comes from another machine. A clone here then takes the place of its directory.
 """
 
 from __future__ import annotations
@@ -19,10 +21,12 @@ from zenmesh.errors import Rejected, UsageError
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.git_sending import differing_paths
 from zenmesh.files.borrower.withdrawn import withdrawn_from
+from zenmesh.files.git import git
 from zenmesh.files.git.base_tree import BaseTree
 from zenmesh.files.git.commits import Sent
 from zenmesh.files.git.rules import Rules
 from zenmesh.files.trees.errors import DirectoryError, explained, some
+from zenmesh.files.trees.store import root_of
 
 if TYPE_CHECKING:
     from zenmesh.results import PlanStepInfo
@@ -34,14 +38,53 @@ class Bases:
     def __init__(self, session: Session, plan_file: Path, last_run: Sequence[PlanStepInfo], *, keep: bool) -> None:
         self._session, self._plan_file, self._last_run, self._keep = session, plan_file, last_run, keep
 
-    def choose(self, repo: Path, origin: str, now: str, steps: Sequence[str]) -> dict[str, str]:
-        """Return the root for each of the steps of a repository, whose files have the root `now`."""
+    def choose(self, repo: Path, origin: str, now: str, steps: Sequence[str]) -> dict[str, dict[str, str]]:
+        """Return the fields `files` and `origin` for each step of a repository, whose files have the root `now`."""
         rows = [row for row in self._last_run if row["origin"] == origin]
+        rows = rows or [row for row in self._last_run if row["origin"]]
         last = {row["name"]: root for row in rows if (root := self._root_of(row["task"]))}
-        stays = {root for root in dict.fromkeys(last.values()) if root == now or self._stays(repo, root, now)}
-        kept = {name: root for name, root in last.items() if root in stays}
-        newest = next(reversed(kept.values()), now)
+        named = {root for name, root in last.items() if name in steps}
+        stays = {
+            root
+            for root in dict.fromkeys(last.values())
+            if root == now or (self._is_of(repo, root, now, may_adopt=root in named) and self._stays(repo, root, now))
+        }
+        kept = {
+            row["name"]: {"files": last[row["name"]], "origin": row["origin"] or origin}
+            for row in rows
+            if last.get(row["name"]) in stays
+        }
+        newest = next(reversed(kept.values()), {"files": now, "origin": origin})
         return {name: kept.get(name, newest) for name in steps}
+
+    def _is_of(self, repo: Path, last: str, now: str, *, may_adopt: bool) -> bool:
+        """Return True if the root `last` belongs to `repo`. One from another machine gets this clone and its rules.
+
+        Raises UsageError if the plan must keep such a root, and this repository could not get its branch.
+        """
+        old, new = bytes.fromhex(last), bytes.fromhex(now)
+        if (note := origins.recall(old)) is not None:
+            return note.directory == os.path.realpath(repo)
+        if not may_adopt:
+            return False
+        try:
+            with explained():
+                chunks = self._session.chunks()
+                was, here = (root_of(root, chunks).checkout for root in (old, new))
+                head = (BaseTree(old, chunks).record or Sent()).head
+        except DirectoryError:  # the node has dropped them
+            return False
+        if was is None or here is None or was.prefix != here.prefix:
+            return False
+        if head and not git.commit_of(repo, head):
+            if not self._keep:
+                return False
+            raise UsageError(
+                f"{repo} lacks the commit {head[:12]}, from which the plan's last run started: fetch it. To run all"
+                " steps again instead, give the plan another name"
+            )
+        origins.copy(new, old)
+        return True
 
     def _root_of(self, task: str) -> str | None:
         with suppress(Rejected, UsageError):  # it was removed

@@ -158,5 +158,5 @@ def _send(session: Session, repo: Path, steps: Sequence[Step], bases: Bases | No
     agents = [(one, step.fields.get("swarm", ())) for step in steps for one in several(step.fields.get("type"))]
     fields = with_image(session, project_fields(repo, session.warn, own_checks), repo, agents) | place_fields(repo)
     fields |= file_fields(session, files, None, session.chunks)
-    roots = bases.choose(repo, str(fields["origin"]), str(fields["files"]), names) if bases else {}
-    return {name: fields | {"files": roots.get(name, fields["files"])} for name in names}
+    chosen = bases.choose(repo, str(fields["origin"]), str(fields["files"]), names) if bases else {}
+    return {name: {**fields, **chosen.get(name, {})} for name in names}

@@ -86,3 +86,35 @@ def test_another_base_is_named_and_old_files_never_leave_under_old_rules(
     assert (node.run({"one": after}, keep=True)["one"]["files"] == first) is can_be_kept
     assert node.run({"one": after})["one"]["files"] != first
     assert f"you have changed {named} " in node.told[-1]
+
+
+def go_to_another_machine(node, monkeypatch, script):
+    top = node.repo.parent
+    sh(top, f"git clone -q shop clone; cd clone; {script}")
+    monkeypatch.setenv("XDG_STATE_HOME", str(top / "state of the other machine"))
+    node.repo = top / "clone"
+
+
+@pytest.mark.parametrize(
+    ("script", "keep", "is_kept"),
+    [
+        ("true", False, True),
+        ("echo 2 > a", True, True),
+        ("echo 2 > a", False, False),
+        ("echo web > .zenmeshignore", True, False),
+    ],
+)
+def test_a_clone_on_another_machine_goes_on_under_its_own_rules(node, monkeypatch, script, keep, is_kept):
+    first = node.run({"one": {}})["one"]
+    go_to_another_machine(node, monkeypatch, script)
+    for _ in range(2):
+        again = node.run({"one": {}}, keep=keep)["one"]
+        assert [again[key] == first[key] for key in ("files", "origin")] == [is_kept] * 2
+
+
+def test_a_clone_without_the_plans_commit_repeats_nothing_unasked(node, monkeypatch):
+    node.run({"one": {}})
+    go_to_another_machine(node, monkeypatch, "true")
+    node.repo = repository(node.repo.with_name("other"), {"c": "c\n"})
+    with pytest.raises(UsageError, match="lacks the commit"):
+        node.run({"one": {}}, keep=True)

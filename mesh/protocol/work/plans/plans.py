@@ -119,7 +119,8 @@ class Plans(Service):
 
     def _run(self, request_id: int, operation: RunPlan, now: Instant, out: Outbox) -> None:
         before, source = self._plans.get(operation.name), operation.source or ""
-        if before is not None and before.open and before.source != source:
+        is_same = before is not None and (before.source == source or self._has_moved(before, operation))
+        if before is not None and before.open and not is_same:
             message = f"a plan {operation.name} from another file is running: give this one another name"
             raise Refused(FailureKind.REJECTED, message)
         most = None if operation.max_usd is None else micro_usd(operation.max_usd)
@@ -138,7 +139,7 @@ class Plans(Service):
         again = {} if before is None else self._why_again(before, plan, new, now)
         kept = {task.id for task in tasks} | {step.task for step in plan.steps}
         dropped = [step for step in (before.steps if before else ()) if step.task not in kept]
-        if before is not None and before.source == source and not before.is_done:
+        if before is not None and is_same and not before.is_done:
             earlier = [*dropped, *(step for step in before.unsettled if step.task not in kept)]
             plan.unsettled = tuple(step for step in earlier if self._budgets.reserved_by(step))
             settled = (step for step in earlier if not self._budgets.reserved_by(step))
@@ -152,6 +153,12 @@ class Plans(Service):
             self._tasks.may_begin(now, out)
         row = self._row(plan)
         self._answers.reply(request_id, {**row, "new": [task.name for task in new], "again": again}, now, out)
+
+    def _has_moved(self, before: Plan, operation: RunPlan) -> bool:
+        """Return True if a plan has the same steps on the same repositories, and an earlier queen may have run it."""
+        steps = [(step.name, step.options.origin or "") for step in operation.steps]
+        has_inherited = len(self._context.speaks_for(self._context.me.peer)) > 1
+        return has_inherited and steps == [(step.name, step.repository) for step in before.steps]
 
     def _why_again(self, before: Plan, plan: Plan, new: list[Task], now: Instant) -> dict[str, str]:
         """Say for each step of the last run that gets a new task why it does."""

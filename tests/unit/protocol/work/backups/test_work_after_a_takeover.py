@@ -400,3 +400,14 @@ def test_a_run_of_a_removed_queen_ends_if_her_successor_does_not_know_it(world):
     await_queen(sim, "alpha")
     sim.world.run(40 * SECOND)
     assert agents.runs[0].ended
+
+
+def test_a_running_plan_is_followed_from_its_file_on_the_new_machine(world):
+    sim, agents = world
+    agents.takes = 100 * SECOND
+    ours, other = ((PlanStep(name=name, text="a", options=TaskOptions(type="indexer")),) for name in "ab")
+    ask(sim, "alpha", RunPlan(name="p", steps=ours, source="aa"))
+    sim.world.run(SECOND)
+    take_over(sim)
+    assert "another file" in refused(sim, SPARE, RunPlan(name="p", steps=other, source="bb")).message
+    assert ask(sim, SPARE, RunPlan(name="p", steps=ours, source="bb"))["new"] == []
