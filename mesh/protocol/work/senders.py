@@ -65,7 +65,7 @@ SENDERS: Mapping[MessageType, Sender] = {
     MessageType.TASK_MOVED: Sender.PERMITTED,
     MessageType.REVIEW_DECISION: Sender.REVIEW_LENDER,
     MessageType.REVIEW_ACK: Sender.REVIEW_BORROWER,
-    MessageType.DELETE_COPIES: Sender.BORROWER,
+    MessageType.DELETE_COPIES: Sender.MEMBER,
     MessageType.COPIES_DELETED: Sender.ASKED,
     MessageType.MOVE_OFFERS: Sender.MEMBER,
     MessageType.MOVE_REQUEST: Sender.PERMITTED,

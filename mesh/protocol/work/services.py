@@ -101,6 +101,7 @@ def work_services(
     takeovers = Takeovers(context, direct, (*lender, *reviews), work, _find(Tasks, borrower), copy)
     receiver = Receiver(context, copy, work.store, files, _find(Removals, borrower).remove_copies)
     deletions.has_erased = receiver.has_erased
+    deletions.remove_too = _find(Removals, borrower).remove_too
     backups = copy, receiver, Copier(context, work, files, to_lenders, may_be_replaced)
     moving = retries, moves, arrivals, draining
     return [takeovers, files, ledger, *lender, *reviews, borrowing, *borrower, *moving, deletions, *backups]

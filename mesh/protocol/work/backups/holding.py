@@ -32,7 +32,10 @@ class _HeldReply(NamedTuple):
 
 
 class ToLenders(Wrapped):
-    """A borrower's way to its lenders. A replaced queen sends nothing. Positions count the queen's records."""
+    """A borrower's way to its lenders. Positions count the queen's records.
+
+    A replaced queen sends only her deletions, and only to her successor.
+    """
 
     def __init__(self, context: Context, inner: Direct) -> None:
         super().__init__(context, inner)
@@ -50,10 +53,14 @@ class ToLenders(Wrapped):
         return not (self._new or self._messages or self._replies)
 
     def reaches(self, peer: PeerId) -> bool:
-        return super().reaches(peer) and self._context.me.peer not in self._context.successors()
+        return super().reaches(peer) and self._context.successors().get(self._context.me.peer) in (None, peer)
+
+    def _may_send(self, peer: PeerId, kind: MessageType) -> bool:
+        is_replaced = self._context.me.peer in self._context.successors()
+        return self.reaches(peer) and (kind is MessageType.DELETE_COPIES or not is_replaced)
 
     def send(self, peer: PeerId, kind: MessageType, body: msgspec.Struct, now: Instant, out: Outbox) -> bool:
-        if not self.reaches(peer) or (kind in NEEDS and not self.knows(peer, NEEDS[kind])):
+        if not self._may_send(peer, kind) or (kind in NEEDS and not self.knows(peer, NEEDS[kind])):
             return False
         if not self.holds:
             return super().send(peer, kind, body, now, out)
@@ -79,7 +86,7 @@ class ToLenders(Wrapped):
         """Send all that waits for the records up to `position`."""
         while self._messages and self._messages[0][0] <= position:
             peer, kind, body = self._messages.popleft()[1]
-            if self.reaches(peer):
+            if self._may_send(peer, kind):
                 super().send(peer, kind, body, now, out)
         while self._replies and (self._replies[0].position <= position or self._replies[0].until <= now):
             out.add(self._replies.popleft().reply)

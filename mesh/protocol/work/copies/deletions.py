@@ -8,7 +8,7 @@ name only his own work: every record is looked up by the node that asks.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 from msgspec import Struct
@@ -71,6 +71,8 @@ class Deletions(Service):
         self._pause = AGAIN
         # A backup first erases its copy of the tasks, and then calls back.
         self.has_erased: Callable[[PeerId, DeleteCopies, Call, Instant, Outbox], bool] = lambda *_: True
+        # A queen removes the tasks that her predecessor has removed, and then calls back.
+        self.remove_too: Callable[[Sequence[str], Call, Instant, Outbox], None] = lambda *_: None
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         heard = {MessageType.DELETE_COPIES: Heard(DeleteCopies, self._on_request)}
@@ -99,11 +101,21 @@ class Deletions(Service):
         self.delete_all(departed.swarm, departed.peers, now, out)
 
     def _on_request(self, peer: PeerId, asked: DeleteCopies, now: Instant, out: Outbox) -> None:
+        if peer in self._context.successors():  # a replaced queen has nothing at a lender
+            self._follow_predecessor(peer, asked, now, out)
+            return
         if not self.has_erased(peer, asked, partial(self._on_request, peer, asked), now, out):
             return
         swarm = self._context.me.swarm if peer == self._context.me.peer else self._context.swarm_of(peer)
         if swarm is not None and not any(peer in other.peers for other in self._waiting):  # else he asks again
             self._add(Deletion(swarm, (peer, *self._context.speaks_for(peer)[1:]), asked), now, out)
+
+    def _follow_predecessor(self, peer: PeerId, asked: DeleteCopies, now: Instant, out: Outbox) -> None:
+        def confirm(then: Instant, late: Outbox) -> None:
+            self._direct.send(peer, MessageType.COPIES_DELETED, CopiesDeleted(asked.request, ()), then, late)
+
+        if any(backup.peer == peer for backup in self._context.own_backups()):
+            self.remove_too(asked.tasks, confirm, now, out)
 
     def _add(self, deletion: Deletion, now: Instant, out: Outbox) -> None:
         if deletion not in self._waiting:

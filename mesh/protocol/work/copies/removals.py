@@ -24,6 +24,7 @@ from mesh.protocol.core.timers import Call
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.trace import TraceKind
+from mesh.protocol.work.backups.takeovers import REPLACED
 from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
 from mesh.protocol.work.borrower.notices import TasksRemoved
 from mesh.protocol.work.borrower.store import RETRY_AFTER, TaskStore
@@ -64,7 +65,8 @@ class _Removal:
     here: list[Request] = field(default_factory=list)  # its open requests for `HERE`
     lenders: dict[PeerId, str] = field(default_factory=dict)
     warnings: list[str] = field(default_factory=list)
-    then: Call | None = None  # set if this node removes its copies for the queen, who asks all others herself
+    then: Call | None = None  # confirms it to the node that asked
+    only_here: bool = False  # this node removes its copies for the queen, who asks all others herself
 
 
 class Removals(Service):
@@ -95,7 +97,13 @@ class Removals(Service):
     ) -> None:
         """Erase tasks that the queen has removed, and the directories `roots`. Call `then` once they are gone."""
         searches = deque(Search(prefix=id_) for id_ in ids if len(id_) == 32)
-        self._start(_Removal(None, searches, roots=list(roots), then=then), now, out)
+        self._start(_Removal(None, searches, roots=list(roots), then=then, only_here=True), now, out)
+
+    def remove_too(self, ids: Sequence[str], then: Call, now: Instant, out: Outbox) -> None:
+        """Remove tasks as `task/rm` does, for an earlier queen. She asks again until `then` is called."""
+        if self._requests.standing(HERE) == "deleted" and not any(map(self._store.active, ids)):
+            searches = deque(Search(prefix=id_) for id_ in ids if len(id_) == 32)
+            self._start(_Removal(None, searches, then=then), now, out)
 
     # choosing the tasks
 
@@ -209,13 +217,21 @@ class Removals(Service):
 
         ids = dict.fromkeys(task.id for task in tasks)
         yield request(HERE, "", ids, ())
-        if removal.then is not None:
+        if removal.only_here:
             return
+        queen = self._context.successors().get(self._context.me.peer)
+        # A task that she gave up at the takeover goes on at her successor, and its result must stay there.
+        handed = {task.id for task in tasks if queen and self._context.backup() and task.error != REPLACED}
+        if queen and handed:
+            yield request(queen, f"the queen {queen[-8:]}", sorted(handed), ())
+        if any(task.id not in handed and (queen or (task.copied and self._context.backup())) for task in tasks):
+            removal.warnings.append("the queen and the lenders keep their copies: run this on the queen's node too")
         for peer in (PeerId(backup.peer) for backup in self._context.own_backups()):
             link = self._context.links.get(peer)
             if link is None or not link.established or Feature.TAKEOVERS in link.features:
                 yield request(peer, f"the backup {peer[-8:]}", ids, ())
-        reviewed = {} if removal.withdraws else {_conversation(task): task for task in tasks if task.is_open}
+        withdraws = removal.withdraws and queen is None
+        reviewed = {} if withdraws else {_conversation(task): task for task in tasks if task.is_open}
         for task in reviewed.values():
             removal.warnings.append(f"the change of task {task.id[:8]} waits for a review, so {task.at} keeps it")
         talks = dict.fromkeys(_conversation(task) for task in tasks if not task.batch)

@@ -6,8 +6,10 @@ from chaos.coding import MAINTAINER
 from mesh.protocol.agent_io import Mode, RunUsage
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.effects import RecordKind
+from mesh.protocol.events import MessageReceived
 from mesh.protocol.features import Feature
 from mesh.protocol.node.federation_status import GetFederationAgents
+from mesh.protocol.outbox import pack
 from mesh.protocol.work.backups.copier import Copier
 from mesh.protocol.work.backups.messages import WorkCopy
 from mesh.protocol.work.commands import (
@@ -18,11 +20,13 @@ from mesh.protocol.work.commands import (
     RequestAgents,
     TaskList,
     TaskOptions,
+    TaskRemove,
     TaskStop,
     TaskSubmit,
 )
 from mesh.protocol.work.copies.removals import RemoveConversation
 from mesh.protocol.work.lender.conversations import Conversations
+from mesh.protocol.work.messages import DeleteCopies
 from mesh.protocol.work.migration.target import Arrivals
 from mesh.protocol.work.plan_commands import PlanStep, RunPlan, ShowPlan
 from mesh.protocol.work.review_commands import AcceptReview, ListReviews
@@ -30,7 +34,7 @@ from tests.support.borrower import ask, batch, pool, refused, sim_of, submit
 from tests.support.lenders import Tap, ended, shown, tell
 from wire.frame import code_of
 from wire.time import SECOND
-from wire.types import MessageType
+from wire.types import Channel, MessageType
 
 SPARE = "alpha-0"
 DECOY = b'"decoy-4711"'
@@ -411,3 +415,60 @@ def test_a_running_plan_is_followed_from_its_file_on_the_new_machine(world):
     take_over(sim)
     assert "another file" in refused(sim, SPARE, RunPlan(name="p", steps=other, source="bb")).message
     assert ask(sim, SPARE, RunPlan(name="p", steps=ours, source="bb"))["new"] == []
+
+
+def is_anywhere(sim):
+    kept = sim.node("beta").services.find(Conversations).between_turns()
+    return bool(kept) or has_decoy(sim, "alpha") or has_decoy(sim, SPARE)
+
+
+def test_a_removal_at_a_replaced_queen_holds_everywhere(world):
+    sim, _ = world
+    secret = submit(sim, data=DECOY, wait_s=30)
+    sim.world.run(SECOND)
+    swap_roles(sim)
+    removed = ask(sim, "alpha", RemoveConversation(conversation=secret["id"]))
+    assert ([one["copies"] for one in removed["lenders"]], has_decoy(sim, SPARE)) == (["deleted"], False)
+    sim.restart("alpha")
+    sim.world.run(20 * SECOND)
+    assert not is_anywhere(sim)
+
+
+def test_a_returning_queen_hands_over_what_she_has_removed_meanwhile(world):
+    sim, _ = world
+    secret = submit(sim, data=DECOY, wait_s=30)
+    sim.world.run(SECOND)
+    cut_off(sim, "alpha")
+    await_queen(sim)
+    ask(sim, "alpha", RemoveConversation(conversation=secret["id"]))
+    sim.world.heal()
+    sim.world.run(40 * SECOND)
+    assert not is_anywhere(sim)
+
+
+def test_removing_a_task_that_she_gave_up_leaves_it_to_her_successor(world):
+    sim, agents = world
+    agents.takes = 60 * SECOND
+    task = submit(sim)
+    sim.world.run(SECOND)
+    swap_roles(sim)
+    assert "on the queen's node" in ask(sim, "alpha", TaskRemove(tasks=(task["id"],)))["warnings"][0]
+    sim.world.run(120 * SECOND)
+    assert listed(sim, SPARE) == [(task["id"], "DONE")]
+
+
+def test_a_backup_says_that_it_removes_only_its_copy(world):
+    sim, _ = world
+    task = submit(sim, wait_s=30)
+    sim.world.run(SECOND)
+    assert "on the queen's node" in ask(sim, SPARE, TaskRemove(tasks=(task["id"],)))["warnings"][0]
+
+
+def test_a_replaced_queen_removes_no_task_of_another_swarm(world):
+    sim, _ = world
+    task = submit(sim, "beta", wait_s=30)
+    swap_roles(sim)
+    request = pack(MessageType.DELETE_COPIES, DeleteCopies(bytes(16), (task["id"],), ()))
+    sim.world.deliver(sim["beta"], MessageReceived(peer=sim["alpha"].peer, channel=Channel.MESH, message=request))
+    sim.world.run(5 * SECOND)
+    assert listed(sim, "beta") == [(task["id"], "DONE")]
