@@ -225,8 +225,10 @@ class Arrivals(Service):
         ):
             return False
         if not order.permit:  # only old nodes drop a permit, and they drop all newer fields with it
-            old = not all(self._direct.knows(node, Feature.PERMITS) for node in (peer, PeerId(request.borrower)))
-            return old and not (order.needs() or order.conversation or request.idle_s)
+            borrower = PeerId(request.borrower)
+            old = not all(self._direct.knows(node, Feature.PERMITS) for node in (peer, borrower))
+            is_removed = self._context.swarm_of(borrower) != self._context.swarm_behind(borrower)
+            return old and not (is_removed or order.needs() or order.conversation or request.idle_s)
         permit = self._permit(request)
         if permit is None or permit.type != request.type or not permit.admits(self._context.swarm_of(peer)):
             return False

@@ -315,9 +315,8 @@ class Reviews(Service):
             pool = self._roster.pools.get(review.draft.type)
             if not comment.strip():
                 return Failure(kind=FailureKind.USAGE, message="say what must change: the comment is empty")
-            if review.draft.borrower != self._context.me.peer and not self._context.swarm_behind(
-                review.draft.borrower
-            ):
+            borrower = review.draft.borrower
+            if borrower != self._context.me.peer and not self._context.swarm_behind(borrower):
                 why = f"the node of {review.swarm} that asked for it is no longer a member: accept or reject it"
                 return Failure(kind=FailureKind.REJECTED, message=why)
             if pool is None or pool.works_on != review.draft.repo:

@@ -381,7 +381,7 @@ def test_every_node_lists_the_pools_of_a_replaced_queen():
 
 def test_giving_the_role_back_keeps_a_running_task_and_its_account(world):
     sim, agents = world
-    agents.takes = 80 * SECOND
+    agents.takes = 55 * SECOND
     swap_roles(sim)
     task = submit(sim, SPARE)
     sim.world.run(SECOND)
