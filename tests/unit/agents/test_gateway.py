@@ -149,6 +149,24 @@ def test_a_closed_run_has_no_model(open_run, model):
         run.http.post(CHAT, json=ASK)
 
 
+def test_a_stream_counts_when_the_node_stops(model, key_file):
+    go_on = threading.Event()
+
+    def events():
+        yield {"type": "message_start", "message": {"usage": {"input_tokens": 700, "output_tokens": 1}}}
+        yield {"type": "content_block_delta", "delta": {"text": "xxx"}}
+        go_on.wait(30)
+
+    model.queue.append(stream_of(events()))
+    with ExitStack() as agent, gateway(model_api="anthropic", model_url=model.url, key_file=str(key_file)) as opened:
+        agent.callback(go_on.set)
+        run = opened()
+        lines = agent.enter_context(run.http.stream("POST", "/v1/messages", json=STREAM)).iter_lines()
+        assert any("xxx" in line for line in lines)
+        assert run.usage == (0, 0)
+    assert run.usage[0] == 700
+
+
 @pytest.mark.parametrize("cut_by", ["agent", "server", "node"])
 def test_a_cut_stream_counts(open_run, model, cut_by):
     go_on = threading.Event()

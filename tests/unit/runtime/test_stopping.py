@@ -8,7 +8,9 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from mesh.protocol.agent_io import RunEnded, RunUsage
 from mesh.protocol.effects import Compact, Persist, RecordKind, SaveFile
+from mesh.protocol.events import Notice
 from mesh.runtime.disk import Disk
 from mesh.runtime.loop import NodeLoop
 from mesh.storage.store import Record, Store
@@ -40,3 +42,17 @@ async def test_a_stop_lets_the_round_reach_a_slow_disk(tmp_path: Path, monkeypat
     store.close(None)
     assert found.clean_body == b"one batch"
     assert (found.records, found.snapshots) == ([Record(BATCH.kind, BATCH.body)], {"saved": b"too"})
+
+
+async def test_a_stop_books_the_last_usage_and_fails_no_run_that_it_has_cut(tmp_path: Path) -> None:
+    seen, usage = [], RunUsage(run="r", input_tokens=7, output_tokens=0)
+    machine = SimpleNamespace(
+        handle=lambda event, now: seen.append(event.body) or [],
+        stop=lambda now: seen.append("stop") or [],
+        clean_mark=lambda: b"",
+    )
+    loop = NodeLoop(machine, SimpleNamespace(), Store.open(tmp_path)[0], SimpleNamespace())
+    for body in (usage, RunEnded(run="r", error="killed")):
+        loop.post(Notice(body=body))
+    await loop.stop()
+    assert seen == [usage, "stop"]
