@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 from importlib import import_module
@@ -22,6 +23,8 @@ from zenmesh.files import send_repository
 from zenmesh.files.borrower.patch import Patch
 from zenmesh.files.trees.errors import Report
 
+STABLE = dict(re.findall(r"(?m)^\| `([\w.]+)` \|(.*)", (earlier.ROOT / "docs/reference/stability.md").read_text()))
+
 
 def present(name: str) -> str:
     """Rewrite `module:name` with the module's current name, so that one exemption covers all its earlier names."""
@@ -29,13 +32,23 @@ def present(name: str) -> str:
     return f"{MODULES.get(module, module)}:{rest}"
 
 
+def is_offered(name: str) -> bool:
+    """Whether the manual's table of stable Python names covers `module:name` or `module:Class.member`."""
+    module, _, path = name.partition(":")
+    return module in ("zenmesh", "zenmesh.results") or f"`{path.partition('.')[0]}`" in STABLE.get(module, "")
+
+
 @pytest.mark.history
 def test_every_old_name_takes_its_old_arguments_or_is_listed(tmp_path_factory):
     broken = {}
     for commit in earlier.SUPPORTED:
         source = earlier.unpack(tmp_path_factory.mktemp(commit), commit)
-        command = [sys.executable, "-P", public_names.__file__, source]
+        everything = commit in earlier.ALL_NAMES_OFFERED
+        command = [sys.executable, "-P", public_names.__file__, source, *([] if everything else ["zenmesh"])]
         names = json.loads(subprocess.check_output(command, env=os.environ | {"PYTHONPATH": str(source)}))
+        if not everything:
+            names = {name: before for name, before in names.items() if is_offered(name)}
+            assert {"zenmesh:Client.submit", "zenmesh.agent:Task.save"} <= names.keys()
         broken |= {name: why for name, before in names.items() if (why := public_names.broken(name, before))}
     lines = Path(__file__).with_name("changed_names.txt").read_text().splitlines()
     rows = [line.split() for line in lines if line and line[0] != "#"]

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.support import stepping_agent
-from tests.support.earlier import BEFORE_FEATURES, Earlier, build
+from tests.support.earlier import BEFORE_FEATURES, Earlier
 from tests.support.processes import Federation, Home, agree
 
 pytestmark = [pytest.mark.processes, pytest.mark.history]
@@ -21,8 +21,8 @@ Homes = dict[str, Home]
 
 
 @pytest.fixture(scope="module")
-def earlier(tmp_path_factory: pytest.TempPathFactory) -> Earlier:
-    return build(tmp_path_factory.mktemp("earlier"), BEFORE_FEATURES)
+def earlier(release: Callable[[str], Earlier]) -> Earlier:
+    return release(BEFORE_FEATURES)
 
 
 @pytest.fixture(scope="module")

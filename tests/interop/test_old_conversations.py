@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from copy import copy
 from pathlib import Path
 from typing import Any
 
@@ -12,15 +13,15 @@ import pytest
 from mesh.agents.run.git_steps import ONE_COMMIT
 from tests.support import small_acp_agent
 from tests.support.coding import TURN_S, repository, submit, typed
-from tests.support.earlier import BEFORE_CHECKPOINTS, Earlier, build
+from tests.support.earlier import BEFORE_CHECKPOINTS, Earlier
 from tests.support.processes import QUICK, Federation, Home
 
 pytestmark = [pytest.mark.processes, pytest.mark.history]
 
 
 @pytest.fixture(scope="module")
-def earlier(tmp_path_factory: pytest.TempPathFactory) -> Earlier:
-    return build(tmp_path_factory.mktemp("earlier"), BEFORE_CHECKPOINTS)
+def earlier(release: Callable[[str], Earlier]) -> Earlier:
+    return release(BEFORE_CHECKPOINTS)
 
 
 @pytest.fixture
@@ -72,18 +73,16 @@ def test_conversations_go_on_while_the_nodes_are_upgraded(
         first = turn(borrower, "one", "--type", "small", "--repo", repo)
         heard = turn(borrower, "two", "--continue", first["id"])["result"]
         assert heard.removeprefix(ONE_COMMIT).split() == ["one", "two"]
+        if name == order[0]:
+            assert_one_commit_and_no_history(borrower, repository(tmp_path / "other", {"log": ""}))
         for home in swarms.values():
             assert not {name: count for name, count in home.metrics().items() if "offence" in name and count}
             assert home.metrics()["node_unknown_messages_total"] == 0
 
 
-@pytest.mark.parametrize("new", ["lender", "borrower"])
-def test_with_an_old_node_a_branch_has_one_commit_and_history_is_refused(
-    swarms: dict[str, Home], tmp_path: Path, new: str
-) -> None:
-    """One of the two nodes is upgraded. The borrower uses the new command line, even if its node is old."""
-    upgrade(swarms[new])
-    borrower, repo = swarms["borrower"], repository(tmp_path / "repo", {"log": ""})
+def assert_one_commit_and_no_history(borrower: Home, repo: Path) -> None:
+    """Check the limits beside an old node. The borrower uses the new command line, even if its node is old."""
+    borrower = copy(borrower)
     borrower.launch = QUICK
     options = "--type", "shell", "--repo", repo
     task = turn(borrower, "for n in 1 2; do echo $n >> log; git commit -qam $n; done", *options, "--branch", "fix")

@@ -6,12 +6,12 @@ The tests share one federation. The last one kills members.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import pytest
 
 from mesh.protocol.config import NodeConfig
-from tests.support.earlier import BEFORE_FEATURES, build
+from tests.support.earlier import BEFORE_FEATURES, Earlier
 from tests.support.processes import Federation, Home, Status
 
 pytestmark = [pytest.mark.processes, pytest.mark.history]
@@ -25,8 +25,8 @@ Homes = dict[str, Home]
 
 
 @pytest.fixture(scope="module")
-def formed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Homes]:
-    earlier = build(tmp_path_factory.mktemp("earlier"), BEFORE_FEATURES)
+def formed(tmp_path_factory: pytest.TempPathFactory, release: Callable[[str], Earlier]) -> Iterator[Homes]:
+    earlier = release(BEFORE_FEATURES)
     with Federation(tmp_path_factory.mktemp("mixed")) as federation:
         for name in VOTERS + GUESTS:
             if is_old(name):

@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from tests.support.coding import TURN_S, submit, typed
 from tests.support.commands import command
-from tests.support.earlier import BEFORE_CHECKPOINTS, build
+from tests.support.earlier import BEFORE_CHECKPOINTS, Earlier
 from tests.support.processes import Federation
 from tests.support.relay import NOWHERE, RelayProcess, relays_of, wait_carried
 
 pytestmark = [pytest.mark.processes, pytest.mark.history]
 
 
-def test_an_old_node_joins_by_a_ticket_with_a_relay_and_is_told_nothing_of_it(tmp_path: Path) -> None:
-    earlier = build(tmp_path / "earlier", BEFORE_CHECKPOINTS)
+def test_an_old_node_joins_by_a_ticket_with_a_relay_and_is_told_nothing_of_it(
+    tmp_path: Path, release: Callable[[str], Earlier]
+) -> None:
+    earlier = release(BEFORE_CHECKPOINTS)
     with RelayProcess(tmp_path / "relay") as relay, Federation(tmp_path) as federation:
         alice, bob = (federation.home(name).init() for name in ("alice", "bob"))
         alice.configure(relays=[relay.start().address.text]).create_federation()

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.coding import TURN_S, git, repository, submit, typed
-from tests.support.earlier import BEFORE_ONE_TREE, build
+from tests.support.earlier import BEFORE_ONE_TREE
 from tests.support.processes import QUICK, Federation
 
 pytestmark = [pytest.mark.processes, pytest.mark.history]
@@ -15,8 +15,8 @@ def upgrade(home):
     home.run().wait_ready(TURN_S)
 
 
-def test_an_old_review_is_accepted_as_one_commit_and_built_on(tmp_path_factory, tmp_path):
-    earlier = build(tmp_path_factory.mktemp("earlier"), BEFORE_ONE_TREE)
+def test_an_old_review_is_accepted_as_one_commit_and_built_on(release, tmp_path):
+    earlier = release(BEFORE_ONE_TREE)
     repo = repository(tmp_path / "api", {"fields": "id\n"})
     with Federation(tmp_path) as federation:
         alice, bob = (federation.home(name, earlier.launch) for name in ("alice", "bob"))

@@ -3,15 +3,15 @@
 import pytest
 
 from tests.support.coding import TURN_S, typed
-from tests.support.earlier import BEFORE_ONE_TREE, build
+from tests.support.earlier import BEFORE_ONE_TREE
 from tests.support.pairings import asking, code_at
 from tests.support.processes import QUICK, Federation, agree
 
 pytestmark = [pytest.mark.processes, pytest.mark.history]
 
 
-def test_an_old_lone_home_pairs_into_a_federation_with_an_old_creator(tmp_path_factory, tmp_path):
-    earlier = build(tmp_path_factory.mktemp("earlier"), BEFORE_ONE_TREE)
+def test_an_old_lone_home_pairs_into_a_federation_with_an_old_creator(release, tmp_path):
+    earlier = release(BEFORE_ONE_TREE)
     with Federation(tmp_path) as federation:
         olga, bob = (federation.home(name, earlier.launch) for name in ("olga", "bob"))
         for home in (olga, bob):

@@ -6,13 +6,15 @@ The earlier version is the real command, installed from its wheel.
 from __future__ import annotations
 
 import tomllib
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from bootstrap.live_chaos.swarm import Swarm
 from bootstrap.live_chaos.writers import Writer
-from tests.support.earlier import Earlier, build
+from tests.support.cases import in_soak
+from tests.support.earlier import COMMIT, SUPPORTED, Earlier
 from tests.support.processes import QUICK, Federation, Home, Status, agree, all_vote
 
 pytestmark = [pytest.mark.processes, pytest.mark.history]
@@ -60,8 +62,11 @@ def decided(home: Home) -> list[str]:
     return [row["proposal"] for row in home.call("decisions")["decisions"] if row["status"] == "APPROVED"]
 
 
-def test_four_nodes_are_upgraded_one_by_one_under_writes(tmp_path: Path) -> None:
-    earlier = build(tmp_path / "earlier")
+@pytest.mark.parametrize("commit", [SUPPORTED[-1], *in_soak(COMMIT)])
+def test_four_nodes_are_upgraded_one_by_one_under_writes(
+    tmp_path: Path, release: Callable[[str], Earlier], commit: str
+) -> None:
+    earlier = release(commit)
     with Federation(tmp_path) as federation:
         homes = found(federation, earlier)
         writers = [Writer(Swarm(home.name, home.directory), PAUSE_S) for home in homes]

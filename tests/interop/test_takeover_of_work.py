@@ -6,7 +6,7 @@ import pytest
 
 from tests.support import npm
 from tests.support.coding import KEY, TURN_S, git, lend, repository, submit, typed
-from tests.support.earlier import BEFORE_ONE_TREE, build
+from tests.support.earlier import BEFORE_ONE_TREE
 from tests.support.processes import QUICK, Federation
 from tests.support.scripted_model import Say, ScriptedModel, Shell
 
@@ -75,8 +75,8 @@ def test_a_backup_ends_the_plan_of_its_queen(tmp_path):
 
 
 @pytest.mark.history
-def test_old_backups_and_lenders_work_beside_new_ones(tmp_path, tmp_path_factory):
-    earlier = build(tmp_path_factory.mktemp("earlier"), BEFORE_ONE_TREE)
+def test_old_backups_and_lenders_work_beside_new_ones(tmp_path, release):
+    earlier = release(BEFORE_ONE_TREE)
     with Federation(tmp_path) as federation:
         bob, carol, _ = federation.govern("bob", "carol", "dave", default="approve")
         alice = federation.home("alice", earlier.launch)

@@ -1,4 +1,4 @@
-"""Installs the previous commit from its wheel into a separate folder. It uses the current dependencies.
+"""Installs an earlier commit from its wheel into a separate folder. It uses the current dependencies.
 
     earlier = build(directory)
     earlier.zenmesh("init", "--swarm", "alpha", …)
@@ -10,6 +10,7 @@ without history.
 
 from __future__ import annotations
 
+import fcntl
 import os
 import subprocess
 import sys
@@ -24,8 +25,11 @@ COMMIT = "HEAD~1"
 BEFORE_FEATURES = "5b0be0d"  # the last version whose HELLO names no features
 BEFORE_CHECKPOINTS = "df3967e"  # the last version whose lenders keep only whole turns
 BEFORE_ONE_TREE = "ae92933"  # the last version whose tasks do not record which tree was checked
-# Programs written against these keep working.
-SUPPORTED = ("8eff742", BEFORE_FEATURES, BEFORE_CHECKPOINTS, BEFORE_ONE_TREE)
+BEFORE_LAUNCHER = "492ce47"  # the last version that starts its child processes with `python -m`
+# These offered every public name. Later releases offer what docs/reference/stability.md lists.
+ALL_NAMES_OFFERED = ("8eff742", BEFORE_FEATURES, BEFORE_CHECKPOINTS, BEFORE_ONE_TREE)
+# Programs written against these keep working. The newest is last.
+SUPPORTED = (*ALL_NAMES_OFFERED, BEFORE_LAUNCHER)
 _PIP = [
     "-m",
     "pip",
@@ -87,14 +91,14 @@ def unpack(directory: Path, commit: str, *paths: str) -> Path:
 
 
 def build(directory: Path, commit: str = COMMIT) -> Earlier:
-    """Build the wheel and install it, without a network."""
-    packages, place = directory / "packages", directory / "place"
-    place.mkdir(parents=True)
-    source = unpack(directory, commit)
-    done = subprocess.run(
-        [sys.executable, *_PIP, "--target", str(packages), str(source)], capture_output=True, text=True
-    )
-    assert done.returncode == 0, f"no wheel of {commit}:\n{done.stdout}\n{done.stderr}"
-    earlier = Earlier(packages, place)
-    assert earlier.origin().startswith(str(packages)), earlier.origin()
+    """Build the wheel and install it, without a network. Callers that name the same directory share one install."""
+    earlier = Earlier(directory / "packages", directory / "place")
+    earlier.place.mkdir(parents=True, exist_ok=True)
+    with (directory / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not earlier.packages.exists():
+            command = [sys.executable, *_PIP, "--target", str(earlier.packages), str(unpack(directory, commit))]
+            done = subprocess.run(command, capture_output=True, text=True)
+            assert done.returncode == 0, f"no wheel of {commit}:\n{done.stdout}\n{done.stderr}"
+    assert earlier.origin().startswith(str(earlier.packages)), earlier.origin()
     return earlier

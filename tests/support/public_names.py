@@ -1,6 +1,6 @@
 """Lists the public names of a version with their parameters, and finds those that another version breaks.
 
-`PYTHONPATH=ROOT python -P public_names.py ROOT` prints the names of the version in ROOT as JSON.
+`PYTHONPATH=ROOT python -P public_names.py ROOT [PACKAGE…]` prints the names of the version in ROOT as JSON.
 """
 
 from __future__ import annotations
@@ -8,10 +8,11 @@ from __future__ import annotations
 import ast
 import dis
 import functools
+import gc
 import inspect
 import json
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from importlib import import_module
 from importlib.util import find_spec
 from inspect import Parameter
@@ -23,9 +24,9 @@ PACKAGES = ("wire", "crdt", "consensus", "mesh", "bootstrap", "chaos", "zenmesh"
 Parameters = list[tuple[str, int, bool]]  # name, kind, whether a call must give it
 
 
-def public_names(root: Path) -> Iterator[tuple[str, Parameters | None]]:
+def public_names(root: Path, packages: Sequence[str] = PACKAGES) -> Iterator[tuple[str, Parameters | None]]:
     """Yield `module:name` and `module:Class.name` for all that the packages below `root` define or export."""
-    for file in sorted(file for package in PACKAGES for file in (root / package).rglob("*.py")):
+    for file in sorted(file for package in packages for file in (root / package).rglob("*.py")):
         private = file.stem.startswith("_") and file.stem != "__init__"
         if private or "\nimport ray\n" in file.read_text():  # the tests have no Ray
             continue
@@ -61,12 +62,15 @@ def broken(name: str, before: Parameters | None) -> str | None:
 
 def _refused_call(before: Parameters, value: Any) -> str | None:
     """Bind the shortest and the longest old call to the new signature. Return why one fails, or None."""
+    if not callable(value):
+        return "it cannot be called"
+    signature = inspect.signature(value)
     for given in (before, [parameter for parameter in before if parameter[2]]):
         for last_by_position in (Parameter.POSITIONAL_OR_KEYWORD, Parameter.POSITIONAL_ONLY):
             places = [name for name, kind, _ in given if kind <= last_by_position]
             keywords = {name: name for name, kind, _ in given if kind > last_by_position}
             try:
-                bound = inspect.signature(value).bind(*places, **keywords).arguments
+                bound = signature.bind(*places, **keywords).arguments
             except TypeError as error:
                 return str(error)
             if moved := [old for new, old in bound.items() if isinstance(old, str) and old != new]:
@@ -112,4 +116,5 @@ def _parameters(value: Any) -> Parameters | None:
 
 
 if __name__ == "__main__":
-    json.dump(dict(public_names(Path(sys.argv[1]))), sys.stdout)
+    gc.disable()  # all that it imports lives until the end
+    sys.stdout.write(json.dumps(dict(public_names(Path(sys.argv[1]), sys.argv[2:] or PACKAGES))))
