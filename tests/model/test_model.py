@@ -44,6 +44,7 @@ def checked(directory: Path, **changes: object) -> str:
     config = directory / "model.cfg"
     config.write_text(CONFIG + "".join(f"  {name} = {value}\n" for name, value in constants.items()))
     command = ["java", "-Xmx512m", "-XX:+UseSerialGC", "-cp", str(archive), f"-Djava.io.tmpdir={directory}"]
+    command.append("-XX:TieredStopAtLevel=1")  # the optimizing compiler costs more than so short a run gains
     options = [
         "-deadlock",
         "-workers",
