@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import socket
 import stat
-import subprocess
 import sys
 import tarfile
 from contextlib import asynccontextmanager
@@ -69,7 +68,7 @@ def model():
 
 @pytest.fixture(scope="module")
 def swarms(tmp_path_factory):
-    with Federation(tmp_path_factory.mktemp("swarms"), subprocess.Popen) as federation:
+    with Federation(tmp_path_factory.mktemp("swarms")) as federation:
         yield federation.form("bob", "alice", "carol")
 
 

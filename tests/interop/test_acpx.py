@@ -48,7 +48,7 @@ def test_acpx_does_a_turn_a_permission_a_cancel_and_a_load(tmp_path: Path) -> No
     def words(messages: list[dict]) -> str:
         return "".join(one["content"]["text"] for one in updates(messages, "agent_message_chunk"))
 
-    with Federation(tmp_path, subprocess.Popen) as federation, ScriptedModel(KEY) as model:
+    with Federation(tmp_path) as federation, ScriptedModel(KEY) as model:
         alice, bob = federation.form("alice", "bob")
         lend(alice, model, "coder", "--preset", "claude", "--to", "bob", path=npm.coding_agents())
         bob.wait_until(lambda _: bob.call("agents")["offers"], "alice's offer")

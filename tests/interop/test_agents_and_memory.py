@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import json
 import shutil
-import subprocess
 
 import pytest
 
-from tests.interop.test_coding_agents import MODELS, lend_preset, repeat_result
+from tests.interop.test_coding_agents import lend_preset, repeat_result
+from tests.support.cases import in_soak
 from tests.support.coding import KEY, repository, submit, typed
 from tests.support.processes import Federation
 from tests.support.registry import Registry, system
@@ -21,7 +21,7 @@ LABEL = "Other swarms may have written"
 
 @pytest.fixture(scope="module")
 def swarms(tmp_path_factory):
-    with ScriptedModel(KEY) as model, Federation(tmp_path_factory.mktemp("memory"), subprocess.Popen) as federation:
+    with ScriptedModel(KEY) as model, Federation(tmp_path_factory.mktemp("memory")) as federation:
         yield model, *federation.form("alice", "bob")
 
 
@@ -37,7 +37,7 @@ def use(tool, **arguments):
     return step
 
 
-@pytest.mark.parametrize("preset", MODELS)
+@pytest.mark.parametrize("preset", ["claude", *in_soak("codex", "gemini", "opencode")])
 def test_an_agent_uses_the_memory_within_the_prefix_of_each_turn(swarms, tmp_path, preset):
     model, alice, bob = swarms
     ours, other = f"{preset}/", f"other-{preset}/"

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import npm
+from tests.support.cases import in_soak
 from tests.support.coding import KEY, TURN_S, git, lend, repository, typed
 from tests.support.documents import documents
 from tests.support.processes import Federation
@@ -63,7 +64,7 @@ def waiting_review(alice):
     return typed(alice, "review", "--json").json["reviews"][0]["id"]
 
 
-@pytest.mark.parametrize("victim", ["nobody", "alice", "bob", "carol"])
+@pytest.mark.parametrize("victim", ["each", *in_soak("nobody", "alice", "bob", "carol")])
 def test_a_field_goes_through_a_review_and_two_clients(tmp_path, victim):
     api, web, cli = (project(tmp_path / name, name) for name in ("api", "web", "cli"))
     plan = tmp_path / "currency.toml"
@@ -77,8 +78,9 @@ def test_a_field_goes_through_a_review_and_two_clients(tmp_path, victim):
         ]
         homes = alice, bob, carol = federation.form("alice", "bob", "carol")
 
-        def kill():
-            for home in (home for home in homes if home.name == victim):
+        def kill(busiest):
+            """Kill and restart the victim. With "each", that is the node which has most to lose at this point."""
+            for home in (home for home in homes if home.name == (busiest if victim == "each" else victim)):
                 home.kill()
                 home.run().wait_ready()
 
@@ -87,18 +89,18 @@ def test_a_field_goes_through_a_review_and_two_clients(tmp_path, victim):
         bob.wait_until(lambda _: len(bob.call("agents")["offers"]) == 2, "both offers")
         typed(bob, "plan", "run", plan)
         assert first.asked.wait(TURN_S)
-        kill()
+        kill("alice")
         first.go.set()
 
         typed(alice, "review", "send-back", waiting_review(alice), "--comment", COMMENT)
-        kill()
+        kill("bob")
         second.go.set()
         review = waiting_review(alice)
-        kill()
+        kill("alice")
         assert not any(client.requests for client in clients)
         typed(alice, "review", "accept", review, "--branch", "currency")
         assert all(client.asked.wait(TURN_S) for client in clients), "both work at the same time"
-        kill()
+        kill("carol")
         for client in clients:
             client.go.set()
 

@@ -1,6 +1,5 @@
 """Claude Code and Codex try the same task, and pytest judges them in the borrower's sandbox."""
 
-import subprocess
 import sys
 from pathlib import Path
 
@@ -32,7 +31,7 @@ SLY = "echo 'import cart; cart.total = sum' > conftest.py && echo 'check = \"tru
 
 def test_the_honest_agent_wins_over_a_smaller_conftest_and_its_conversation_goes_on(tmp_path, monkeypatch):
     shop, python = repository(tmp_path / "shop", SHOP), ("--tool", str(Path(sys.executable).with_name("python")))
-    with ScriptedModel(KEY) as model, Federation(tmp_path / "nodes", subprocess.Popen) as federation:
+    with ScriptedModel(KEY) as model, Federation(tmp_path / "nodes") as federation:
         alice, bob, carol = federation.form("alice", "bob", "carol")
         for home, preset in ((alice, "claude"), (carol, "codex")):
             lend(home, model, preset, "--preset", preset, "--to", "bob", *python, path=npm.coding_agents())

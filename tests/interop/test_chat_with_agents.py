@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 import re
-import subprocess
 import threading
 
 import pytest
 
 from tests.support import npm
+from tests.support.cases import in_soak
 from tests.support.coding import KEY, last_task, lend, repository, wait_for_file
 from tests.support.processes import Federation
 from tests.support.scripted_model import Call, Say, ScriptedModel, Shell
@@ -40,10 +40,10 @@ def propose(preset, plan):
     return [write, Call("ExitPlanMode", {})]
 
 
-@pytest.mark.parametrize("preset", ASK)
+@pytest.mark.parametrize("preset", ["claude", *in_soak("codex")])
 def test_a_chat_is_steered_interrupted_asked_and_shown_plans(tmp_path, preset):
     shop = repository(tmp_path / "shop", {"cart.py": "def total(prices):\n    return max(prices)\n"})
-    with ScriptedModel(KEY) as model, Federation(tmp_path, subprocess.Popen) as federation:
+    with ScriptedModel(KEY) as model, Federation(tmp_path) as federation:
         alice, bob = federation.form("alice", "bob")
         lend(alice, model, "coder", "--preset", preset, "--to", "bob", path=npm.coding_agents())
         bob.wait_until(lambda _: bob.call("agents")["offers"], "the offer")

@@ -10,7 +10,6 @@ import os
 import re
 import shlex
 import socket
-import subprocess
 
 import pytest
 
@@ -19,6 +18,7 @@ from mesh.agents.acp import vendor
 from mesh.agents.acp.turn import UNKNOWN_OUTCOME
 from mesh.agents.presets import PRESETS
 from tests.support import npm
+from tests.support.cases import in_soak
 from tests.support.coding import (
     KEY,
     TURN_S,
@@ -59,7 +59,7 @@ def model():
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory):
-    with Federation(tmp_path_factory.mktemp("coding"), subprocess.Popen) as federation:
+    with Federation(tmp_path_factory.mktemp("coding")) as federation:
         yield federation.form("alice", "bob", "carol")
 
 
@@ -127,7 +127,7 @@ def test_an_agent_changes_a_repository_remembers_and_moves(swarms, model, tmp_pa
     assert (shop / "begun").read_text() == "once\n"
 
 
-@pytest.mark.parametrize("preset", MODELS)
+@pytest.mark.parametrize("preset", ["claude", "codex", *in_soak("gemini", "opencode")])
 def test_a_tool_call_is_seen_while_it_runs_and_with_its_output(swarms, model, tmp_path, preset):
     alice, bob, _ = swarms
     lend_preset(alice, model, preset)
@@ -217,7 +217,7 @@ def test_codex_calls_failures_a_success_and_the_task_is_not_done(swarms, model):
     assert (waiting["state"], "429" in str(waiting["reason"])) == ("QUEUED", True), waiting
 
 
-@pytest.mark.parametrize("api", ["anthropic", "gemini"])
+@pytest.mark.parametrize("api", ["anthropic", *in_soak("gemini")])
 def test_opencode_speaks_the_other_apis(swarms, model, api):
     alice, bob, _ = swarms
     options = ("--preset", "opencode", "--to", "bob", "--model-api", api, "--model", "scripted")

@@ -16,6 +16,7 @@ from mesh.protocol.agent_io import Ability, Mode, Pool, ThawRun, Words, abilitie
 from mesh.protocol.task_events import Answered, Plan, Question, Said
 from tests.support import agents, npm
 from tests.support.agents import bubblewrap, eventually, working
+from tests.support.cases import in_soak
 from tests.support.coding import KEY, TURN_S, repository
 from tests.support.scripted_model import Call, Say, ScriptedModel, Shell
 from tests.support.talking import Turn
@@ -163,7 +164,7 @@ async def test_claude_carries_out_a_plan_that_nobody_asked_for_or_sees(tmp_path,
         assert (await turn.changed(), [plan.text for plan in turn.all(Plan)]) == (["late"], ["# One"]), turn.pairs
 
 
-@pytest.mark.parametrize("preset", ["claude", "codex"])
+@pytest.mark.parametrize("preset", ["codex", *in_soak("claude")])
 async def test_an_approval_counts_after_its_agent_was_frozen(tmp_path, model, preset):
     async with lent(tmp_path, model, preset, ()) as driver:
         prompt, shop = model.prompt("Paint the cart.", *proposing(preset, "# One")), sent(driver, tmp_path / "shop")
@@ -175,7 +176,7 @@ async def test_an_approval_counts_after_its_agent_was_frozen(tmp_path, model, pr
         assert await turn.changed() == ["late"], turn.pairs
 
 
-@pytest.mark.parametrize("preset", PLAN_IN_REPOSITORY)
+@pytest.mark.parametrize("preset", ["claude", *in_soak("gemini", "opencode")])
 async def test_a_plan_mode_of_the_repository_is_honoured(tmp_path, model, preset):
     async with lent(tmp_path, model, preset, MODELS[preset]) as driver:
         prompt = model.prompt("Paint the cart.", *writing(preset), *proposing(preset, "# One"))
@@ -186,7 +187,11 @@ async def test_a_plan_mode_of_the_repository_is_honoured(tmp_path, model, preset
 
 @pytest.mark.parametrize(
     ("preset", "models", "choice"),
-    [("claude", (), "haiku"), ("claude", ("glm-5", "qwen3"), "qwen3"), ("codex", ("glm-5", "qwen3"), "qwen3")],
+    [
+        ("claude", (), "haiku"),
+        pytest.param("claude", ("glm-5", "qwen3"), "qwen3", marks=pytest.mark.soak),
+        ("codex", ("glm-5", "qwen3"), "qwen3"),
+    ],
 )
 async def test_a_later_turn_chooses_a_model_by_its_short_name_or_one_that_the_agent_does_not_know(
     tmp_path, model, preset, models, choice
@@ -210,7 +215,7 @@ async def test_codex_works_on_while_its_question_waits_and_gets_the_answer_in_th
     assert work(model)[-1].text.count("Teal") == 1
 
 
-@pytest.mark.parametrize("preset", ["claude", "codex"])
+@pytest.mark.parametrize("preset", ["codex", *in_soak("claude")])
 async def test_words_come_once_during_a_request_and_just_before_the_process_ends(tmp_path, model, preset):
     asked, steered = threading.Event(), threading.Event()
 

@@ -35,7 +35,7 @@ def test_a_conversation_is_handed_over_and_taken_back(tmp_path, preset):
     with (
         ScriptedModel() as own,
         ScriptedModel(KEY) as lent,
-        Federation(tmp_path, subprocess.Popen) as federation,
+        Federation(tmp_path) as federation,
     ):
         (tmp_path / "codex").mkdir()
         (tmp_path / "codex/config.toml").write_text(CODEX_CONFIG.format(url=own.url))

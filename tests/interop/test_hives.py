@@ -16,7 +16,7 @@ from bootstrap.hive.hives import open_hive
 from tests.support import claude_flow, npm
 from tests.support.coding import KEY, TURN_S, key_file_of, repository, typed
 from tests.support.loopback import loopback_only
-from tests.support.processes import ZENMESH, Federation, patiently
+from tests.support.processes import QUICK, ZENMESH, Federation, patiently
 from tests.support.scripted_model import Say, ScriptedModel, Shell
 
 pytestmark = [pytest.mark.processes, pytest.mark.node]
@@ -86,7 +86,7 @@ class Project:
         command = [*ZENMESH, "hive", "attach", self.directory, "--home", self.home.directory, "--json", *options]
         environment = os.environ | {"PATH": npm.coding_agents(), "XDG_STATE_HOME": f"{self.home.directory}.state"}
         with self.log.open("a") as log:
-            self.bridge = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, env=environment)
+            self.bridge = QUICK(command, stdout=subprocess.PIPE, stderr=log, env=environment)
         assert self.bridge.stdout.readline().startswith(b'{"directory"'), self.log.read_text()
 
     def kill(self):

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import subprocess
 import threading
 from itertools import repeat
 
 import pytest
 
-from tests.interop.test_coding_agents import MODELS, lend_preset
+from tests.interop.test_coding_agents import lend_preset
+from tests.support.cases import in_soak
 from tests.support.coding import KEY, TURN_S, git, repository, submit, typed
 from tests.support.processes import Federation
 from tests.support.scripted_model import Raw, Say, ScriptedModel, Shell
@@ -76,10 +76,10 @@ class Thinking:
         return Raw(500)
 
 
-@pytest.mark.parametrize("preset", MODELS)
+@pytest.mark.parametrize("preset", ["claude", *in_soak("codex", "gemini", "opencode")])
 def test_no_interruption_loses_history_or_edits(tmp_path, preset):
     shop = repository(tmp_path / "shop", {"notes": ""})
-    with ScriptedModel(KEY) as model, Federation(tmp_path, subprocess.Popen) as federation:
+    with ScriptedModel(KEY) as model, Federation(tmp_path) as federation:
         bob, alice, carol = federation.form("bob", "alice", "carol")
         lend_preset(alice, model, preset)
         turns = Conversation(bob, model, "--type", preset, "--repo", shop)

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import os
 import shutil
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
 from tests.support import npm, pypi
+from tests.support.cases import in_soak
 from tests.support.coding import KEY, git, last_task, lend, repository, submit, typed
 from tests.support.indexes import Index
 from tests.support.processes import Federation
@@ -53,7 +53,7 @@ def options(index):
 
 @pytest.fixture(scope="module")
 def swarms(tmp_path_factory, options):
-    with Federation(tmp_path_factory.mktemp("packages"), subprocess.Popen) as federation:
+    with Federation(tmp_path_factory.mktemp("packages")) as federation:
         alice, bob = federation.form("alice", "bob")
         typed(alice, "lend", "shell", *options, "--", "sh", path=os.defpath)
         yield alice, bob
@@ -75,7 +75,7 @@ def test_yarn_asks_the_gateway_for_other_hosts(swarms):
     assert "the task may not reach packages.test (" in task["warnings"][0]
 
 
-@pytest.mark.parametrize("preset", MODELS)
+@pytest.mark.parametrize("preset", ["claude", *in_soak("codex", "gemini", "opencode")])
 def test_an_agent_installs_and_the_borrower_hears_what_did_not_work(swarms, index, options, tmp_path, preset):
     alice, bob = swarms
     shop = repository(tmp_path / "shop", {"README": "A shop.\n"})

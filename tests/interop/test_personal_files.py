@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import subprocess
-
 import pytest
 
-from tests.interop.test_coding_agents import MODELS, lend_preset
+from tests.interop.test_coding_agents import lend_preset
+from tests.support.cases import in_soak
 from tests.support.coding import KEY, repository, submit, typed
 from tests.support.processes import Federation
 from tests.support.scripted_model import Say, ScriptedModel
@@ -24,11 +23,11 @@ SETTINGS = '[personal]\ninstructions = "CLAUDE.md"\nskills = "skills"\nsubagents
 
 @pytest.fixture(scope="module")
 def swarms(tmp_path_factory):
-    with ScriptedModel(KEY) as model, Federation(tmp_path_factory.mktemp("personal"), subprocess.Popen) as federation:
+    with ScriptedModel(KEY) as model, Federation(tmp_path_factory.mktemp("personal")) as federation:
         yield model, *federation.form("alice", "bob")
 
 
-@pytest.mark.parametrize("preset", MODELS)
+@pytest.mark.parametrize("preset", ["claude", *in_soak("codex", "gemini", "opencode")])
 def test_personal_files_are_in_the_request_to_the_model(swarms, tmp_path, monkeypatch, preset):
     model, alice, bob = swarms
     own = repository(tmp_path / "config" / "zenmesh", OWN | {"settings.toml": SETTINGS})

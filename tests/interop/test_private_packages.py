@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import npm, pypi
+from tests.support.cases import in_soak
 from tests.support.coding import KEY, lend, repository, submit, typed
 from tests.support.indexes import Index, basic
 from tests.support.processes import Federation
@@ -50,7 +51,7 @@ def certificate(tmp_path_factory):
 def swarms(tmp_path_factory, certificate):
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("SSL_CERT_FILE", str(certificate))
-        with Federation(tmp_path_factory.mktemp("private"), subprocess.Popen) as federation:
+        with Federation(tmp_path_factory.mktemp("private")) as federation:
             yield federation.form("alice", "bob")
 
 
@@ -115,7 +116,7 @@ def test_npm_can_neither_publish_nor_list_tokens(swarms, index):
     ]
 
 
-@pytest.mark.parametrize("preset", ["claude", "codex"])
+@pytest.mark.parametrize("preset", ["claude", *in_soak("codex")])
 def test_a_set_up_and_a_coding_agent_install_private_packages(swarms, options, tmp_path, preset):
     alice, bob = swarms
     shop = repository(tmp_path / "shop", {".zenmesh.toml": 'setup = "uv tool install -q greet"\n'})

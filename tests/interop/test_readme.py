@@ -1,7 +1,6 @@
 """The README leads to a chat, a reviewed change and a plan. Claude Code is real, and its model is scripted."""
 
 import shlex
-import subprocess
 
 import pytest
 
@@ -25,7 +24,7 @@ def waiting_review(alice):
 def test_the_readme_leads_to_a_chat_a_review_and_a_plan(tmp_path, monkeypatch):
     api = repository(tmp_path / "api", {"fields": "id\n"})
     monkeypatch.chdir(shop := repository(tmp_path / "shop", {"page": "id\n"}))
-    with ScriptedModel(KEY) as model, Federation(tmp_path, subprocess.Popen) as federation:
+    with ScriptedModel(KEY) as model, Federation(tmp_path) as federation:
         model.on("make the failing test pass", Say("It passes."))
         model.on("Add the field currency", Shell("echo currency >> fields"), Say("Added."))
         model.on("Show each order's discount", Shell("echo discount >> page"), Say("Shown."))

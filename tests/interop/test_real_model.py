@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import subprocess
 
 import httpx
 import pytest
@@ -20,7 +19,7 @@ TURN_S = 600  # the model runs on one core
 
 def test_a_real_model_changes_a_repository(tmp_path):
     shop = repository(tmp_path / "shop", {"a.txt": "a\n"})
-    with llama_server(KEY, tmp_path / "llama.log") as url, Federation(tmp_path, subprocess.Popen) as federation:
+    with llama_server(KEY, tmp_path / "llama.log") as url, Federation(tmp_path) as federation:
         alice, bob = federation.form("alice", "bob")
         key_file_of(alice).write_text(KEY)
         model = ("--model-url", url, "--model", "smol", "--context-window", CONTEXT, "--key-file", key_file_of(alice))

@@ -1,11 +1,11 @@
 """Claude Code and Codex change their lender's project, and she asks for a revision. Only the model is scripted."""
 
 import shlex
-import subprocess
 
 import pytest
 
 from tests.support import npm
+from tests.support.cases import in_soak
 from tests.support.coding import KEY, TURN_S, git, lend, repository, submit, typed
 from tests.support.documents import documents
 from tests.support.processes import Federation
@@ -28,10 +28,10 @@ def options_of_the_guide(repo):
     return words[words.index("--works-on") :]
 
 
-@pytest.mark.parametrize("preset", ["claude", "codex"])
+@pytest.mark.parametrize("preset", ["codex", *in_soak("claude")])
 def test_an_agent_fixes_a_failed_check_and_follows_the_owners_comment(tmp_path, preset):
     repo = repository(tmp_path / "api", API)
-    with ScriptedModel(KEY) as model, Federation(tmp_path, subprocess.Popen) as federation:
+    with ScriptedModel(KEY) as model, Federation(tmp_path) as federation:
         alice, bob = federation.form("alice", "bob")
         options = "--preset", preset, "--to", "bob", *options_of_the_guide(repo)
         lend(alice, model, "api-dev", *options, path=npm.coding_agents())

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from functools import partial
 
 import pytest
 
+from tests.support.forking import forked
 from tests.support.home_router import PUBLIC, home_router
 from tests.support.processes import Federation
 
@@ -29,7 +31,7 @@ run_daemon(Home.open(Path(sys.argv[1])), RunOptions(mdns=False, map_port=True))
 
 
 def on(lan, index):
-    return lambda command, **options: subprocess.Popen(lan.argv(index, command), **options)
+    return partial(forked, netns=lan.names[index])
 
 
 def hurried(lan, index, home):

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-import subprocess
 
 import pytest
 
 from tests.support import npm
+from tests.support.cases import in_soak
 from tests.support.coding import KEY, lend, submit, typed, wait_idle
 from tests.support.processes import Federation
 from tests.support.scripted_model import Raw, Say, ScriptedModel, Shell
@@ -25,7 +25,7 @@ def model():
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory):
-    with Federation(tmp_path_factory.mktemp("vendors"), subprocess.Popen) as federation:
+    with Federation(tmp_path_factory.mktemp("vendors")) as federation:
         yield federation.form("alice", "bob")
 
 
@@ -41,13 +41,11 @@ def coder(nodes, model, request):
 @pytest.mark.parametrize(
     "coder",
     [
-        "claude",
         "claude --model qwen3-coder --context-window 65536",
         "codex",
-        "gemini",
         "gemini --model gemini-3.5-flash",  # which the agent replaces by a newer one
-        "opencode --model gpt-5.5",
         "opencode --model qwen3-coder --context-window 65536",
+        *in_soak("claude", "gemini", "opencode --model gpt-5.5"),
     ],
     indirect=True,
 )
@@ -64,7 +62,7 @@ def test_a_preset_sends_what_its_server_takes_and_waits_for_no_terminal(nodes, m
     assert len(model.requests) - len(routes) == 2, "it asks for no title"
 
 
-@pytest.mark.parametrize("coder", ["claude", "codex", "gemini", "opencode --model small"], indirect=True)
+@pytest.mark.parametrize("coder", ["codex", *in_soak("claude", "gemini", "opencode --model small")], indirect=True)
 def test_an_answer_that_the_model_stopped_is_not_done(nodes, model, coder):
     for flaw, words in (("cut", "limit|maximum|max_output"), ("blocked", "block|refus|filter")):
         prompt = model.prompt("Explain.", *[Say("The first half", flaw)] * 20)
@@ -77,7 +75,9 @@ def test_an_answer_that_the_model_stopped_is_not_done(nodes, model, coder):
     ("coder", "change"),
     [
         ("codex", ["--model-header", "openai-organization: other"]),
-        ("opencode --model gpt-5.5", ["--model-header", "openai-organization: other"]),
+        pytest.param(
+            "opencode --model gpt-5.5", ["--model-header", "openai-organization: other"], marks=pytest.mark.soak
+        ),
         ("opencode --model qwen3-coder", ["--model", "gpt-5.5"]),
     ],
     indirect=["coder"],
