@@ -421,6 +421,7 @@ NAMES = {
     "mesh.protocol.discovery.handshake": {"Greeting": "Handshake"},
     "mesh.protocol.discovery.state_sync": {"Leaping": "StateSync"},
     "mesh.protocol.failover.backup": {"Understudy": "BackupQueen"},
+    "mesh.protocol.failover.detector": {"MOST_PURSUED": "MOST_ACCUSED"},
     "mesh.protocol.failover.failure_evidence": {"Charge": "FailureEvidence"},
     "mesh.protocol.failover.watchlist": {"RING": "bootstrap._earlier.RING"},
     "mesh.protocol.failover.probes": {"Watching": "Probes"},

@@ -14,7 +14,7 @@ from zenmesh._policy import allowed_text, forbidden_text
 STARTING_S = 10  # after its start, a node may not have all offers
 _LOOK_S = 0.2
 _NAMED = 5  # offline members in one sentence
-_MAY_LEND = ("ACTIVE", "LEARNER", "SUSPENDED")  # a member that stays offline is suspended
+_MAY_LEND = ("ACTIVE", "LEARNER", "SUSPENDED")  # older nodes suspend a member that stays offline
 
 
 @dataclass(frozen=True, slots=True)

@@ -166,7 +166,9 @@ class NodeConfig:
     roll_call_patience: int = seconds(20)  # plus the wait for a decision, this stays below the control API's 60 s
     indirect_probes: int = 3  # how many others are asked to probe a member that does not answer
     accuse_again: int = seconds(30)  # a failed member is accused again, since accusations expire
-    suspend_after: int = seconds(60)  # how long a member stays failed before it is suspended
+    suspend_after: int = seconds(60)  # ignored; a failed member keeps its vote
+    absence_interval: int = seconds(900)  # between two looks for voters that are away
+    long_absence_days: int = 7  # after so long, `status` suggests an expulsion
     submit_retry: int = seconds(1)  # a transaction that is not ordered is sent again, to all
     rules: int = RULES  # the newest version of the federation's rules that this node knows
     govern: bool = True  # False: this node does not support the handover from the creator to the queens

@@ -66,7 +66,6 @@ SAID = {
         f"with each view that fails, up to {REPLICA.pace.cap // SECOND} s",
         f"is more than {REPLICA.clock_window_ms // 1000} s before your wall clock",
         f"With up to {REPLICA.all_to_all} validators",
-        f"has failed for {NODE.suspend_after // SECOND} s is suspended",
         f"Repeat it every {NODE.accuse_again // SECOND} s and in each epoch",
     ],
 }

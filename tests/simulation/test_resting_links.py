@@ -198,19 +198,21 @@ def test_three_neighbours_that_lose_power_together_are_all_found() -> None:
     assert within(world, 7, lambda: {health(world, a, b) for a in hosts[3:] for b in hosts[:3]} == {Health.FAILED})
 
 
-def test_failed_voters_are_suspended_in_turn_and_only_the_next_two_are_accused_again() -> None:
-    world, hosts = at_rest()
-    dead, live = hosts[:4], hosts[4:]
+def test_voters_that_stay_away_keep_their_votes_and_cost_few_messages() -> None:
+    world, hosts = at_rest(10)
+    dead, live = hosts[:3], hosts[3:]
     for victim in dead:
         world.crashed(victim, "killed")
-    world.run(world.now + 10 * SECOND)
-    before = received(live[:1], "accuse")
+    world.run(world.now + 70 * SECOND)
+    accused, asked = received(live[:1], "accuse"), received(live, "probe_request")
     world.run(world.now + 30 * SECOND)
-    assert 0 < received(live[:1], "accuse") - before <= 2 * len(live)
-    assert within(world, 60, lambda: all(len(context(host).chain.validators()) == len(live) for host in live))
+    assert 0 < received(live[:1], "accuse") - accused <= len(dead) * len(live)
+    assert 0 < received(live, "probe_request") - asked <= len(dead) * len(live) * 3 * 2, "three links, every 16 s"
+    assert {health(world, host, victim) for host in live for victim in dead} == {Health.FAILED}
+    assert {len(context(host).chain.validators()) for host in live} == {10}
 
 
-def test_half_of_the_voters_submit_no_suspensions_and_settle_when_the_others_return() -> None:
+def test_half_of_the_voters_submit_nothing_and_settle_when_the_others_return() -> None:
     world, hosts = at_rest(10)
     for victim in hosts[:5]:
         world.crashed(victim, "killed")

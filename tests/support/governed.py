@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from consensus.blocks import SuspendTx, encode_tx
 from consensus.governance.proposals import Choice
 from consensus.membership import MemberState
 from mesh.protocol.commands import (
@@ -22,11 +23,13 @@ from mesh.protocol.commands import (
     Success,
 )
 from mesh.protocol.config import NodeConfig, VotingPolicy
+from mesh.protocol.failover.detector import Detector
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.node.node import Node
+from mesh.protocol.outbox import Outbox
 from tests.support.small_swarms import SimFederation
 from wire import cbor, cose
-from wire.ids import sha256
+from wire.ids import sha256, swarm_id_of
 from wire.time import SECOND
 from wire.types import ContentType
 
@@ -58,7 +61,7 @@ def voting(node: Node) -> bool:
     )
 
 
-def propose(sim: SimFederation, name: str, action: str = "set_priority", **details: Any) -> Outcome:
+def propose(sim: SimFederation, name: str, /, action: str = "set_priority", **details: Any) -> Outcome:
     """Submit a proposal at the node `name`, and wait for the decision."""
     subject = "PRIORITY_CHANGE" if action == "set_priority" else "FEDERATION_POLICY"
     command = Propose(subject=subject, action=action, details=details or URGENT, deadline_s=20, wait=True)
@@ -132,3 +135,23 @@ def read_only(sim: SimFederation, name: str) -> str:
 def put(sim: SimFederation, name: str, key: str = "k", value: bytes = b"1") -> None:
     """Write to a swarm's memory, and assert success."""
     result(sim.world.ask(sim[name], MemoryPut(key=key, value=value)))
+
+
+def ask_to_suspend(sim: SimFederation, name: str) -> None:
+    """Wait until a stopped member has failed. Then alpha submits its suspension, as an older node does."""
+    node, world, out = sim.node("alpha"), sim.world, Outbox()
+    swarm, detector = swarm_id_of(sim.swarms[name].root.public), node.services.find(Detector)
+
+    def evidence() -> Any:
+        return detector.evidence(swarm, node.context.chain_ms(world.now))
+
+    world.run_until(evidence)
+    node.services.find(ReplicaDriver).submit(encode_tx(SuspendTx(evidence().accusations)), world.now, out)
+    sim["alpha"].process.carry_out(out.effects)
+
+
+def suspend(sim: SimFederation, name: str) -> None:
+    """Have a stopped member suspended, as older nodes do."""
+    ask_to_suspend(sim, name)
+    swarm, chain = swarm_id_of(sim.swarms[name].root.public), sim.node("alpha").context.chain
+    sim.world.run_until(lambda: chain.member_state(swarm) is MemberState.SUSPENDED)

@@ -1,8 +1,10 @@
-"""The failure detector. It turns local suspicion into accusations, and enough accusations into a suspension.
+"""The failure detector. It turns local suspicion into accusations, and enough accusations into a failure.
 
     suspected (`mesh.protocol.failover.probes`) ──► accused by this node, and again while it stays silent
     accused by more than half of the weight, the accused aside ──► FAILED, everywhere where that is known
-    FAILED for `suspend_after` ──► SUSPENDED, by decision: it has to prove that it is alive to vote again
+
+A failure lets a backup take over, and never costs a vote. To give a vote back takes a quorum of the others, so the
+last member to go offline would become indispensable.
 
 An accusation is a signed statement (`consensus.accusations`). The accused refutes it with a HEARTBEAT of a higher
 incarnation, which it persists first. That voids all accusations of lower incarnations. An accuser may miss the
@@ -17,8 +19,8 @@ A node accuses nobody if the peers that it hears could not confirm a failure tog
 this node is cut off or overloaded (as in Lifeguard). So a starved machine does not accuse all live members. Once it
 hears enough peers again, the others get the full timeout again, because links come back one by one.
 
-In a large federation, a failed voter is accused again (*pursued*) only if it has a backup, or is among the next to be
-suspended. Each suspension starts an epoch, so k failures would otherwise cost k² accusations per pair of voters.
+Of the silent voters without a backup, only `MOST_ACCUSED` are accused. The others stay suspected: nothing depends on
+their failure, and accusations are repeated for as long as a voter is away.
 
 Only voters accuse and are accused, because a member without weight blocks nobody. Such a member is suspected by its
 link alone, and its own node relies on the voters' accusations. The detector is off while the creator governs.
@@ -33,14 +35,13 @@ from functools import partial
 from typing import NamedTuple
 
 from consensus.accusations import MAX_ACCUSATION, Accusation, confirmed, confirms, open_accusation, seal_accusation
-from consensus.blocks import SuspendTx, encode_tx
 from consensus.statements import open_statement
 from consensus.succession import CLOCKS_APART_MS, FAILOVER_FOR_MS
 from consensus.validators import Validator, ValidatorSet
 from crdt.ops import Author
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import HeartbeatReceived, PingMissed, Refuted
-from mesh.protocol.core.reachability import among_few, is_large, is_large_mesh, quorate
+from mesh.protocol.core.reachability import among_few, is_large_mesh
 from mesh.protocol.core.service import Gossip, OnNotice, Service
 from mesh.protocol.effects import Publish, RecordKind
 from mesh.protocol.failover.collectors import collector_of, first_told
@@ -52,14 +53,13 @@ from mesh.protocol.peers.links import Link
 from mesh.protocol.topics import state_topic
 from mesh.protocol.trace import TraceKind
 from wire import cbor
-from wire.errors import Overloaded, RemoteError, Stale
+from wire.errors import RemoteError, Stale
 from wire.ids import ZERO_DIGEST, SwarmId
 from wire.time import Instant
 from wire.types import Channel, ContentType, MessageType
 
 TIMER = "detector"
 MOST_ACCUSED = 8  # silent voters without a backup; each costs every node the signatures of half of the voters
-MOST_PURSUED = 2  # failed voters without a backup
 MOST_FORGOTTEN = 1 << 20  # the most refutations that a damaged disk may have lost; limits forged incarnations
 
 
@@ -200,7 +200,7 @@ class Detector(Service):
         silent = frozenset(self._probes.silent(now))
         if not silent and not self._cases:
             return
-        not_pursued = self._not_pursued() | self._deferred(silent, MOST_ACCUSED)
+        deferred = self._deferred(silent)
         mine = self._context.me.swarm
         heard = voters.weight(swarm for swarm in others if swarm not in silent and swarm != mine)
         with_mine = heard + voters.weight([mine])
@@ -208,23 +208,17 @@ class Detector(Service):
             if swarm in silent:
                 if self._probes.linking or not confirms(heard if swarm == mine else with_mine, swarm, voters):
                     self._cut_off[swarm] = now
-                elif swarm not in not_pursued and self._probes.suspected(swarm, now) and self._in_touch(swarm, now):
+                elif swarm not in deferred and self._probes.suspected(swarm, now) and self._in_touch(swarm, now):
                     self._accuse(swarm, voters, now, out)
             elif swarm in self._cases and self._probes.silence(swarm, now) == 0:
                 self._answered(swarm, out)
         for swarm, case in self._cases.items():
-            if swarm not in not_pursued:
-                self._confirm(swarm, case, voters, now, out)
+            self._confirm(swarm, case, voters, now, out)
 
-    def _not_pursued(self) -> frozenset[SwarmId]:
-        """Return the failed voters that are not accused again for now."""
-        failed = [swarm for swarm, case in self._cases.items() if case.failed_at]
-        return self._deferred(failed, MOST_PURSUED) if is_large(self._context) else frozenset()
-
-    def _deferred(self, voters: Iterable[SwarmId], most: int) -> frozenset[SwarmId]:
-        """Return the `voters` without a backup, after the first `most`. All nodes sort by swarm id, so they agree."""
+    def _deferred(self, voters: Iterable[SwarmId]) -> frozenset[SwarmId]:
+        """Return the silent `voters` that are not accused. All nodes sort by swarm id, so they agree."""
         members = map(self._context.chain.member, sorted(voters))
-        return frozenset([member.swarm for member in members if member and not member.backups][most:])
+        return frozenset([member.swarm for member in members if member and not member.backups][MOST_ACCUSED:])
 
     def _in_touch(self, swarm: SwarmId, now: Instant) -> bool:
         """Return True if this node has heard enough peers, for long enough, to confirm the failure of `swarm`."""
@@ -240,7 +234,7 @@ class Detector(Service):
         self._cases = {swarm: case for swarm, case in self._cases.items() if swarm in others}
         for case in self._cases.values():
             case.said.clear()
-            case.accused_at = case.forwarded_at = case.proven_at = case.handed_in_at = None
+            case.accused_at = case.forwarded_at = None
         return True
 
     def _answered(self, swarm: SwarmId, out: Outbox) -> None:
@@ -258,10 +252,10 @@ class Detector(Service):
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         """Send this node's accusations on a new link. The peer may be a backup that needs them to take over."""
-        not_pursued = self._not_pursued()
+        deferred = self._deferred(self._probes.silent(now))
         for swarm, case in self._cases.items():
             mine = case.said.get(self._context.me.swarm)
-            if mine is not None and swarm not in not_pursued and not (link.swarm == swarm and link.queen):
+            if mine is not None and swarm not in deferred and not (link.swarm == swarm and link.queen):
                 out.send(link.peer, Channel.PRIORITY, MessageType.ACCUSE, mine[1])
 
     def _accuse(self, swarm: SwarmId, voters: ValidatorSet, now: Instant, out: Outbox) -> None:
@@ -272,8 +266,9 @@ class Detector(Service):
             return
         if me is None or self._driver.abstaining:
             return
-        silent_ms = self._probes.silence(swarm, now) // 1_000
-        out.trace(TraceKind.SUSPECTED, swarm=context.name_of(swarm), silent_ms=silent_ms)
+        if case.failed_at is None:  # a closed laptop must not fill the log
+            silent_ms = self._probes.silence(swarm, now) // 1_000
+            out.trace(TraceKind.SUSPECTED, swarm=context.name_of(swarm), silent_ms=silent_ms)
         case.accused_at = now
         accused = voters.validator(swarm)
         assert accused is not None, "only voters are looked at"
@@ -374,45 +369,17 @@ class Detector(Service):
     # confirming
 
     def _confirm(self, swarm: SwarmId, case: Case, voters: ValidatorSet, now: Instant, out: Outbox) -> None:
-        """Mark a voter as failed once enough weight accuses it, and submit its suspension if it stays failed.
+        """Mark a voter as failed once enough weight accuses it.
 
         The voter must also be silent here. Old accusations count for minutes, so a probe in flight must not make a
         recovered voter fail again.
         """
-        if not self._probes.watched(swarm, now):
+        if case.failed_at is not None or not self._probes.watched(swarm, now):
             return
-        if case.failed_at is not None and now < case.failed_at + self._context.config.suspend_after:
-            return
-        wall_ms = self._context.chain_ms(now)
-        against = case.against(voters, wall_ms)
-        if not confirmed(swarm, against, voters):
-            return
-        if case.failed_at is None:
+        against = case.against(voters, self._context.chain_ms(now))
+        if confirmed(swarm, against, voters):
             case.failed_at = now
             out.trace(TraceKind.FAILED, swarm=self._context.name_of(swarm), accusers=len(against))
-        if self._driver.abstaining or now < self._turn(case, case.failed_at, voters, now):
-            return
-        if is_large(self._context) and not quorate(self._context, now):
-            case.proven_at = None  # restart the voters' turns, because no suspension can be ordered without a quorum
-            return
-        again = self._context.config.accuse_again
-        if case.handed_in_at is None or now >= case.handed_in_at + again:
-            case.handed_in_at = now
-            with suppress(RemoteError, Overloaded):  # refused or overloaded: retried later
-                certificate = tuple(raw for _, raw in proof(swarm, against, voters, wall_ms).values())
-                self._driver.submit(encode_tx(SuspendTx(certificate)), now, out)
-
-    def _turn(self, case: Case, failed_at: Instant, voters: ValidatorSet, now: Instant) -> Instant:
-        """Return when this node requests a suspension. Healthy voters take turns, so that only one certificate is
-        ordered. In a large federation the turns start again with each epoch.
-        """
-        config = self._context.config
-        if case.proven_at is None:
-            case.proven_at = now if is_large(self._context) else failed_at
-        able = [v.swarm for v in voters.validators if v.swarm not in self._cases]
-        rank = able.index(self._context.me.swarm) if self._context.me.swarm in able else len(able)
-        first = max(failed_at + config.suspend_after, case.proven_at)
-        return first + rank * 2 * self._driver.replica.scale * config.submit_retry
 
     # refuting
 

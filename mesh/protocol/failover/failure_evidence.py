@@ -40,13 +40,13 @@ class Case:
     said: Words = field(default_factory=dict)
     accused_at: Instant | None = None  # by this node, the last time
     failed_at: Instant | None = None
-    handed_in_at: Instant | None = None
-    proven_at: Instant | None = None  # since when the accusations of this epoch suffice for a suspension
+    handed_in_at: Instant | None = None  # ignored, like the next one; earlier programs may pass them
+    proven_at: Instant | None = None
     forwarded_at: Instant | None = None  # by this node as the collector
 
     def reopen(self) -> None:
         """Forget the failure, because the voter has answered or refuted it."""
-        self.accused_at = self.forwarded_at = self.failed_at = self.proven_at = self.handed_in_at = None
+        self.accused_at = self.forwarded_at = self.failed_at = None
 
     def hear(self, body: Accusation, raw: bytes) -> None:
         """Record an accusation if it is newer than the same accuser's previous one."""

@@ -34,6 +34,7 @@ from wire.types import Channel, MessageType
 LOOKS = 4  # checks of all voters per probe period; a large federation makes one, unless a voter has just gone silent
 LONGEST_PAUSE = 16  # periods between two indirect probes of one member, unless the ration demands more
 ASKS_PER_PERIOD = 1
+LONG_SILENCE = 64  # periods; a member that is silent for longer is probably switched off
 MAX_ASKERS = 64  # the most peers that may wait for one member's answer
 
 
@@ -166,10 +167,11 @@ class Probes(Service):
     # probing through others
 
     def _ask_others(self, swarm: SwarmId, now: Instant, out: Outbox, *, many: bool) -> None:
-        """Request indirect probes. If `many` are silent, as in a partition, ask only one peer and back off."""
+        """Request indirect probes. Back off after a long silence. If `many` are silent, also ask only one peer."""
         config, timeout = self._context.config, self._context.links.timeout
-        asked = self._last_asked(swarm)
-        pause = min(self.silence(swarm, now) // 2, max(LONGEST_PAUSE * timeout, self._ration())) if many else 0
+        asked, silence = self._last_asked(swarm), self.silence(swarm, now)
+        rarely = many or silence > LONG_SILENCE * timeout
+        pause = min(silence // 2, max(LONGEST_PAUSE * timeout, self._ration())) if rarely else 0
         if asked is not None and now < asked + max(timeout, pause):
             return
         able = [link for link in self._context.links.members() if link.swarm != swarm and link.ping_sent is None]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from dataclasses import replace
 
 import pytest
 
@@ -11,7 +10,6 @@ from bootstrap.client.verify import NotProven, spelled, verify
 from consensus.chain import Chain
 from consensus.governance.proposals import Choice
 from consensus.history import Record
-from consensus.membership import MemberState
 from consensus.snapshot import encode
 from consensus.state import State
 from consensus.tickets import parse_ticket
@@ -23,11 +21,10 @@ from mesh.protocol.governance import proofs
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.messages import BlockRecord, ChainBlocks, ChainRequest, StateSyncMode
-from tests.support.governed import propose, refused, result, voting
+from tests.support.governed import propose, refused, result, suspend, voting
 from tests.support.small_swarms import SimFederation
 from wire import cbor
 from wire.frame import pack_message
-from wire.ids import swarm_id_of
 from wire.time import SECOND
 from wire.types import Channel, MessageType
 
@@ -250,11 +247,9 @@ def test_what_was_decided_before_the_state_sync_is_listed_and_proven_elsewhere()
 
 @pytest.mark.long
 def test_a_suspension_from_before_a_state_sync_keeps_its_time() -> None:
-    sim = sim_of(*ALL, "epsilon", config=replace(CONFIG, suspend_after=5 * SECOND))
+    sim = sim_of(*ALL, "epsilon")
     sim.world.stop(sim["gamma"])
-    swarm = swarm_id_of(sim.swarms["gamma"].root.public)
-    standing = sim.node("alpha").context.chain.member_state
-    sim.world.run_until(lambda: standing(swarm) is MemberState.SUSPENDED, 90 * SECOND)
+    suspend(sim, "gamma")
     away(sim, "delta")
     sim.world.run_until(sim.equal, 30 * SECOND)
     assert sim.node("delta").context.counters["leaps"] == 1

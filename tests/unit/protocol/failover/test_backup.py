@@ -19,7 +19,7 @@ from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE, OwnLogCheck,
 from mesh.protocol.replication.quorum_contact import QuorumContact
 from mesh.protocol.replication.signing import Signing
 from mesh.protocol.trace import TraceKind
-from tests.support.governed import NAMES, contradiction, propose, refused, result, sim_of
+from tests.support.governed import NAMES, contradiction, propose, refused, result, sim_of, suspend
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
 
@@ -203,11 +203,15 @@ def test_the_first_backup_takes_over_and_the_second_if_the_first_is_gone() -> No
 
 
 @pytest.mark.long
-def test_a_backup_that_comes_late_takes_over_from_a_suspended_queen() -> None:
+@pytest.mark.parametrize("suspended", [False, True])
+def test_a_backup_that_comes_late_takes_over(suspended: bool) -> None:
     sim, gone, (spare,) = sim_with_backups(4)
     sim.world.crash(sim[spare])
     sim.world.crash(sim[gone])
-    sim.world.run_until(lambda: member_of(sim, gone).state is MemberState.SUSPENDED, limit=120 * SECOND)
+    if suspended:
+        suspend(sim, gone)
+    else:
+        sim.world.run(200 * SECOND)  # the first accusations have expired
     sim.world.start(sim[spare])
     sim.world.run_until(lambda: taken_over(sim, gone, ["alpha", spare]), limit=2 * ACTIVE_WITHIN)
 

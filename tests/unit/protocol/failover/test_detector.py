@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import pytest
 
 from chaos.links import DIAL_TIMEOUT
 from consensus.accusations import Accusation, seal_accusation
+from consensus.blocks import SuspendTx, encode_tx
 from consensus.membership import MemberState
 from mesh.protocol.commands import Failure, FailureKind, Propose, Success
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.failover.detector import TIMER, Detector, Health
 from mesh.protocol.trace import TraceKind
-from tests.support.governed import NAMES, propose, settled
+from tests.support.governed import NAMES, propose, settled, suspend
 from tests.support.small_swarms import CREATORS_RULE, SimFederation
 from wire.frame import pack_message
 from wire.ids import SwarmId
@@ -52,18 +51,19 @@ def traced(sim: SimFederation, kind: TraceKind) -> list[tuple[str, str]]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("size", [3, 4, 5])
-def test_a_member_that_is_killed_is_confirmed_failed_everywhere_and_later_suspended(size: int) -> None:
+def test_a_member_that_is_killed_is_confirmed_failed_everywhere_and_keeps_its_vote(size: int) -> None:
     sim = settled(size)
     gone, others = swarm(sim, NAMES[size - 1]), NAMES[: size - 1]
     sim.world.crash(sim[NAMES[size - 1]])
     sim.world.run_until(
         lambda: all(health(sim, name, gone) is Health.FAILED for name in others), limit=CONFIRMED_WITHIN
     )
-    assert all(state(sim, name, gone) is MemberState.ACTIVE for name in others), "that is a decision"
-    sim.world.run_until(
-        lambda: all(state(sim, name, gone) is MemberState.SUSPENDED for name in others),
-        limit=CONFIG.suspend_after + 5 * SECOND,
-    )
+    logged = traced(sim, TraceKind.SUSPECTED)
+    sim.world.run(80 * SECOND)
+    assert {(state(sim, name, gone), health(sim, name, gone)) for name in others} == {
+        (MemberState.ACTIVE, Health.FAILED)
+    }
+    assert traced(sim, TraceKind.SUSPECTED) == logged
     assert {about for _, about in traced(sim, TraceKind.FAILED)} == {NAMES[size - 1]}
 
 
@@ -72,7 +72,7 @@ def test_a_member_that_was_suspended_comes_back_by_proving_that_it_is_alive() ->
     sim = settled(3)
     gone = swarm(sim, "gamma")
     sim.world.crash(sim["gamma"])
-    sim.world.run_until(lambda: state(sim, "alpha", gone) is MemberState.SUSPENDED, limit=120 * SECOND)
+    suspend(sim, "gamma")
     sim.world.start(sim["gamma"])
     sim.world.run_until(lambda: state(sim, "alpha", gone) is MemberState.ACTIVE, limit=30 * SECOND)
     sim.world.run(2 * CONFIG.accuse_again)
@@ -83,9 +83,8 @@ def test_a_member_that_was_suspended_comes_back_by_proving_that_it_is_alive() ->
 @pytest.mark.long
 def test_four_members_still_need_three_votes_while_one_is_suspended() -> None:
     sim = settled(4)
-    gone = swarm(sim, "delta")
     sim.world.crash(sim["delta"])
-    sim.world.run_until(lambda: state(sim, "alpha", gone) is MemberState.SUSPENDED, limit=120 * SECOND)
+    suspend(sim, "delta")
     assert isinstance(propose(sim, "alpha"), Success)
     sim.world.crash(sim["gamma"])
     sim.world.run(2 * CONFIG.profile.contact_window)
@@ -111,8 +110,6 @@ def test_a_few_who_are_cut_off_suspect_the_others_and_confirm_nothing() -> None:
     sim.world.run(20 * SECOND)
     assert all(health(sim, name, swarm(sim, "gamma")) is Health.SUSPECTED for name in few)
     assert all(health(sim, name, swarm(sim, "alpha")) is Health.FAILED for name in many)
-    sim.world.run(2 * CONFIG.suspend_after)
-    assert state(sim, "gamma", swarm(sim, "alpha")) is MemberState.ACTIVE, "three of five decide nothing"
     sim.world.heal()
     sim.world.run(30 * SECOND)
     assert all(health(sim, name, swarm(sim, other)) is Health.ACTIVE for name in NAMES for other in NAMES)
@@ -179,7 +176,7 @@ def test_a_member_that_is_slandered_refutes_it_and_is_believed() -> None:
     assert traced(sim, TraceKind.REFUTED) == [("beta", "alpha")]
     slander(sim, "alpha", "beta", to="gamma")
     assert sim.node("gamma").context.counters["accusations_refuted"] == 1
-    sim.world.run(2 * CONFIG.suspend_after)
+    sim.world.run(2 * CONFIG.accuse_again)
     assert all(health(sim, name, victim) is Health.ACTIVE for name in NAMES[:4])
     assert traced(sim, TraceKind.FAILED) == []
 
@@ -250,11 +247,6 @@ def test_an_accusation_with_a_huge_incarnation_is_ignored(incarnation: int) -> N
     assert all(sim.node(name).context.counters["offence_decode"] == 0 for name in NAMES[:4])
 
 
-def confirmed_by_all_but(liar: Detector, confirm: Callable[..., None]) -> Callable[..., None]:
-    """Wrap `confirm` so that `liar` skips it."""
-    return lambda detector, *facts: None if detector is liar else confirm(detector, *facts)
-
-
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("incarnation", "ahead_ms"),
@@ -265,20 +257,18 @@ def confirmed_by_all_but(liar: Detector, confirm: Callable[..., None]) -> Callab
         pytest.param(5, 3_600_000, id="both"),
     ],
 )
-def test_a_liar_among_the_accusers_does_not_spoil_the_word_of_the_others(
-    incarnation: int, ahead_ms: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_liar_among_the_accusers_does_not_spoil_the_word_of_the_others(incarnation: int, ahead_ms: int) -> None:
     sim = settled(4)
-    monkeypatch.setattr(
-        Detector, "_confirm", confirmed_by_all_but(sim.node("alpha").services.find(Detector), Detector._confirm)
-    )
     gone, honest = swarm(sim, "delta"), NAMES[1:3]
     sim["beta"].clock_skew_ms = -1_000
     sim.world.crash(sim["delta"])
-    for _ in range(40):
+    for _ in range(10):
         slander(sim, "alpha", "delta", incarnation, ahead_ms=ahead_ms)
         sim.world.run(2 * SECOND)
-    assert all(state(sim, name, gone) is MemberState.SUSPENDED for name in honest)
+    for node in map(sim.node, honest):
+        time_ms = node.context.chain_ms(sim.world.now)
+        evidence = node.services.find(Detector).evidence(gone, time_ms)
+        node.context.chain.check_transaction(encode_tx(SuspendTx(evidence.accusations)), time_ms - 1_000)
 
 
 def test_nobody_is_watched_while_the_creator_governs() -> None:

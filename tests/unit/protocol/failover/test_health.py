@@ -16,7 +16,7 @@ from mesh.protocol.failover.detector import Detector, Health
 from mesh.protocol.failover.health import HealthBook
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.outbox import Outbox
-from tests.support.governed import propose, result, settled
+from tests.support.governed import propose, result, settled, suspend
 from tests.support.small_swarms import CREATORS_RULE, SimFederation
 from tests.support.small_world import WALL_START_MS
 from wire import cbor, cose
@@ -69,11 +69,11 @@ def test_health_follows_a_member_from_active_to_suspended_and_back() -> None:
     assert abs(failed["since_ms"] - wall_ms(sim)) < 100, "since it was confirmed, which was just now"
     assert set(failed["accused_by"]) <= {"alpha", "beta", "gamma"}
     assert len(failed["accused_by"]) >= 2, "more than half of three"
-    sim.world.run_until(lambda: state_of(sim, "delta") is MemberState.SUSPENDED, limit=90 * SECOND)
+    suspend(sim, "delta")
     sim.world.run(SECOND)
     suspended = health(sim, "beta", "delta")
     assert suspended["state"] == "suspended"
-    assert killed_ms + 60_000 < suspended["since_ms"] <= wall_ms(sim)
+    assert killed_ms < suspended["since_ms"] <= wall_ms(sim)
     assert len(suspended["accused_by"]) >= 2
     assert health(sim, "gamma", "delta") == suspended, "the chain says so: everybody shows the same"
     sim.world.crash(sim["beta"])
@@ -196,7 +196,7 @@ def test_a_member_that_reaches_all_cannot_decide_when_they_do_not_reach_each_oth
 def test_a_suspended_member_that_still_counts_is_listed_as_awaited() -> None:
     sim = settled(4)
     sim.world.crash(sim["delta"])
-    sim.world.run_until(lambda: state_of(sim, "delta") is MemberState.SUSPENDED, limit=90 * SECOND)
+    suspend(sim, "delta")
     assert quorum(sim, "alpha")["state"] == "QUORATE"
     sim.world.crash(sim["gamma"])
     sim.world.run(10 * SECOND)
