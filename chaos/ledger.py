@@ -15,7 +15,8 @@ from collections.abc import Collection
 
 from consensus.blocks import block_hash
 from consensus.chain import Chain
-from consensus.quorum import QuorumName
+from consensus.membership import Membership, MemberState
+from consensus.quorum import QuorumName, QuorumSetting
 from consensus.state import State
 from consensus.validators import ValidatorSet
 from wire import keys
@@ -91,6 +92,21 @@ class Ledger:
             sets.append(self.chain.validators())
             self._promised = all(voters.weight(liars) < shared(voters) for voters in sets)
         return self._promised
+
+
+def may_decide(running: Collection[SwarmId], membership: Membership) -> bool:
+    """Return True if `running` is a quorum by the table in docs/operating/members.md.
+
+    It ignores the nodes' validator set, weights and suspensions. Otherwise a vote that they take away by mistake
+    would excuse the standstill that follows.
+    """
+    counted = [m for m in membership.members() if m.state not in (MemberState.LEARNER, MemberState.QUARANTINED)]
+    weights = {member.swarm: member.certified_weight for member in counted}
+    while max(weights.values()) > (cap := max(1, (sum(weights.values()) - 1) // 3)):  # nobody has a third
+        weights = {swarm: min(weight, cap) for swarm, weight in weights.items()}
+    few = membership.peak <= 3 and membership.setting is QuorumSetting.AUTO
+    needed = least(QuorumName.MAJORITY if few else QuorumName.TWO_THIRDS, sum(weights.values()))
+    return sum(weights[m.swarm] for m in counted if m.swarm in running and m.state != MemberState.EXPIRED) >= needed
 
 
 def shared(voters: ValidatorSet) -> int:

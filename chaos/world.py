@@ -20,7 +20,7 @@ from chaos.disk import Crash, SimulatedDisk
 from chaos.federation import Home, SimulatedFederation, found
 from chaos.gossip import Gossip
 from chaos.host import Host, Running
-from chaos.ledger import Ledger, quorum
+from chaos.ledger import Ledger, may_decide
 from chaos.links import Links
 from chaos.process import STATE, Process
 from chaos.relay import SimulatedRelay
@@ -189,15 +189,16 @@ class World(Simulation):
         return member is not None and member.peer == host.peer
 
     def quorate(self, hosts: Sequence[Host]) -> bool:
-        """Return True if the honest queens with intact disks among `hosts` form a quorum.
-        The voters come from the chain that these hosts hold. The ledger may be ahead by a block whose only holder is
-        down or has lost it.
+        """Return True if the honest queens with intact disks among `hosts` are a quorum by the manual.
+        Admissions and departures come from the chain that these hosts hold. The ledger may be ahead by a block whose
+        only holder is down or has lost it.
         """
         sound = [host for host in hosts if host.honest and not host.rotten]
-        held = min(max((host.height for host in sound), default=0), self.ledger.height)
-        membership, voters = self.ledger.state(held).membership, self.ledger.voters(held + 1)
-        queens = [host.home.swarm for host in sound if membership.by_peer(host.peer)]
-        return voters.weight(queens) >= quorum(voters)
+        state = self.ledger.state(min(max((host.height for host in sound), default=0), self.ledger.height))
+        queens = {host.home.swarm for host in sound if state.membership.by_peer(host.peer)}
+        if not state.standing.governed:
+            return self.ledger.chain.genesis.creator in queens
+        return may_decide(queens, state.membership)
 
     def crashed(self, host: Host, why: str, leaves: Left | None = None) -> None:
         """End the process of `host`. `leaves` decides what its disk keeps. A power cut does not notify peers."""

@@ -1,7 +1,8 @@
 """L1, L2: after the faults end, submitted transactions are decided, and proposals close soon after their deadline.
 
-The check applies if the core has a quorum of the weight. Decisions must come within the scenario's `settle_s`, and
-within the time that views may take (`patience`). After a failed view, the next timeout must not exceed that backoff.
+The check applies if the core is a quorum by the manual (`chaos.ledger.may_decide`), whatever the nodes say. Decisions
+must come within the scenario's `settle_s`, and within the time that views may take (`patience`). After a failed view,
+the next timeout must not exceed that backoff.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from chaos.host import Host, Running
 from chaos.world import World
 from consensus.bft.effects import NoteKind
 from consensus.bft.pacemaker import TimeoutBounds
+from consensus.membership import MemberState
 from mesh.protocol.commands import Operation, Propose
 from mesh.protocol.effects import Effect, Persist, Trace
 from mesh.protocol.events import InEvent
@@ -27,16 +29,18 @@ _SLACK = 20 * SECOND  # allows for reconnecting, and for clocks that were wrong 
 
 def calm(world: World, core: Sequence[Host]) -> bool:
     """Return True if no host in the core waits for a decision, or if the core has no quorum."""
-    return not world.quorate(core) or not any(_awaited_by(host) for host in expected(world, core))
+    return not world.quorate(core) or not any(_awaited_by(world, host) for host in expected(world, core))
 
 
-def _awaited_by(host: Host) -> list[str]:
+def _awaited_by(world: World, host: Host) -> list[str]:
     """Describe the proposals and transactions that a host still waits for."""
     if host.process is None:
         return []
     node = host.process.node
     open_ = node.context.chain.standing.open.values()
     left = [f"proposal {entry.proposal.id.hex()[:8]} ({entry.proposal.body.action})" for entry in open_]
+    if world.speaks(host) and world.ledger.chain.member_state(host.home.swarm) is MemberState.SUSPENDED:
+        left.append("its vote")
     submitted = node.services.find(ReplicaDriver).submitted
     return [*left, f"{submitted} transactions of its own"] if submitted else left
 
@@ -87,7 +91,7 @@ class Progress(Checker):
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
         if not calm(world, core):
             for host in expected(world, core):
-                for what in _awaited_by(host):
+                for what in _awaited_by(world, host):
                     yield f"{host.name} waits for {what}, though a quorum is connected"
         elif self._limit is not None and self._last_waiting > self._limit and world.quorate(core):
             late = (self._last_waiting - self._limit) / SECOND
