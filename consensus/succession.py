@@ -5,6 +5,8 @@
     a root-signed certificate with other backups or a later expiry ──► RENEW
     a block's time passes the expiry ──► EXPIRE: it has no vote until RENEW or a new term
 
+Only older nodes submit a SUSPEND. It stays valid, because their chains hold it.
+
 The root key names the backups in the member certificate beforehand. A backup is passive until a FAILOVER signed by
 its key is ordered. If several try, the chain's order picks one, since the next term starts only once. Like a
 TERM_BUMP, the statement names the last valid batch of the old term. This fences the old queen: its later batches
@@ -17,11 +19,12 @@ the chain has already confirmed the failure, and only the backup's own statement
 from __future__ import annotations
 
 from consensus import accusations
-from consensus.blocks import ExpireTx, FailoverStatement, FailoverTx, RenewTx, SuspendTx
+from consensus.blocks import ExpireTx, FailoverStatement, FailoverTx, RenewTx, SuspendTx, decode_tx
 from consensus.certificates import parse_member_cert
 from consensus.membership import VOTING, Member, Membership, MemberState
 from consensus.statements import open_statement
 from consensus.view import MAX_STATEMENT, View
+from wire import cbor, cose
 from wire.errors import Offence, ProtocolViolation, Stale
 from wire.ids import SwarmId
 from wire.types import ContentType
@@ -39,6 +42,17 @@ def suspend(view: View, tx: SuspendTx) -> Membership:
     if member is None or member.state not in VOTING:
         raise Stale("the accused has no weight (any more)")
     return view.membership.put(accused, MemberState.SUSPENDED)
+
+
+def suspends(tx: bytes, swarm: SwarmId) -> bool:
+    """Whether `tx` asks to suspend `swarm`. It verifies nothing. Raises RemoteError if `tx` is malformed.
+
+    A replica never helps to order its own suspension. If that takes its vote, so would its return.
+    """
+    body = decode_tx(tx)
+    if not isinstance(body, SuspendTx):
+        return False
+    return cbor.decode_as(cose.parse(body.accusations[0]).payload, accusations.Accusation).accused == swarm
 
 
 def fail_over(view: View, tx: FailoverTx) -> Membership:

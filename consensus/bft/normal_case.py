@@ -16,6 +16,7 @@ from consensus.bft.safety import Signed
 from consensus.blocks import MAX_CERTIFICATE, Certificate, Core, RestoreTx, block_hash, decode_tx
 from consensus.chain import Draft
 from consensus.growth import ACCEPTED
+from consensus.succession import suspends
 from wire import cbor
 from wire.errors import BadSignature, ProtocolViolation
 from wire.ids import Digest, SwarmId
@@ -102,8 +103,8 @@ class NormalCase:
         """Whether this replica may PREPARE the block. Raises RemoteError if no honest leader would propose it.
 
         A block that a view change forces the leader to propose again may be decided already. So it skips the checks
-        on which replicas can differ: the block's time, replayed proposals (`Chain.replays`), and each member's hourly
-        byte limit (`consensus.growth`).
+        on which replicas can differ: the block's time, replayed proposals (`Chain.replays`), each member's hourly
+        byte limit (`consensus.growth`), and this replica's own suspension.
         """
         state = self._state
         forced = state.forced()
@@ -121,6 +122,8 @@ class NormalCase:
         if forced is None and state.chain.replays.within(judged.txs):
             return False
         if forced is None and state.chain.growth.exceeds(judged.txs, judged.time_ms, ACCEPTED):
+            return False
+        if forced is None and any(suspends(tx, state.me) for tx in judged.txs):
             return False
         return state.rules.allows(Phase.PREPARE, core)
 

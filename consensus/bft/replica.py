@@ -29,9 +29,10 @@ from consensus.bft.safety import SafetyRules, Signed
 from consensus.bft.views import Views
 from consensus.bft.vote_recovery import remembered
 from consensus.chain import Chain
+from consensus.succession import suspends
 from consensus.validators import Validator, ValidatorSet
 from wire import cbor, keys
-from wire.errors import RemoteError
+from wire.errors import RemoteError, Stale
 from wire.ids import SwarmId
 from wire.time import Instant
 from wire.types import MessageType
@@ -144,9 +145,11 @@ class Replica:
         """Submit a transaction for ordering.
 
         Raises:
-            RemoteError: it is not valid for any later block.
+            RemoteError: it is not valid for any later block, or suspends this replica.
             Overloaded: the pool is full, or its member has reached the hourly growth limit.
         """
+        if suspends(tx, self._state.me):
+            raise Stale("a suspension of this swarm, which is back")
         self._state.pool.add(tx, now, self._state.chain.clock(now, wall_ms))
         return self._finish_event(now, wall_ms)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import nullcontext
 
 import pytest
 
@@ -13,7 +14,8 @@ from consensus.membership import MemberState
 from tests.support.chain_builder import queen
 from tests.support.replica_harness import ReplicaHarness, accusation
 from wire import keys
-from wire.errors import RemoteError
+from wire.errors import RemoteError, Stale
+from wire.types import MessageType
 
 
 def test_an_opened_accusation_is_sealed_to_the_same_bytes(harness: ReplicaHarness) -> None:
@@ -92,3 +94,13 @@ def test_nobody_is_suspended_twice_in_a_block(harness: ReplicaHarness) -> None:
     txs = [encode_tx(SuspendTx(tuple(accusation(harness, who, gone) for who in pair))) for pair in pairs]
     with pytest.raises(RemoteError, match="no weight"):
         harness.append(*txs)
+
+
+@pytest.mark.parametrize(("accused", "helps"), [(1, False), (3, True)], ids=["itself", "another"])
+def test_a_replica_orders_any_suspension_but_its_own(accused: int, helps: bool) -> None:
+    harness = ReplicaHarness(at=1)
+    tx = encode_tx(SuspendTx(tuple(accusation(harness, who, harness.order[accused]) for who in harness.order[::2])))
+    with nullcontext() if helps else pytest.raises(Stale, match="which is back"):
+        harness.submit(tx)
+    harness.offer(harness.block(1, tx))
+    assert (bool(harness.voted(MessageType.PREPARE)), harness.blamed) == (helps, "")
