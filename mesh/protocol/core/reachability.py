@@ -12,11 +12,12 @@ A resting (unpinged) link counts as in reach, because others watch its member (`
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from consensus.clock import WINDOW_MS
-from consensus.membership import SILENT
+from consensus.membership import SILENT, MemberState
 from consensus.takeover import roots
 from consensus.validators import ValidatorSet
 from mesh.protocol.core.context import Context
@@ -26,6 +27,7 @@ from wire.time import Instant
 FEW = 3  # the average number of nodes for which `among_few` is True
 MUTE = "it does not vote now"
 REMEDY = "start their nodes or repair the network: see `zenmesh peers`"
+SUSPENDED = "A suspended member votes again only after a quorum of the others has run together with it"
 LONE = (
     "this home knows no other member that votes. If there is none, stop this node and run `zenmesh recover --new-term"
     " --alone` with the root key"
@@ -73,6 +75,7 @@ class Reach:
     votes_away: tuple[str, ...] = ()  # members that count in the total but do not vote, with the reason
     apart: tuple[str, ...] = ()  # reachable members that reach no quorum, if the rest are too few
     mend: str = REMEDY
+    able: tuple[SwarmId, ...] = ()  # the voters in reach that can vote
 
     @property
     def away(self) -> tuple[str, ...]:
@@ -119,6 +122,7 @@ def reach(context: Context, now: Instant) -> Reach:
             *(f"{m.name} ({m.state.name.lower()})" for m in counted),
         ),
         mend=_remedy(context),
+        able=tuple(heard),
     )
 
 
@@ -185,10 +189,26 @@ def quorum_loss(context: Context, now: Instant) -> str:
     )
 
 
+def remain_a_quorum(context: Context, changes: Mapping[SwarmId, MemberState], now: Instant) -> bool:
+    """Return True if the running voters could still decide after these members have changed their state.
+
+    The chain checks this for all voters, but cannot know which of them run. A member that is no neighbour is
+    presumed to run.
+    """
+    membership, able = context.chain.state.membership, reach(context, now).able
+    for swarm, state in changes.items():
+        membership = membership.put(swarm, state)
+    voters, known = membership.weighed().validators(context.chain.epoch), {context.me.swarm, *context.neighbours()}
+    return voters.is_quorum(v.swarm for v in voters.validators if v.swarm in able or v.swarm not in known)
+
+
 def _remedy(context: Context) -> str:
     if not context.chain.governed:
         return await_creator(context)
-    return LONE if context.chain.decides_alone(context.me.swarm) else REMEDY
+    if context.chain.decides_alone(context.me.swarm):
+        return LONE
+    suspended = any(member.state is MemberState.SUSPENDED for member in context.chain.members())
+    return f"{REMEDY}. {SUSPENDED}" if suspended else REMEDY
 
 
 def await_creator(context: Context) -> str:

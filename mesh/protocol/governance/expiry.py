@@ -5,8 +5,8 @@
     10 s later        every validator submits EXPIRE, all of them the same bytes; ordered, the vote is gone
     RENEW             by the root key, before or after: the vote stays, or is back
 
-If the other voters could not decide alone, the chain refuses the EXPIRE and the member keeps its vote. Voters retry
-periodically, until the certificate is renewed or enough other members have joined.
+A member keeps its vote while the other running voters could not decide alone, since they could not order its RENEW
+either. That gives its key no new power: the EXPIRE would need its vote too. Voters retry periodically.
 """
 
 from __future__ import annotations
@@ -15,10 +15,11 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from consensus.blocks import ExpireTx, encode_tx
-from consensus.membership import VOTING, Member
+from consensus.membership import VOTING, Member, MemberState
 from consensus.succession import CLOCKS_APART_MS
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import ClockSet, VotingChanged
+from mesh.protocol.core.reachability import remain_a_quorum
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.outbox import Outbox
@@ -62,12 +63,25 @@ class Expiry(Service):
         ]
 
     def _expire(self, now: Instant, out: Outbox) -> None:
+        dispensable, pause = self._dispensable(now), self._context.config.accuse_again
         for at, member in self._due(now):
-            if at <= now:
-                self._again_at[member.swarm] = now + self._context.config.accuse_again
+            if at > now:
+                continue
+            self._again_at[member.swarm] = (now // pause + 1) * pause  # all retries share one step
+            if member.swarm in dispensable:
                 with suppress(RemoteError, Overloaded):  # refused or overloaded: retried later
                     self._driver.submit(encode_tx(ExpireTx(member.swarm, member.not_after_ms)), now, out)
         self._set_timer(now)
+
+    def _dispensable(self, now: Instant) -> list[SwarmId]:
+        """Return voters with ended certificates that the quorum can lose together. The oldest come first."""
+        context = self._context
+        ended = [m for m in context.chain.members() if m.state in VOTING and m.not_after_ms <= context.chain_ms(now)]
+        found: list[SwarmId] = []
+        for member in sorted(ended, key=lambda member: member.not_after_ms):
+            if remain_a_quorum(context, dict.fromkeys([*found, member.swarm], MemberState.EXPIRED), now):
+                found.append(member.swarm)
+        return found
 
 
 def warnings(context: Context, now: Instant) -> list[str]:

@@ -23,7 +23,7 @@ from consensus.membership import Member, MemberState
 from crdt.ops import Author
 from mesh.protocol.commands import Failure, FailureKind, Leave, Outcome, Renew, Success, not_now
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.reachability import is_large
+from mesh.protocol.core.reachability import is_large, reach, remain_a_quorum
 from mesh.protocol.core.roll_call import after_roll_call
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.members.authority import Authority
@@ -84,6 +84,10 @@ class Terms(Service):
             out.reply(request_id, Failure(kind=FailureKind.REJECTED, message=message))
         elif refusal := self._refusal(what, transaction, now):
             out.reply(request_id, refusal)
+        elif context.chain.governed and not remain_a_quorum(context, {me.swarm: MemberState.LEFT}, now):
+            away = ", ".join(reach(context, now).away)
+            reason = f"the others could not decide without {away}; start their nodes, or expel them first"
+            out.reply(request_id, not_now(what, reason, FailureKind.NO_QUORUM))
         else:
             self._wait(request_id, None, now)
 

@@ -126,4 +126,22 @@ def test_an_expired_certificate_leaves_no_deadline_in_the_past() -> None:
     node = sim.node("alpha")
     node.tick(ended)
     assert node.next_deadline() > ended
-    assert node.services.find(ReplicaDriver).submitted == 1
+
+
+def test_a_member_that_returns_after_its_end_can_renew_while_another_is_away() -> None:
+    sim = aged(3, gamma=30_000)
+    sim.world.stop(sim["beta"])
+    sim.world.stop(sim["gamma"])
+    sim.world.run(50 * SECOND)
+    sim.world.start(sim["gamma"])
+    sim.world.run(40 * SECOND)
+    assert renew(sim, "gamma", WALL_START_MS + YEAR_MS)["state"] == "ACTIVE"
+
+
+def test_an_ended_certificate_keeps_its_vote_only_while_the_running_members_need_it() -> None:
+    sim = aged(3, gamma=30_000)
+    sim.world.stop(sim["beta"])
+    sim.world.run(50 * SECOND)
+    assert result(propose(sim, "alpha"))["status"] == "APPROVED"
+    sim.world.start(sim["beta"])
+    sim.world.run_until(lambda: state(sim, "alpha", "gamma") is MemberState.EXPIRED)

@@ -171,3 +171,17 @@ def test_a_member_that_cannot_be_heard_is_told_that_it_is_still_a_member() -> No
     failure = refused(sim.world.ask(sim["beta"], Leave(), limit=90 * SECOND))
     assert failure.kind is FailureKind.NO_QUORUM
     assert "is not decided" in failure.message
+
+
+@pytest.mark.parametrize("size", [3, 4])
+def test_a_member_cannot_leave_the_others_to_wait_for_one_that_is_away(size: int) -> None:
+    sim = sim_of(size)
+    away = swarm_hex(sim, "gamma")
+    sim.world.stop(sim["gamma"])
+    sim.world.run(10 * SECOND)
+    failure = refused(sim.world.ask(sim["beta"], Leave()))
+    assert failure.kind is FailureKind.NO_QUORUM
+    assert "could not decide without gamma" in failure.message
+    result(propose(sim, "beta", "expel", swarm=away, reason="gone"))
+    result(sim.world.ask(sim["beta"], Leave()))
+    assert result(propose(sim, "alpha"))["status"] == "APPROVED"
