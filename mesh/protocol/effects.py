@@ -56,6 +56,7 @@ class RecordKind(IntEnum):
     LENT_BOOKING = 39
     OFFERED = 40
     COPIED = 41
+    ABSENCE = 45
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

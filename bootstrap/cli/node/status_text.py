@@ -129,7 +129,8 @@ def _members(status: Result) -> list[str]:
             others.append(f"{name} is offline{_since(health)}")
     more = f" and {len(online) - MAX_NAMED} more" if len(online) > MAX_NAMED else ""
     alone = "; `zenmesh invite` makes a ticket for a teammate" if len(rows) == 1 else ""
-    return [*([f"online: {', '.join(online[:MAX_NAMED])}{more}{alone}"] if online else []), *others]
+    pair = "; a decision takes both voters" if (status["quorum"] or {}).get("total") == 2 else ""
+    return [*([f"online: {', '.join(online[:MAX_NAMED])}{more}{alone}{pair}"] if online else []), *others]
 
 
 def _since(health: Result | None) -> str:

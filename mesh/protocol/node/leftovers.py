@@ -9,6 +9,7 @@ from mesh.protocol.effects import RecordKind
 from mesh.protocol.failover.detector import Detector
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.governance.voting import Voting
+from mesh.protocol.members.absences import Absences
 from mesh.protocol.members.former_members import FormerMembers
 from mesh.protocol.node.compaction import CHAIN_FILE, CHECKPOINT_FILE
 from mesh.protocol.peers.dialer import BOOK_FILE
@@ -27,9 +28,10 @@ _RECORDS = frozenset(
         RecordKind.INCARNATION,
         RecordKind.RELAYS,
         RecordKind.DEPARTED,
+        RecordKind.ABSENCE,
     )
 )
-_SERVICES = ReplicaDriver, Voting, Detector, Relays, FormerMembers
+_SERVICES = ReplicaDriver, Voting, Detector, Relays, FormerMembers, Absences
 _FILES = frozenset((CHAIN_FILE, CHECKPOINT_FILE, BOOK_FILE, FORGOTTEN_FILE, *(one.name for one in _SERVICES)))
 
 

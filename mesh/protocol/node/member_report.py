@@ -6,7 +6,7 @@ from consensus.membership import Member
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import common_reach, in_reach
 from mesh.protocol.failover.health import HealthOf
-from mesh.protocol.governance import expiry
+from mesh.protocol.governance import expiry, margin
 from mesh.protocol.governance.proofs import name_of
 from mesh.protocol.members.terms import backups_of
 from wire.time import Instant
@@ -25,7 +25,7 @@ def membership(context: Context, health: HealthOf, now: Instant) -> dict[str, ob
         "members": [
             _row(context, member, health, now) for _, member in sorted(chain.state.membership.everyone.items())
         ],
-        "warnings": expiry.warnings(context, now),
+        "warnings": [*expiry.warnings(context, now), *margin.warnings(context, now)],
     }
 
 

@@ -23,12 +23,14 @@ from mesh.protocol.failover.probes import Probes
 from mesh.protocol.failover.watchlist import Watchlist
 from mesh.protocol.governance.decision_waiters import DecisionWaiters
 from mesh.protocol.governance.expiry import Expiry
+from mesh.protocol.governance.margin import Margin
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.governance.vote_recovery import VoteRecovery
 from mesh.protocol.governance.voting import Secrets, Voting
 from mesh.protocol.legacy.creator_rule import CreatorRule
 from mesh.protocol.legacy.handover import Handover
 from mesh.protocol.legacy.takeover import Takeover
+from mesh.protocol.members.absences import Absences
 from mesh.protocol.members.admission import Admission
 from mesh.protocol.members.former_members import FormerMembers
 from mesh.protocol.members.pairing.requests import PairingRequests
@@ -97,6 +99,8 @@ def make_services(
         voting,
         waiters,
         Expiry(context, driver),
+        Margin(context),
+        Absences(context),
         Terms(context, own_log, signing, sync, authority),
         Clock(context),
         Watchlist(context),

@@ -302,7 +302,12 @@ def test_members_come_and_go(tmp_path: Path) -> None:
             "reason": "it lies",
         }
         shown = alpha("members").out
-        assert shown.splitlines()[-1].split()[:4] == ["delta", swarm, "EXPELLED", "0"]
+        assert shown.partition("warning: one more loss")[0].splitlines()[-1].split()[:4] == [
+            "delta",
+            swarm,
+            "EXPELLED",
+            "0",
+        ]
         assert "quorum      QUORATE: 3 of 3 weight is in reach: decisions can be made\n" in shown
         assert "rule        two-thirds: tolerates up to 0 crashed and 0 hostile member(s)\n" in shown
         assert delta("memory", "put", "k", "1").code == FailureKind.REJECTED

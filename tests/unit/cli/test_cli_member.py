@@ -139,7 +139,7 @@ def test_status_is_short_and_plain_while_all_is_well(beta: Machine) -> None:
     lines = [line.split(maxsplit=1) for line in beta("status").out.splitlines()]
     assert [name for name, _ in lines] == ["swarm", "node", "members", "agents", "work"]
     assert dict(lines)["swarm"] == "beta (project demo), in the federation meadow"
-    assert dict(lines)["members"] == "online: beta (you), alpha"
+    assert dict(lines)["members"] == "online: beta (you), alpha; a decision takes both voters"
 
 
 def test_status_lists_agents_and_what_waits(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:

@@ -126,7 +126,7 @@ def test_an_unknown_own_vote_makes_a_queen_abstain_and_is_reported_once(
     said = [str(effect) for _ in range(2) for effect in hears(sims, voter, header) if "FORGOT" in str(effect)]
     assert (node.services.find(ReplicaDriver).abstaining, len(said)) == (True, 1)
     status = result(sims.world.ask(sims[voter], GetStatus()))
-    assert status["warnings"] == [FORGOTTEN]
+    assert status["warnings"].count(FORGOTTEN) == 1
     assert status["consensus"]["voting"] is False
 
 

@@ -33,6 +33,7 @@ HANDLE_DEPARTED = {
 }
 EMPTIED_BY_DELETIONS = {"conversations", "copies", "drafts", "lent", "reviews", "runs"}
 KEEP_THEIR_ROWS = {
+    "absences": "its next look drops the row",
     "ballots": "they are this node's votes",
     "copy": "it is the work of this node's queen",
     "destinations": "it writes nothing, and its rows end with the link",

@@ -1,0 +1,55 @@
+"""Warns while one more loss would stop all decisions. Every remedy takes a decision, so later is too late."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from consensus.quorum import SMALL_FEDERATION, QuorumName, QuorumSetting
+from consensus.validators import ValidatorSet
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.reachability import reach
+from mesh.protocol.core.service import Service
+from mesh.protocol.governance.expiry import WARNING_MS
+from wire.ids import SwarmId
+from wire.time import Instant
+
+_STOPS = "one more loss would stop all decisions"
+_RELAX = (
+    "zenmesh propose FEDERATION_POLICY --action set_parameter --deadline 3d"
+    """ --details '{"name": "quorum", "value": "auto"}'"""
+)
+
+
+class Margin(Service):
+    """Adds the warning to `status`."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+
+    def warnings(self, now: Instant) -> Iterator[str]:
+        return warnings(self._context, now)
+
+
+def warnings(context: Context, now: Instant) -> Iterator[str]:
+    """Yield the warning, with its cause and remedy. One or two voters get none, because they never have a margin."""
+    membership, voters, seen = context.chain.state.membership, context.chain.validators(), reach(context, now)
+    if seen.refusal or seen.total < SMALL_FEDERATION:
+        return
+    takes = f"{_STOPS}: a decision takes {seen.needed} of {seen.total} weight"
+    could_relax = membership.electorate == SMALL_FEDERATION and membership.setting is QuorumSetting.AUTO
+    if _survives_a_loss(voters, seen.able):
+        soon_ms = context.chain_ms(now) + WARNING_MS
+        ending = {m.swarm: m.name for m in membership.members() if m.swarm in seen.able and m.not_after_ms <= soon_ms}
+        if not _survives_a_loss(voters, (swarm for swarm in seen.able if swarm not in ending)):
+            yield f"{_STOPS} once the votes of {', '.join(sorted(ending.values()))} expire: `zenmesh renew` there"
+    elif seen.away:
+        yield f"{takes}, and these are missing: {', '.join(seen.away)}. Bring them back, or add a member that votes"
+    elif could_relax and voters.rule.name is QuorumName.TWO_THIRDS:
+        yield f"{takes}, by the rule from when there were more members. To let two decide, all vote for `{_RELAX}`"
+    else:
+        yield f"{takes}. Add a member that votes"
+
+
+def _survives_a_loss(voters: ValidatorSet, swarms: Iterable[SwarmId]) -> bool:
+    """Return True if `swarms` are a quorum even without the heaviest of them."""
+    return voters.is_quorum(sorted(swarms, key=lambda swarm: voters.weight([swarm]))[:-1])

@@ -1,0 +1,113 @@
+"""`status` warns before absences stop all decisions, and members that older nodes suspend get their votes back."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from dataclasses import replace
+
+import pytest
+
+from mesh.protocol.commands import GetMembers, Leave
+from mesh.protocol.events import DamageFound
+from tests.support.governed import ask_to_suspend, propose, result, settled, sim_of, status, suspend, voting
+from tests.support.small_swarms import SimFederation
+from wire.time import SECOND
+
+DAY_MS = 86_400_000
+
+
+def warned(sim: SimFederation, about: str = "one more loss") -> str:
+    return "\n".join(line for line in status(sim, "alpha")["warnings"] if about in line)
+
+
+def close(sim: SimFederation, *names: str) -> None:
+    for name in names:
+        sim.world.stop(sim[name])
+    sim.world.run(10 * SECOND)
+
+
+def start(sim: SimFederation, name: str) -> None:
+    sim.world.start(sim[name])
+    sim.world.run(10 * SECOND)
+
+
+def decides(sim: SimFederation) -> bool:
+    return result(propose(sim, "alpha"))["status"] == "APPROVED"
+
+
+@pytest.mark.parametrize(("size", "needed"), [(3, 2), (4, 3), (5, 4)])
+def test_status_warns_only_while_exactly_a_quorum_runs(size: int, needed: int) -> None:
+    sim = settled(size)
+    assert not warned(sim)
+    close(sim, "beta")
+    assert f"takes {needed} of {size} weight, and these are missing: beta." in warned(sim)
+    assert result(sim.world.ask(sim["alpha"], GetMembers()))["warnings"] == [warned(sim)]
+    close(sim, "gamma")
+    assert not warned(sim)
+
+
+@pytest.mark.parametrize(("days", "warns"), [(29, True), (31, False)])
+def test_a_vote_that_expires_soon_is_no_margin(days: int, warns: bool) -> None:
+    assert ("beta" in warned(sim_of(3, lives_ms={"beta": days * DAY_MS}))) == warns
+
+
+def test_three_that_remain_of_four_can_lose_one_after_they_follow_the_advice() -> None:
+    sim = settled(4)
+    result(sim.world.ask(sim["delta"], Leave()))
+    close(sim, "delta")
+    words = shlex.split(warned(sim).split("`")[1])
+    result(propose(sim, "alpha", words[words.index("--action") + 1], **json.loads(words[-1])))
+    assert not warned(sim)
+    close(sim, "gamma")
+    assert decides(sim)
+
+
+def set_day(sim: SimFederation, day: int) -> None:
+    for name in sim.swarms:
+        sim[name].clock_skew_ms = day * DAY_MS
+    sim.world.run(5 * SECOND)
+
+
+@pytest.mark.parametrize("compacted", [False, True])
+def test_status_suggests_an_expulsion_after_a_week_even_across_restarts(compacted: bool) -> None:
+    sim = settled(3)
+    sim.config = replace(sim.config, absence_interval=5 * SECOND)
+    close(sim, "alpha", "gamma")
+    start(sim, "alpha")
+    if compacted:
+        sim.world.deliver(sim["alpha"], DamageFound(path="journal", detail="a bit"))
+    set_day(sim, 6)
+    assert not warned(sim, "expel")
+    close(sim, "alpha")
+    start(sim, "alpha")
+    set_day(sim, 7)
+    assert "for 7 days" in warned(sim, "zenmesh expel gamma")
+    start(sim, "gamma")
+    close(sim, "gamma", "alpha")
+    start(sim, "alpha")
+    assert not warned(sim, "expel"), "it was back in between"
+
+
+def test_a_member_that_returns_does_not_order_the_suspension_that_waited_for_it() -> None:
+    sim = settled(4)
+    close(sim, "gamma", "delta")
+    ask_to_suspend(sim, "gamma")
+    sim.world.run(10 * SECOND)
+    start(sim, "gamma")
+    sim.world.run(200 * SECOND)  # the accusations expire
+    assert all(map(voting, sim.nodes()))
+    assert decides(sim)
+
+
+@pytest.mark.parametrize("size", [3, 4])
+def test_a_suspension_stops_decisions_only_until_the_missing_voter_has_run_once(size: int) -> None:
+    sim = settled(size)
+    close(sim, "gamma")
+    suspend(sim, "gamma")
+    close(sim, "beta")
+    start(sim, "gamma")
+    assert "A suspended member votes again only" in status(sim, "alpha")["quorum"]["remedy"]
+    start(sim, "beta")
+    close(sim, "beta")
+    assert decides(sim)
