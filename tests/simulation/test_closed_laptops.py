@@ -77,6 +77,7 @@ def orders() -> list:
     ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("order", orders())
 def test_all_go_and_return(order: tuple[str, ...]) -> None:
     sim = settled(len(order))

@@ -89,6 +89,7 @@ def test_status_suggests_an_expulsion_after_a_week_even_across_restarts(compacte
     assert not warned(sim, "expel"), "it was back in between"
 
 
+@pytest.mark.long
 def test_a_member_that_returns_does_not_order_the_suspension_that_waited_for_it() -> None:
     sim = settled(4)
     close(sim, "gamma", "delta")
