@@ -14,8 +14,7 @@ from chaos.world import World
 from mesh.protocol.agent_io import RunTask
 from mesh.protocol.commands import Operation
 from mesh.protocol.effects import Effect, Instruct, Persist, RecordKind
-from mesh.protocol.work.backups.takeovers import REPLACED
-from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.borrower.task import REPLACED, Task
 from mesh.protocol.work.commands import TaskSubmit
 from wire import cbor
 

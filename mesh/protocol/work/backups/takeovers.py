@@ -24,13 +24,13 @@ from mesh.protocol.peers.links import Link
 from mesh.protocol.work.backups.borrowed import BorrowedWork
 from mesh.protocol.work.backups.copy import Copy
 from mesh.protocol.work.borrower.notices import AgentsMayBeFree
+from mesh.protocol.work.borrower.task import REPLACED
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import TaskState
 from wire.ids import PeerId
 from wire.time import Instant, seconds
 
 ASK_AGAIN = seconds(0.5)
-REPLACED = "another node took over as queen, and goes on with this task if she has a copy: ask there"
 
 
 class Takeovers(Service):

@@ -24,11 +24,10 @@ from mesh.protocol.core.timers import Call
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.trace import TraceKind
-from mesh.protocol.work.backups.takeovers import REPLACED
 from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
 from mesh.protocol.work.borrower.notices import TasksRemoved
 from mesh.protocol.work.borrower.store import RETRY_AFTER, TaskStore
-from mesh.protocol.work.borrower.task import ENDED, Task
+from mesh.protocol.work.borrower.task import ENDED, REPLACED, Task
 from mesh.protocol.work.commands import MAX_WAIT_S, Id, TaskRemove
 from mesh.protocol.work.copies.requests import HERE, DeletionRequests, Request
 from mesh.protocol.work.files import Files
