@@ -20,7 +20,7 @@ VARIABLES = {"index-url": "UV_DEFAULT_INDEX", "cert": "SSL_CERT_FILE", "proxy": 
 
 def pip_settings() -> dict[str, str]:
     """Return the settings that `pip install` takes from its files and variables."""
-    listed = subprocess.check_output([*PIP, "config", "list"], text=True)
+    listed = subprocess.check_output([*PIP, "config", "list"], text=True, env=os.environ | {"PIP_QUIET": "0"})
     pairs = [line.partition("=")[::2] for line in listed.splitlines()]
     return {
         name.removeprefix(section): ast.literal_eval(value)
@@ -28,6 +28,12 @@ def pip_settings() -> dict[str, str]:
         for name, value in pairs
         if name.startswith(section)
     }
+
+
+def uv_environment(settings: dict[str, str]) -> dict[str, str]:
+    """Return this environment, with pip's settings in place of those of uv."""
+    others = {name: value for name, value in os.environ.items() if not name.startswith("UV_")}
+    return others | {variable: settings[name] for name, variable in VARIABLES.items() if settings.get(name)}
 
 
 def with_pip(*arguments: str) -> bool:
@@ -40,9 +46,8 @@ def with_uv(*arguments: str) -> bool:
     settings = pip_settings()
     if "no-index" in settings or not (UV.exists() or with_pip("--only-binary=uv", "-r", str(UV_LOCK))):
         return False
-    variables = {variable: settings[name] for name, variable in VARIABLES.items() if settings.get(name)}
     options = "--quiet", "--no-deps", "--no-config", "--system-certs", "--python", sys.executable
-    return subprocess.call([UV, "pip", "install", *options, *arguments], env=os.environ | variables) == 0
+    return subprocess.call([UV, "pip", "install", *options, *arguments], env=uv_environment(settings)) == 0
 
 
 if __name__ == "__main__" and not with_uv(*sys.argv[1:]):
