@@ -23,6 +23,7 @@ def import_acp_lean() -> None:
     package = sys.modules["acp"] = module_from_spec(spec)
     settings = import_module("acp._schema_base").BaseModel.model_config
     settings.update(defer_build=True, use_attribute_docstrings=False)
+    import_module("pydantic").RootModel.model_config["defer_build"] = True  # the base of its unions
     spec.loader.exec_module(package)
 
 
