@@ -118,7 +118,7 @@ def _make(place: Path, fill: Callable[[Path, Path], None]) -> None:
 
 def _fetch_node(place: Path, scratch: Path) -> None:
     uv = shutil.which("uv", path=os.pathsep.join([str(data_directory() / "uv" / "bin"), *os.get_exec_path()]))
-    pip = [uv, "pip", "install", "--python", sys.executable] if uv else [sys.executable, "-m", "pip", "install"]
+    pip = [uv, "pip", "install", "--python", sys.executable] if uv else [sys.executable, "-I", "-m", "pip", "install"]
     failure = "Node.js was not fetched. You can install it yourself (with nvm: `nvm install --lts`) and try again"
     options = ["--quiet", "--no-cache-dir", "--only-binary", ":all:", "--target", str(scratch / "python")]
     _run([*pip, *options, RATTLER], scratch, failure)
