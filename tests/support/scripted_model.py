@@ -208,10 +208,11 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 def _shell_call(request: Request, command: str) -> Call:
+    of_codex = {"cmd": command, "yield_time_ms": 30_000}
     if "exec_command" in request.tools:
-        return Call("exec_command", {"cmd": command, "yield_time_ms": 30_000})
+        return Call("exec_command", of_codex)
     if "exec" in request.tools:  # the default model of Codex calls its tools from JavaScript
-        return Call("exec", {"input": f"text(await tools.exec_command({json.dumps({'cmd': command})}))"})
+        return Call("exec", {"input": f"text(await tools.exec_command({json.dumps(of_codex)}))"})
     [tool] = [name for name in request.tools if re.fullmatch("bash|(run_)?shell_command", name, re.IGNORECASE)]
     return Call(tool, {"command": command, "description": "scripted"})
 
