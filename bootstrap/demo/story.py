@@ -35,6 +35,7 @@ def run_demo(count: int, keep: bool, *, aloud: bool) -> dict[str, Any]:
         lending.play(story, swarms)
         until(lambda: _operational(swarms, count), "the killed node is back")
         until(lambda: _agree(swarms), "all members agree")
+        story.say("\nThat was the demo, and its nodes stop now. `zenmesh up` starts a node of your own.")
         return {"directory": str(directory) if keep else None, "steps": story.steps, "swarms": [*map(_row, swarms)]}
 
 
