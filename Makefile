@@ -3,7 +3,8 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 INSTALL := $(BIN)/python packaging/install_locked.py
-INSTALLED := $(VENV)/.installed
+# An environment has its path in its scripts, so a moved or copied clone needs a new one.
+INSTALLED := $(VENV)/.installed-$(firstword $(shell pwd -P | cksum))
 READY := $(VENV)/.ready
 JOBS ?= 2
 MUTANTS := $(VENV)/mutants
@@ -38,27 +39,29 @@ BY_FILE := --dist loadfile --no-loadscope-reorder
 	test-root downloads interop bench bench-long targets soak mutants clean
 
 help:
-	@echo "make run      the main job on this machine: a failing test goes to a lent coding agent, and a branch comes back"
-	@echo "make check    lint, types, import contract, and the fast tests with few examples"
-	@echo "make test     lint, types, import contract, unit tests, and each feature on real nodes"
-	@echo "make test-all  the same, then long simulations, matrices of kills, and the coverage of wire/, crdt/ and consensus/"
+	@echo "make run        the main job on this machine: a failing test goes to a lent coding agent, and a branch comes back"
+	@echo "make check      lint, types, import contract, and the fast tests with few examples"
+	@echo "make test       lint, types, import contract, unit tests, and each feature on real nodes"
+	@echo "make test-all   the same, then long simulations, matrices of kills, and the coverage of wire/, crdt/ and consensus/"
 	@echo "make test-root  the tests that need root: network namespaces, files of other users"
-	@echo "make interop  tests against other programs: coding agents, MCP, Hive Mind, LangGraph, Ray, a peer in JavaScript, TLC, old nodes"
-	@echo "make bench    speed, as ratios against baselines of the same run; fails on a regression"
-	@echo "make bench-long  the benchmarks that take minutes each: a hundred nodes, long runs, the simulator"
-	@echo "make targets  one table: does a federation of real nodes meet its targets for speed, cost and size?"
-	@echo "make soak     the tests with their full counts"
-	@echo "make mutants  small changes to crdt/ and the machines that replicate it: which of them does no test notice?"
-	@echo "make clean    removes what the other targets made"
+	@echo "make interop    tests against other programs: coding agents, MCP, Hive Mind, LangGraph, Ray, a peer in JavaScript, TLC, old nodes"
+	@echo "make bench      speed, as ratios against baselines of the same run; fails on a regression"
+	@echo "make bench-long the benchmarks that take minutes each: a hundred nodes, long runs, the simulator"
+	@echo "make targets    one table: does a federation of real nodes meet its targets for speed, cost and size?"
+	@echo "make soak       the tests with their full counts"
+	@echo "make mutants    small changes to crdt/ and the machines that replicate it: which of them does no test notice?"
+	@echo "make clean      removes what the other targets made"
 
 $(INSTALLED): requirements.lock pyproject.toml packaging/fastecdsa-shim/pyproject.toml
-	$(PYTHON) -m venv $(VENV)
+	$(PYTHON) -I -m venv $(if $(wildcard $@),,--clear) $(VENV)
 	$(INSTALL) --require-hashes -r requirements.lock
 	$(INSTALL) ./packaging/fastecdsa-shim -e .
 	@touch $@
 
+# The stages of a test run would each compile the source, and a sandbox at each start.
 $(READY): $(INSTALLED) requirements-dev.lock
 	$(INSTALL) --require-hashes -r requirements-dev.lock
+	$(BIN)/python -m compileall -q -j $(JOBS) wire crdt consensus mesh bootstrap chaos zenmesh
 	@touch $@
 
 run: $(INSTALLED)
@@ -122,7 +125,8 @@ downloads: $(READY)
 
 # Fifteen nodes that watch each other need both cores, so they run alone.
 interop: $(READY)
-	$(STAGE) "make interop" $(PYTEST) -n $$(($(JOBS) + 1)) $(BY_FILE) --no-skips -m "not soak" $(INTEROP) --ignore=tests/interop/test_old_nodes.py
+	$(STAGE) "make interop" $(PYTEST) -n $$(($(JOBS) + 1)) $(BY_FILE) --no-skips -m "not soak" \
+		$(INTEROP) --ignore=tests/interop/test_old_nodes.py
 	$(STAGE) "old nodes" $(PYTEST) --no-skips -m "history and not soak" tests/interop/test_old_nodes.py tests/code
 
 bench: $(READY)
@@ -135,7 +139,8 @@ targets: $(READY)
 	$(BIN)/python -m benchmarks targets
 
 soak: $(READY)
-	ZENMESH_SOAK=1 $(BIN)/pytest -q -n $(JOBS) --dist loadfile tests
+	ZENMESH_SOAK=1 $(BIN)/pytest -q -n $(JOBS) --dist loadfile tests $(addprefix --ignore=,$(INTEROP))
+	ZENMESH_SOAK=1 $(BIN)/pytest -q -n $(JOBS) --dist loadfile -m soak $(INTEROP)
 
 $(MUTANTS)/.ready: Makefile
 	$(PYTHON) -m venv $(MUTANTS)
