@@ -26,7 +26,7 @@ from mesh.agents.ray.scratch import scratch_directory
 from mesh.agents.ray.tunnel import Forwarder, listen
 from mesh.agents.sandbox.processes import obstacle
 from mesh.agents.sandbox.sandbox import find_sandbox, is_below, wants_closed
-from mesh.agents.threads import in_thread
+from mesh.agents.threads import in_thread, joining_threads
 from mesh.protocol.agent_io import (
     DeleteKept,
     Engine,
@@ -210,8 +210,8 @@ def _pool_here(order: StartAgent, directory: Path) -> Pool:
 
 
 async def serve(stream: trio.abc.Stream, directory: Path) -> None:
-    """Be a worker until the stream ends. Then no process of the agent is left."""
-    async with trio.open_nursery() as nursery:
+    """Be a worker until the stream ends. Then no process of the agent is left, and no thread writes files."""
+    async with joining_threads(), trio.open_nursery() as nursery:
         await Worker(stream, directory, nursery).run()
         nursery.cancel_scope.cancel()
 

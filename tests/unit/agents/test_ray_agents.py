@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shlex
 import sys
+import threading
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
@@ -17,6 +18,7 @@ from mesh.agents.ray import agent, channel, cluster, worker
 from mesh.agents.ray.messages import READ_BYTES, Placed, decode, encode
 from mesh.agents.ray.scratch import scratch_directory
 from mesh.agents.sandbox.sandbox import Sandbox
+from mesh.agents.threads import in_thread
 from mesh.protocol.agent_io import (
     AgentGone,
     AgentReady,
@@ -279,6 +281,25 @@ async def test_a_worker_that_does_not_stop_a_task_is_replaced(on_workers, monkey
         assert (await driver.ended(run)).error == "it was stopped"
         await driver.heard(AgentReady)
         assert len(driver.actors) == 2
+
+
+async def test_a_worker_ends_only_after_its_threads(tmp_path, monkeypatch, nursery):
+    release, ended = threading.Event(), trio.Event()
+    monkeypatch.setattr(worker.Worker, "run", lambda _: in_thread(release.wait))
+
+    async def serve(task_status):
+        with trio.CancelScope() as scope:
+            task_status.started(scope)
+            await worker.serve(trio.testing.memory_stream_pair()[0], tmp_path)
+        ended.set()
+
+    scope = await nursery.start(serve)
+    await trio.testing.wait_all_tasks_blocked()
+    scope.cancel()
+    await trio.testing.wait_all_tasks_blocked()
+    assert not ended.is_set()
+    release.set()
+    await ended.wait()
 
 
 async def test_live_output_does_not_pile_up_behind_a_slow_link(tmp_path, nursery):
