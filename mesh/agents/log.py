@@ -30,7 +30,9 @@ def plain(line: bytes) -> str:
 
 
 def _seen(line: bytes) -> str:
-    return plain(line)[:LAST_CHARS].strip()
+    """Shorten a long line in its middle: an error often has its cause behind a path."""
+    text, half = plain(line).strip(), LAST_CHARS // 2
+    return text if len(text) <= LAST_CHARS else f"{text[: half - 1]}…{text[-half:]}"
 
 
 def delete_lines(path: Path, covers: Callable[[str], bool]) -> None:

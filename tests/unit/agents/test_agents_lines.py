@@ -308,11 +308,11 @@ for line in heard():
 
 
 async def test_an_agent_that_cannot_start_says_why(tmp_path: Path) -> None:
-    broken = Pool(type="test", command=(sys.executable, "no-such-file.py"), mode=Mode.LINES)
+    broken = Pool(type="test", command=(sys.executable, "long/" * 40 + "no-such-file.py"), mode=Mode.LINES)
     async with working(tmp_path, broken) as driver:
         reason = (await driver.heard(AgentGone)).reason
     assert reason.startswith("it ended with exit status 2: ")
-    assert "can't open file" in reason
+    assert reason.endswith("no-such-file.py': [Errno 2] No such file or directory")
 
 
 @pytest.mark.long
