@@ -28,7 +28,7 @@ from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
 from mesh.protocol.work.borrower.notices import TasksRemoved
 from mesh.protocol.work.borrower.store import RETRY_AFTER, TaskStore
 from mesh.protocol.work.borrower.task import ENDED, REPLACED, Task
-from mesh.protocol.work.commands import MAX_WAIT_S, Id, TaskRemove
+from mesh.protocol.work.commands import MAX_WAIT_S, Id, TaskRemove, TaskState
 from mesh.protocol.work.copies.requests import HERE, DeletionRequests, Request
 from mesh.protocol.work.files import Files
 from mesh.protocol.work.messages import MAX_DELETED, DeleteCopies
@@ -219,8 +219,7 @@ class Removals(Service):
         if removal.only_here:
             return
         queen = self._context.successors().get(self._context.me.peer)
-        # A task that she gave up at the takeover goes on at her successor, and its result must stay there.
-        handed = {task.id for task in tasks if queen and self._context.backup() and task.error != REPLACED}
+        handed = {task.id for task in tasks if queen and self._context.backup() and _is_handed_over(task, removal)}
         if queen and handed:
             yield request(queen, f"the queen {queen[-8:]}", sorted(handed), ())
         if any(task.id not in handed and (queen or (task.copied and self._context.backup())) for task in tasks):
@@ -320,6 +319,16 @@ class Removals(Service):
 
 def _nothing(now: Instant, out: Outbox) -> None:
     pass
+
+
+def _is_handed_over(task: Task, removal: _Removal) -> bool:
+    """Whether a replaced queen's successor removes this task too.
+
+    Tidying up must not cost the successor a result: of her own task, or of one that has ended otherwise there.
+    """
+    if removal.withdraws:  # the user has named its conversation
+        return task.error != REPLACED
+    return task.state is TaskState.DONE and not task.copied
 
 
 def _ended(task: Task) -> Task:

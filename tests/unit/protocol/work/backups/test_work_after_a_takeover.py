@@ -457,6 +457,16 @@ def test_removing_a_task_that_she_gave_up_leaves_it_to_her_successor(world):
     assert listed(sim, SPARE) == [(task["id"], "DONE")]
 
 
+def test_tidying_up_at_a_replaced_queen_leaves_her_successors_results(world):
+    sim, _ = world
+    swap_roles(sim)
+    task = submit(sim, SPARE, wait_s=30)
+    sim.world.run(5 * SECOND)
+    assert "on the queen's node" in ask(sim, "alpha", TaskRemove(type="indexer"))["warnings"][0]
+    sim.world.run(20 * SECOND)
+    assert listed(sim, SPARE) == [(task["id"], "DONE")]
+
+
 def test_a_backup_says_that_it_removes_only_its_copy(world):
     sim, _ = world
     task = submit(sim, wait_s=30)
