@@ -15,6 +15,7 @@ from bootstrap.cli.node.status_text import Activity, activity_of, attention, sum
 from bootstrap.cli.options import CredentialsOption, HomeOption, JsonOption, MapPortOption, NodeOption
 from bootstrap.run_options import LogFormat, RunOptions
 from bootstrap.system import git_variables
+from wire.errors import ZenmeshError
 
 if TYPE_CHECKING:
     from bootstrap.home.home import Home
@@ -76,9 +77,14 @@ def _join_by_address(home: Home, addresses: list[str]) -> None:
     from mesh.protocol.commands import Join
 
     checked = override(home.config(), bootstrap=tuple(addresses)).bootstrap
-    if member := next((one for one in checked if not one.startswith("/dnsaddr/")), None):
-        keep_join(home, Join(peer=member), int(time.time() * 1000))
+    for member in (one for one in checked if not one.startswith("/dnsaddr/")):
+        try:
+            keep_join(home, Join(peer=member), int(time.time() * 1000))
+        except ZenmeshError as error:  # a list that all machines share has this node's own address too
+            warn(f"this node does not ask {member} to join: {error}")
+            continue
         warn(f"this node asks to join. If it needs a ticket, run this in another terminal: zenmesh join {member}")
+        return
 
 
 def status(

@@ -109,6 +109,12 @@ def test_only_a_new_home_asks_its_bootstrap_member_to_join(alpha: Machine, befor
     assert (alpha.home.pending_join() or {}).get("peer") == (None if before else member)
 
 
+def test_a_new_home_that_cannot_ask_to_join_still_starts(alpha: Machine) -> None:
+    (alpha.home.path / "keys/root.key").unlink()
+    order_of(alpha, "--bootstrap", "/ip4/127.0.0.1/tcp/4150/p2p/12D3KooWHZbUg5gTgVBpHwocqjzGs7DrxSLE8egkzyrwVpmQDYWK")
+    assert alpha.home.pending_join() is None
+
+
 def test_on_a_terminal_the_log_is_quiet(
     alpha: Machine, runs: list[tuple[Home, RunOptions]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
