@@ -117,8 +117,8 @@ test-long: $(READY)
 		tests $(addprefix --ignore=,$(INTEROP))
 
 test-root: $(READY)
-	$(STAGE) "make test-root" $(PYTEST) -n $$((2 * $(JOBS))) $(BY_FILE) --no-skips -m "(root or netns) and not soak" \
-		$$(grep -rlE --include='test_*.py' --exclude-dir=interop 'mark\.(root|netns)' tests)
+	$(STAGE) "make test-root" $(PYTEST) -n $$((2 * $(JOBS))) --dist worksteal --no-skips \
+		-m "(root or netns) and not soak" $$(grep -rlE --include='test_*.py' --exclude-dir=interop 'mark\.(root|netns)' tests)
 
 downloads: $(READY)
 	$(BIN)/python -m tests.support.downloads
