@@ -29,6 +29,7 @@ class Project:
         self.program, self.home, self.ruflo = program, home, program == "ruflo"
         self.directory = repository(home.directory.with_name(f"{home.name}'s shop"), {"cart.py": "total = max\n"})
         self.log = home.directory.with_suffix(".bridge")
+        self.log.touch()
         self.bridge = None
         self.run("hive-mind", "init")
         self.run("memory", "init")

@@ -35,6 +35,7 @@ def install(name: str, *packages: str, scripts: bool = False) -> str:
         fcntl.flock(record, fcntl.LOCK_EX)
         record.seek(0)
         if record.read() != wanted:
+            shutil.rmtree(place / "node_modules", ignore_errors=True)  # npm keeps what a killed install half wrote
             options = ["--no-audit", "--no-fund", "--save-exact", *([] if scripts else ["--ignore-scripts"])]
             ran = subprocess.run(
                 ["npm", "install", "--prefix", place, *options, *packages],
