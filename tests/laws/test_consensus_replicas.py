@@ -81,6 +81,7 @@ def test_a_replica_that_gets_the_blocks_in_order_holds_equal_state_at_equal_heig
     assert same(replica, builder.chain)
 
 
+@pytest.mark.long
 @given(chains, st.randoms(use_true_random=False), st.integers(1, 4))
 def test_any_order_and_duplication_of_delivery_gives_the_same_chain(
     builder: ChainBuilder, chance: random.Random, copies: int

@@ -102,6 +102,7 @@ def accept_or_refuse(name: str, raw: bytes, good: bytes | None = None) -> None:
         assert whole_picture(replica) == before, "nothing that nobody signed changes a replica"
 
 
+@pytest.mark.matrix
 @every_parser
 @given(raw=st.binary(max_size=200))
 def test_noise_is_refused(name: str, raw: bytes) -> None:

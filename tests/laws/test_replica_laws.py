@@ -104,6 +104,7 @@ def test_forks_and_closes_cut_everyone_alike_in_whatever_order_they_come(
             assert log.flag is Flag.FORKED
 
 
+@pytest.mark.long
 @given(forked=forked_logs(), data=st.data())
 def test_batches_after_a_fork_are_masked(forked: ForkedLog, data: st.DataObject) -> None:
     main = forked.tongues[0]
@@ -115,6 +116,7 @@ def test_batches_after_a_fork_are_masked(forked: ForkedLog, data: st.DataObject)
         assert receive(replica, tongue.write(put("later"))) is ReceiptStatus.MASKED
 
 
+@pytest.mark.long
 @given(forked=forked_logs(), data=st.data())
 def test_any_two_batches_for_one_place_convict_their_author_and_nobody_else(
     forked: ForkedLog, data: st.DataObject

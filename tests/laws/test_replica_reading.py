@@ -111,6 +111,7 @@ def successive(terms: list[Story]) -> list[LogWriter]:
     return scribes
 
 
+@pytest.mark.long
 @given(terms=st.lists(stories, min_size=1, max_size=3), data=st.data())
 def test_reading_agrees_with_a_log_of_all_writes(terms: list[Story], data: st.DataObject) -> None:
     scribes = successive(terms)

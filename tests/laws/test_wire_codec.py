@@ -61,6 +61,7 @@ def test_a_value_comes_out_as_it_went_in(value: Any) -> None:
     assert same(cbor.decode(cbor.encode(value)), value)
 
 
+@pytest.mark.long
 @given(one=values, other=values)
 def test_only_the_same_values_have_the_same_spelling(one: Any, other: Any) -> None:
     assert (cbor.encode(one) == cbor.encode(other)) is same(one, other)

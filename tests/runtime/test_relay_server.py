@@ -99,6 +99,7 @@ async def test_without_the_token_nothing_is_carried() -> None:
         assert relay.stats["bytes_carried"] == relay.stats["dials_back"] == 0
 
 
+@pytest.mark.long
 async def test_a_member_without_a_place_proves_a_departure_and_the_former_members_links_end() -> None:
     saved: list[LightClient] = []
     async with (

@@ -1,6 +1,6 @@
 """Decides which tests `make test` leaves to `make test-all`. They get the marker `long`.
 
-- A test that takes more than about 0.4 s of CPU time has that marker itself.
+- A test that takes more than about 0.3 s of CPU time has that marker itself.
 - If the cases of a test take that much together, it is a `matrix`. Only its first case is in `make test`.
 - Tests of whole federations are long, except for one `smoke` test of each feature.
 """

@@ -34,6 +34,7 @@ async def test_one_malformed_message_crashes_a_stock_host(name: str) -> None:
             await trio.sleep_forever()
 
 
+@pytest.mark.long
 async def test_a_stock_host_buffers_unread_data_without_limit() -> None:
     size = 200 * YAMUX_CHUNK
     with trio.fail_after(PATIENCE_S):

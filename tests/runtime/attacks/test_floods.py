@@ -32,6 +32,7 @@ def buffered(endpoint: Endpoint) -> int:
     return sum(len(buffer) for link in endpoint.links() for buffer in link.muxed_conn.stream_buffers.values())
 
 
+@pytest.mark.long
 async def test_streams_opened_without_end_cost_the_opener_its_link() -> None:
     with within(PATIENCE_S):
         async with open_station(1) as victim, serving(victim.address):
@@ -58,6 +59,7 @@ async def test_unread_stream_data_is_bounded(protocol: str) -> None:
     assert most < 32 * MIB
 
 
+@pytest.mark.long
 async def test_a_node_that_does_not_keep_up_makes_its_members_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(yamux, "WINDOW_S", 3.0)
     sent = 0

@@ -71,6 +71,7 @@ def test_a_leading_slash_stays_only_before_a_command_of_the_agent(adapter, tmp_p
     assert (got.endswith(prompt), got.startswith("/")) == (True, is_command)
 
 
+@pytest.mark.long
 def test_an_unknown_command_on_a_line_of_its_own_never_reaches_the_agent(adapter, tmp_path):
     place = {"dir": str(tmp_path), "state": str(tmp_path)}
     refused = adapter.order(op="task", id="one", input="/reveiw", notes=["A note."], **place)
@@ -93,6 +94,7 @@ def test_the_choice_of_a_model_leaves_the_notes_to_the_next_prompt(adapter, tmp_
     assert adapter.turn(tmp_path, "three") == "/model large\nA note.\n\ntwo\nthree"
 
 
+@pytest.mark.long
 def test_a_first_turn_that_saved_nothing_starts_again(adapter, tmp_path):
     adapter.turn(tmp_path, "wait")
     assert adapter.order(op="cancel", task="wait") == "error: it was stopped"
@@ -110,6 +112,7 @@ def test_a_lost_history_is_an_error_and_never_an_empty_start(adapter, tmp_path):
     assert adapter.turn(tmp_path, "second").startswith("error: an earlier turn damaged")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("prompt", "error"),
     [(None, "a coding agent needs a prompt"), ("crash", "the agent exited"), ("refuse", "the model refused")],
@@ -118,6 +121,7 @@ def test_a_turn_without_an_answer_fails(adapter, tmp_path, prompt, error):
     assert adapter.turn(tmp_path, prompt).startswith(f"error: {error}")
 
 
+@pytest.mark.long
 def test_a_long_answer_is_bounded(adapter, tmp_path):
     answer = adapter.turn(tmp_path, "\x01" * 400_000)
     assert answer.endswith("the rest of the answer is cut]")
@@ -125,6 +129,7 @@ def test_a_long_answer_is_bounded(adapter, tmp_path):
     assert max(len(text) for _, text in adapter.shown) == 1000
 
 
+@pytest.mark.long
 def test_the_manual_names_the_tested_versions():
     page = (ROOT / "docs/reference/presets.md").read_text()
     assert all(f"`{name}` | `{preset.package}@{preset.version}`" in page for name, preset in PRESETS.items())

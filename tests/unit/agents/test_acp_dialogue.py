@@ -108,6 +108,7 @@ def test_words_that_come_as_the_turn_ends_are_reported_if_and_only_if_the_agent_
     assert adapter.begin(tmp_path, "next").answer().splitlines() == ["wait", *said, "next"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("saved", [True, False])
 def test_another_attempt_gives_the_agent_only_the_words_that_its_history_lacks(adapter, tmp_path, saved):
     words = {"id": "1", "text": "MAGENTA, and wait"}
@@ -162,6 +163,7 @@ def test_a_plan_is_rejected_with_a_comment_and_then_approved(adapter, tmp_path):
     assert [line["value"] for line in adapter.lines if line["op"] == "planning"] == [True, False]
 
 
+@pytest.mark.long
 def test_the_plan_mode_of_a_repository_holds_until_there_is_a_plan(adapter, tmp_path):
     (tmp_path / ".plan").touch()
     adapter.begin(tmp_path, "one", attended=True).until("plan")
@@ -177,6 +179,7 @@ def test_a_rejection_without_a_comment_ends_the_turn(adapter, tmp_path):
     assert (adapter.answer(), "warning" in adapter.lines[-1]) == ("# Plan\n\none", False)
 
 
+@pytest.mark.long
 def test_an_approval_holds_in_another_attempt(adapter, tmp_path):
     adapter.reply(
         adapter.begin(tmp_path, "wait", "moved", plan=True, attended=True).until("plan")["id"], approve=True
@@ -187,7 +190,7 @@ def test_an_approval_holds_in_another_attempt(adapter, tmp_path):
     assert not adapter.begin(tmp_path, "work", "moved", plan=True).answer().startswith("# Plan")
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("verdicts", [[True], [True, False], [False]])
 def test_the_last_verdict_counts_if_its_plan_no_longer_waits(adapter, tmp_path, verdicts):
     adapter.begin(tmp_path, "one", "moved", plan=True, attended=True).until("plan")
@@ -205,6 +208,7 @@ def test_an_agent_that_plans_unasked_goes_on_if_nobody_is_attached(adapter, tmp_
     assert [(event["text"], event["approved"]) for event in adapter.events("answered")] == [(NOBODY, True)]
 
 
+@pytest.mark.long
 def test_a_long_plan_is_shown_whole(adapter, tmp_path):
     adapter.begin(tmp_path, "step\n" * MAX_EVENT + "last", plan=True).until("plan")
     assert adapter.lines[-2]["text"] == "last"
@@ -224,6 +228,7 @@ def test_choices_hold_in_a_process_that_stays_and_in_the_next(adapter, tmp_path)
     assert (again[0], again[1] == first[1]) == (first[0], False)
 
 
+@pytest.mark.long
 def test_an_agent_that_died_between_two_turns_is_started_again(adapter, tmp_path):
     adapter.begin(tmp_path, "$ echo $PPID > pid").answer()
     os.kill(int((tmp_path / "pid").read_text()), signal.SIGKILL)
@@ -292,6 +297,7 @@ async def test_a_turn_without_an_approved_plan_returns_no_changes_and_runs_no_ch
         assert ((await turn.answer()).startswith("# Plan"), await turn.changed()) == (True, [])
 
 
+@pytest.mark.long
 async def test_no_check_sends_an_agent_to_work_after_its_own_plan_was_rejected(tmp_path):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         turn = await Turn.begin(driver, "propose", attended=True, project=Project(check="echo '$ touch made'; false"))

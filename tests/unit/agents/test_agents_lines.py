@@ -391,6 +391,7 @@ def processes_in(directory: Path) -> list[int]:
     return found
 
 
+@pytest.mark.long
 async def test_code_of_one_borrower_leaves_nothing_for_the_next(tmp_path: Path) -> None:
     """Each task gets a new process and directory. An old process could read the next task, or answer for it."""
     code = """

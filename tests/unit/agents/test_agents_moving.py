@@ -47,6 +47,7 @@ for line in heard():
 """
 
 
+@pytest.mark.long
 async def test_a_frozen_run_goes_on_here_or_elsewhere(tmp_path: Path) -> None:
     async with working(tmp_path, speaker(WORKER, count=2)) as driver:
         await driver.heard(AgentReady, agent="test-1")
@@ -78,6 +79,7 @@ async def test_an_agent_that_moves_on_at_once_takes_along_what_it_came_with(tmp_
         assert (await driver.heard(RunCopied, run=run)).root == came
 
 
+@pytest.mark.long
 async def test_what_an_agent_brought_ends_with_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Files that came with a move are deleted when the agent dies. A half-written one would crash each restart."""
     code = """

@@ -117,6 +117,7 @@ async def test_a_set_up_that_the_agent_broke_fails_the_check_and_keeps_the_last_
     assert (await work("cat deps/lib")).value == b"1"
 
 
+@pytest.mark.long
 async def test_a_set_up_that_edits_its_lock_file_runs_once(work):
     ended = await work("true", setup="echo more >> deps.lock", check="cat deps.lock")
     assert ended.check.output == "1\nmore"
@@ -202,6 +203,7 @@ async def test_caches_and_the_ignored_files_of_the_set_up_are_not_named_as_the_a
     assert "changes in deps, which the set-up made: left out" in log
 
 
+@pytest.mark.long
 async def test_a_reused_set_up_names_the_manifests_of_many_packages_once(work):
     more = {f"{place}package.json": "{}" for place in ("", "apps/a/", "apps/b/")}
     *_, ended = [await work("true", conversation, more, setup="true") for conversation in "12"]

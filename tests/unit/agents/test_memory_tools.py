@@ -95,6 +95,7 @@ def test_the_node_decides_about_a_key_and_the_model_learns_what_is_wrong(lent, t
         refused.value.close()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("token", ["", "0" * 32, "ü"])
 def test_only_the_agent_can_call_its_tools(lent, tmp_path, token):
     adapter, node = lent

@@ -39,6 +39,7 @@ async def test_turn_and_check_each_begin_with_the_data_of_the_set_up(driver, tmp
     assert "result is reused" in ended.log
 
 
+@pytest.mark.long
 async def test_a_service_can_need_the_set_up_and_an_earlier_service(driver, tmp_path):
     web = Service("web", "cat deps/page /tmp/rows > /tmp/page; exec sleep 99", "test -s /tmp/page", after_setup=True)
     project = Project(setup="mkdir deps; echo page > deps/page", services=(STORE, web))

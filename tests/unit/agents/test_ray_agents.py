@@ -91,6 +91,7 @@ def on_workers(tmp_path, monkeypatch):
     return start
 
 
+@pytest.mark.long
 async def test_state_large_output_and_the_log_reach_the_node(on_workers, tmp_path):
     async with on_workers(shell(count=2)) as driver:
         script = "echo $ZENMESH_AGENT | tee $STATE/name >&2; head -c 3000000 /dev/zero"
@@ -126,6 +127,7 @@ async def test_the_agent_is_free_again_after_files_that_never_arrive(on_workers)
         await driver.heard(AgentReady)
 
 
+@pytest.mark.long
 async def test_calls_of_a_task_reach_the_node(on_workers):
     script = (
         f"""{shlex.quote(sys.executable)} -c 'import zenmesh; print(zenmesh.connect().call("memory/get")["step"])'"""
@@ -193,6 +195,7 @@ async def test_a_reload_sends_the_program_only_if_it_changed(on_workers, tmp_pat
         assert len(driver.actors) == 2
 
 
+@pytest.mark.long
 async def test_tasks_that_end_their_worker_cause_no_pause(on_workers, monkeypatch):
     monkeypatch.setattr(agent.Backoff, "FIRST_S", 3600.0)
     async with on_workers(speaker(WAITER)) as driver:
@@ -204,6 +207,7 @@ async def test_tasks_that_end_their_worker_cause_no_pause(on_workers, monkeypatc
         await driver.heard(AgentReady)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("order", "ends"), [(DropRun, []), (ThawRun, [True])])
 async def test_a_frozen_run_can_move_on_after_its_worker_is_lost(on_workers, order, ends):
     async with on_workers(speaker(WAITER)) as driver:

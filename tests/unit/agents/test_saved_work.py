@@ -95,7 +95,7 @@ async def test_a_checkpoint_from_the_middle_of_a_turn_works_on_another_machine(t
     assert (seen, WORK in told, NEW_WORKSPACE in told) == ("a half a c halfway", True, True)
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(("rounds", "status", "tries"), [(0, 1, 0), (1, 1, 1), (3, 0, 2)])
 async def test_a_failed_check_goes_back_to_the_agent_so_often(tmp_path, rounds, status, tries):
     project = Project(check="echo '$ echo try >> tries'; test $(cat tries | wc -l) = 2", check_rounds=rounds)
@@ -107,7 +107,7 @@ async def test_a_failed_check_goes_back_to_the_agent_so_often(tmp_path, rounds, 
     assert (told.count("failed with exit status 1"), "Go on with" in told) == (tries, False)
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("check", "left"),
     [("mkdir out; cp work out; cp work a.out", "work"), ("test -e moved || mv work moved", "moved")],

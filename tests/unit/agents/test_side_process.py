@@ -27,6 +27,7 @@ def store(tmp_path, monkeypatch):
     return ChunkStore(tmp_path / "chunks")
 
 
+@pytest.mark.long
 def test_chunks_that_are_being_stored_stay(tmp_path, store):
     root, other = files.pack_file("a", b"sent", store), store.put(b"not settled")
     baseline, _ = trees.write(root, store, tmp_path / "task")
@@ -42,6 +43,7 @@ def test_the_packs_of_a_second_process_match_the_files(tmp_path, store):
     assert sh(task, "git fsck --strict 2>&1; git status --short; git show HEAD:part3/file1998").strip() == "1998"
 
 
+@pytest.mark.long
 def test_a_damaged_chunk_is_fetched_again(tmp_path, store):
     root = files.pack_file("a", b"sent", store)
     (tmp_path / "chunks" / CONTENT.hex()).write_bytes(b"rotten")

@@ -73,6 +73,7 @@ def home(tmp_path, monkeypatch):
     return home
 
 
+@pytest.mark.long
 async def test_tools_of_each_kind_run_and_show_no_token(home, tmp_path, monkeypatch):
     pool = shell(closed=True, tools=tuple(find_tools(TOOLS)))
     monkeypatch.setenv("PATH", os.defpath)  # the node has another PATH than the lender's shell

@@ -201,7 +201,7 @@ def test_a_set_up_depends_on_its_patterns_and_on_the_files_that_it_names(project
     assert setup_files.unmatched(Project(setup_files=("uv.lock", "vu.lock")), paths) == ["vu.lock"]
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("more", "pool", "is_reused"),
     [

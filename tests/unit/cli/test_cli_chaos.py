@@ -214,6 +214,7 @@ def test_an_interrupted_search_keeps_what_it_has(hasty: Path, monkeypatch: pytes
     assert (result["actions"], result["least"]) == (4, False)
 
 
+@pytest.mark.long
 def test_a_search_that_is_long_enough_keeps_what_it_has(hasty: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("bootstrap.cli.chaos.scenarios.time.monotonic", itertools.count().__next__)
     result = result_of("minimize", str(hasty), "--time", "2s")
@@ -293,6 +294,7 @@ def test_a_canary_is_caught_replayed_and_minimized(tmp_path: Path) -> None:
     assert smaller.json["actions"] <= 15
 
 
+@pytest.mark.long
 def test_a_canary_is_planted_into_a_run_and_a_file(tmp_path: Path) -> None:
     file = str(tmp_path / "sane.json")
     sane = result_of("run", "happy-path", *QUICK, "--save", file)

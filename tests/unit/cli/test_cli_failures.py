@@ -184,7 +184,7 @@ def test_a_put_that_too_few_confirmed_is_exit_5(alpha: Machine) -> None:
     assert control.asked == [MemoryPut(key="nothing", value=b"1", replicated=True)]
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("held_back", ["", "1"], ids=["buffered", "unbuffered"])
 @pytest.mark.parametrize(
     "arguments", [("version",), ("version", "--json"), ("status", "--home", "/nowhere", "--json")]

@@ -264,7 +264,7 @@ def test_a_home_of_any_length_is_served(tmp_path: Path) -> None:
     assert "zenmesh up" in machine(deep, "alpha")("status").error(3)
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("encoding", ["ascii", "utf-8", "latin-1"])
 def test_what_a_terminal_cannot_show_is_no_error(tmp_path: Path, encoding: str) -> None:
     """A path with non-text bytes gives one error line, or one JSON object with `--json`, in any terminal encoding."""

@@ -73,6 +73,7 @@ def test_the_members_take_over_by_files(machines: list[Machine], roots: Mapping[
     assert "govern already" in beta("takeover", "submit", *files).error(FailureKind.REJECTED)
 
 
+@pytest.mark.long
 def test_what_is_signed_is_said_before_and_after(
     machines: list[Machine], roots: Mapping[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -131,6 +131,7 @@ def test_an_unconfirmed_move_is_no_success(
     assert machines[1]("migrate", "indexer-1", "--wait", "--json").code == 6
 
 
+@pytest.mark.long
 def test_a_drained_node_is_waited_for(
     machines: tuple[Machine, Machine, SimulatedAgents], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -226,6 +226,7 @@ def test_mentions_selections_and_images_reach_the_agent(shop, tmp_path):
     assert screen.asked == []
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("name", [".env", "a.csv", "../diary", "link", ".git/config"])
 def test_a_file_that_stays_at_home_leaves_only_with_permission(shop, name):
     uri = f"file://{shop}/{name}"

@@ -23,7 +23,7 @@ def second_turn(loan):
     return loan
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("user", "why"),
     [
@@ -47,6 +47,7 @@ def test_a_branch_in_use_stays(second_turn, user, why):
     assert sh(second_turn.directory, "git for-each-ref") == before
 
 
+@pytest.mark.long
 def test_a_branch_that_a_rebase_will_move_stays(second_turn):
     if "update-refs" not in sh(second_turn.directory, "git rebase -h 2>&1 || true"):
         pytest.skip("it needs git 2.38")

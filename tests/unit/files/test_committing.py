@@ -129,7 +129,7 @@ def test_the_commits_go_on_top_of_a_pull_and_run_no_hook(talk):
     assert all(map(talk.heard, ("hooks did not run (pre-commit)", "not signed", ".env file: not committed")))
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("command", "why"),
     [
@@ -160,6 +160,7 @@ def test_her_edits_stay_uncommitted_if_her_line_ends_are_not_those_of_a_checkout
     assert (talk.changed("show --format="), talk.changed("diff")) == (["+theirs"], ["+mine"])
 
 
+@pytest.mark.long
 def test_a_file_that_she_has_moved_is_not_committed_as_deleted(talk):
     talk.work("echo theirs >> a")
     talk.at_home("git mv a z")
@@ -217,6 +218,7 @@ def test_a_commit_that_was_stopped_before_it_moved_the_branch_is_made_again(talk
     assert talk.heard("its messages stay")
 
 
+@pytest.mark.long
 def test_the_first_commit_is_made_of_a_directory_in_a_worktree(talk, tmp_path):
     talk.at_home(
         "git worktree add -q --detach ../other; cd ../other; git checkout -q --orphan new; git rm -qr --cached ."

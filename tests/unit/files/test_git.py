@@ -47,6 +47,7 @@ def test_a_branch_has_her_changes_the_commits_and_the_rest_and_touches_nothing_e
     assert talk.at_home("git log -1 --format=%b fix~") == "why\n\n"
 
 
+@pytest.mark.long
 def test_an_ignored_file_that_she_has_staged_is_among_her_changes(talk):
     talk.at_home("mkdir dist; echo x > dist/x; git add -f dist/x")
     talk.turn("echo 1 | tee -a a dist/x")
@@ -79,6 +80,7 @@ def test_an_edit_that_she_hides_from_git_is_in_no_commit(talk, mark, history):
     assert talk.at_home("cat b") == "b\npassword\n1\n"
 
 
+@pytest.mark.long
 def test_no_changes_make_no_branch(talk):
     talk.at_home("echo mine >> b")
     talk.turn("true")
@@ -311,6 +313,7 @@ def test_a_file_that_she_excludes_later_leaves_the_base_and_the_commits(talk):
     assert talk.at_home("git diff --name-only main fix") == "a\n"
 
 
+@pytest.mark.long
 def test_the_next_attempt_gets_the_commits_of_a_checkpoint(talk):
     head = talk.turn(f"{TWO_COMMITS}; git rev-parse HEAD")
     files.remove(talk.task)

@@ -63,6 +63,7 @@ def test_removing_does_not_climb_out_of_a_directory_that_was_moved_up(tmp_path, 
         files.empty(task)
 
 
+@pytest.mark.long
 def test_any_depth(tmp_path):
     task, told = write(tmp_path / "task", {"kept": ""}), []
     with disk.opened(task) as top, disk.parent_of(top, b"d/" * 1500, made=[]):

@@ -54,6 +54,7 @@ def shop(tmp_path):
     return repository(tmp_path.resolve() / "shop", SHOP)
 
 
+@pytest.mark.matrix
 @SENDS
 @pytest.mark.parametrize("sparse", [False, True], ids=["on the disk", "only in git"])
 def test_each_file_holds_by_itself_whichever_directory_is_sent(shop, send, sparse):
@@ -230,6 +231,7 @@ def test_a_note_of_an_earlier_release_keeps_its_rules(shop, tmp_path):
     assert "PRIVATE" not in loan.turn("cat billing/*.* billing/eu/*")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("script", "withdrawn"),
     [

@@ -79,7 +79,7 @@ def combined(loan, *scripts):
     return [conflict.partition(": ")[0] for conflict in merged.conflicts]
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize(("ours", "theirs"), CLEAN.values(), ids=CLEAN)
 def test_an_apply_equals_git_merge_and_can_be_repeated_and_undone(loan, ours, theirs):
     expected = by_git(loan, ours, theirs)

@@ -29,6 +29,7 @@ def test_a_subdirectory_keeps_the_rules_and_paths_of_its_repository(loan):
     assert part.apply(loan.directory) == [files.Change("util.py", "modified")]
 
 
+@pytest.mark.long
 def test_worktrees_and_submodules(loan, tmp_path):
     repository(tmp_path / "module", {"inner.py": "inner\n", ".gitignore": "*.o\n"})
     sh(loan.directory, "git submodule -q add ../module; git commit -qm module; git worktree add -q ../second")

@@ -37,6 +37,7 @@ def test_a_chain_starts_from_its_last_commit(repo):
     assert start_of(repo, first, second) == second.commit
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "landing",
     [

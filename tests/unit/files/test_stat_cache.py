@@ -131,6 +131,7 @@ def test_a_deletion_takes_along_what_was_packed_ahead_and_never_sent(source, tmp
     assert (chunks.delete(chunks_of(root, chunks), ()), len(chunks)) == (True, 0)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("script", "dirty"),
     [("true", []), ("echo edit > part1/4", ["part1/4"]), ("rm top", ["top"]), ("git commit -qam mine", [])],
@@ -156,6 +157,7 @@ def test_git_looks_again_if_she_has_worked_since_its_early_look(source, chunks, 
     assert len(looks) == 1 + (script != "true")
 
 
+@pytest.mark.long
 def test_a_stored_tree_is_changed_page_by_page(source):
     sh(source, "mkdir -p deep/er/est; echo one > deep/er/est/file; ln -s /etc deep/out; ln -s 0 part0/in")
     store, draw = MemoryChunks(), random.Random(1)

@@ -79,6 +79,7 @@ def test_an_untracked_secret_gets_a_warning(loan):
     assert "a private key or an .env file: deploy, lib/.env.local." in warning
 
 
+@pytest.mark.long
 def test_a_turn_stays_in_the_directory_that_was_sent(loan, tmp_path):
     repository(tmp_path / "module", {"inner.py": ""})
     sh(loan.directory, "git submodule -q add ../module; git commit -qm module")
@@ -107,6 +108,7 @@ def test_a_conversation_without_stored_rules_goes_on_safely(loan, note):
     assert not has_left(loan)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "script", ["mkdir lib; echo stub > lib/util.py", "touch lib", "mkdir -p lib/util.py/x; touch lib/util.py/x/y"]
 )
@@ -117,6 +119,7 @@ def test_a_path_outside_of_a_sparse_checkout_is_not_created(loan, script):
     assert "your repository has that path: left out" in loan.told[0]
 
 
+@pytest.mark.long
 def test_an_ignored_new_file_is_named_kept_for_the_agent_and_taken_on_request(loan):
     loan.turn("echo > .gitignore; mv old.py old.pyc")
     assert [one.path for one in loan.apply()] == [".gitignore", "old.py"]

@@ -76,7 +76,7 @@ def turn_with_git(loan, script):
     loan.result = files.pack_changes(loan.task, loan.store, baseline, print)
 
 
-@pytest.mark.matrix
+@pytest.mark.long
 @pytest.mark.parametrize("change", ["", "echo b >> a", "echo b > b", "git commit -qm later --allow-empty"])
 def test_a_branch_says_that_it_lacks_the_changes_in_a_submodule(loan, change):
     sh(loan.directory, "git init -q part; cd part; echo a > a; git add a; git commit -qm a")
@@ -87,6 +87,7 @@ def test_a_branch_says_that_it_lacks_the_changes_in_a_submodule(loan, change):
     assert branch(loan, tree_of(loan)) == [lacks] * bool(change)
 
 
+@pytest.mark.long
 def test_a_branch_names_the_files_that_a_checkout_does_not_give_back(loan):
     rules = "*.lossy filter=lossy\n*.coded filter=coded\n*.sh text eol=lf\n*.bat text eol=crlf\n"
     write(loan.directory, {".gitattributes": rules})

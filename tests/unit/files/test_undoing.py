@@ -45,6 +45,7 @@ def test_a_file_stays_at_home_when_an_undo_takes_its_rule_back(loan, conversatio
     assert "token" not in loan.turn("ls")
 
 
+@pytest.mark.long
 def test_undo_goes_back_one_apply_at_a_time(loan):
     for word in ("one", "two"):
         loan.turn(f"echo {word} >> app.py")

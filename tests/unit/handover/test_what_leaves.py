@@ -78,6 +78,7 @@ def test_secrets_that_the_agent_has_read_elsewhere_are_masked(read, repeated, ex
     assert secrets.mask(repeated) == expected
 
 
+@pytest.mark.long
 def test_the_newest_conversation_of_this_directory_is_taken_or_the_named_one(shop, monkeypatch):
     with pytest.raises(UsageError, match="Claude Code has no conversation of"):
         leaving(shop)

@@ -48,6 +48,7 @@ def admitted(tmp_path: Path, ticket: Ticket) -> Home:
     return home
 
 
+@pytest.mark.long
 def test_a_kill_at_any_step_loses_nothing(admitted: Home, ticket: Ticket, tmp_path: Path) -> None:
     for last in itertools.count():
         home = Home(shutil.copytree(admitted.path, tmp_path / str(last)))

@@ -122,6 +122,7 @@ def test_a_shallow_clone_of_one_branch_can_replace_its_push(repo, tmp_path):
     assert (pushed(repo), pull.concerns) == (["a", "2", "b"], [])
 
 
+@pytest.mark.long
 def test_a_branch_of_others_is_never_taken_over(repo):
     sh(repo, "git push -q origin main:fix")
     with pytest.raises(UsageError, match="other work"):
@@ -148,6 +149,7 @@ def test_a_refusal_names_a_command_that_shows_the_commits(repo, capsys):
     assert "+new job" in sh(repo.parent, capsys.readouterr().err.partition("to read the branch: ")[2])
 
 
+@pytest.mark.long
 def test_another_turn_is_advised_only_if_the_user_can_send_one(repo):
     sh(repo, "git branch other; git commit -qm unpushed --allow-empty")
     work = prepared(repo, "echo 1 >> a")._work
@@ -197,6 +199,7 @@ def test_a_hook_needs_consent_only_if_the_working_tree_has_files_of_the_agent(re
     assert Pull(destination(repo), work).concerns == []
 
 
+@pytest.mark.long
 def test_the_users_own_changes_need_no_consent_for_her_hook(repo):
     program(repo / ".git/hooks/pre-push", SCANNER)
     sh(repo, "echo unpushed >> a; git commit -qam unpushed")
@@ -271,6 +274,7 @@ def test_an_alias_of_ssh_counts_only_if_the_host_itself_is_unknown(repo, tmp_pat
     assert Remotes(programs, "", {"github.com", "work"}).source().host == "work"
 
 
+@pytest.mark.long
 def test_no_file_of_the_repository_chooses_a_program(repo, settings, monkeypatch):
     planted, chosen = program(repo / ".venv/bin/planted", FORGE), settings.read_text()
     monkeypatch.setenv("PATH", f"{planted.parent}:.venv/bin:{os.environ['PATH']}")
@@ -288,6 +292,7 @@ def test_no_file_of_the_repository_chooses_a_program(repo, settings, monkeypatch
         destination(repo)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("text", "words"),
     [

@@ -83,6 +83,7 @@ def crashed_lives() -> Iterator[Life]:
         yield life
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("survivor", SURVIVORS)
 def test_every_crash_point_keeps_what_was_acknowledged(survivor: str) -> None:
     points = 0

@@ -102,6 +102,7 @@ def test_a_killed_queen_is_replaced(size: int) -> None:
     assert health_of(sim, gone, spare) == "active", "the new queen has nothing against her own swarm"
 
 
+@pytest.mark.long
 def test_the_old_queen_comes_back_as_a_backup_of_the_new_one() -> None:
     sim, gone, (spare,) = sim_with_backups(3)
     sim.world.crash(sim[gone])
@@ -163,6 +164,7 @@ def test_a_backup_killed_while_it_syncs_does_not_suspect_lost_votes() -> None:
     assert not sim.node(spare).services.find(OwnLogCheck).forgetful
 
 
+@pytest.mark.long
 def test_a_queen_that_lied_and_was_followed_is_convicted_once_she_is_queen_again() -> None:
     sim, gone, (spare,) = sim_with_backups(4)
     swarm, proof = member_of(sim, gone).swarm, contradiction(sim, gone)
@@ -191,6 +193,7 @@ def test_claims_of_a_quarantined_queen_are_ignored_by_her_backup() -> None:
     assert not are_many(context, [swarm])
 
 
+@pytest.mark.long
 def test_the_first_backup_takes_over_and_the_second_if_the_first_is_gone() -> None:
     sim, gone, (first, second) = sim_with_backups(3, 0, 1)
     sim.world.crash(sim[gone])

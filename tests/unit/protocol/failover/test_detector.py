@@ -115,6 +115,7 @@ def test_a_few_who_are_cut_off_suspect_the_others_and_confirm_nothing() -> None:
     assert all(health(sim, name, swarm(sim, other)) is Health.ACTIVE for name in NAMES for other in NAMES)
 
 
+@pytest.mark.long
 def test_a_member_that_was_cut_off_does_not_count_that_time_as_silence_of_others() -> None:
     sim = settled(4)
     sim.world.partition([sim["delta"]], [sim[name] for name in NAMES[:3]])
@@ -233,6 +234,7 @@ def test_a_refutation_reaches_a_member_that_had_no_link_then() -> None:
     sim.world.run_until(lambda: not accusers(sim, "gamma", victim), DIAL_TIMEOUT + 3 * SECOND)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("incarnation", [(1 << 63) - 1, 1 << 62, (1 << 20) + 2])
 def test_an_accusation_with_a_huge_incarnation_is_ignored(incarnation: int) -> None:
     """An accusation with a huge incarnation is ignored. A heartbeat that exceeded it would get its sender banned."""

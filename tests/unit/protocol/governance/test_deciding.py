@@ -64,6 +64,7 @@ def test_a_proposal_is_decided_and_its_proof_verifies_against_the_genesis(size: 
         assert replayed.standing.priorities == {("task", "t1"): "critical"}
 
 
+@pytest.mark.long
 def test_a_rejected_proposal_changes_nothing() -> None:
     sim = sim_of(4, set_priority=Choice.REJECT)
     decided = result(propose(sim, "beta"))

@@ -89,6 +89,7 @@ def test_a_member_that_opts_out_does_not_block_the_handover_if_a_quorum_is_ready
     assert [handover(sim, name) for name in ("alpha", "beta", "gamma")] == [None] * 3
 
 
+@pytest.mark.long
 def test_a_creator_that_opts_out_does_not_hand_over(sim: SimFederation) -> None:
     start(sim, replace(READY, govern=False), "alpha")
     start(sim, READY, "beta", "gamma")

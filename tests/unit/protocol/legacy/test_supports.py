@@ -18,6 +18,7 @@ from wire.time import SECOND
 from wire.types import Channel, ContentType, MessageType
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "says",
     [

@@ -121,6 +121,7 @@ def test_a_creator_that_comes_back_follows_and_is_one_of_the_queens(sim: SimFede
     assert result(propose(sim, "alpha"))["status"] == "APPROVED"
 
 
+@pytest.mark.long
 def test_a_creator_in_a_new_term_waits_for_the_blocks_that_others_show(sim: SimFederation) -> None:
     """The creator must not order its new term while peers report later blocks, since that height is decided."""
     drafted = draft(sim, "beta")

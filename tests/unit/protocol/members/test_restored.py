@@ -90,6 +90,7 @@ def test_a_member_that_lost_every_file_joins_again_and_takes_the_term_after_the_
     assert not any(node.context.forked_at for node in sim.nodes())
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("size", "lost"), [(2, ("alpha", "beta")), (3, ("beta", "gamma"))])
 def test_more_lost_members_than_a_quorum_can_bear_are_told_so(size: int, lost: tuple[str, str]) -> None:
     sim = sim_of(size)

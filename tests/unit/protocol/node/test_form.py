@@ -100,6 +100,7 @@ def a_fourth_asks_while_gamma_is_away(version: int = VERSION) -> SimFederation:
     return sim
 
 
+@pytest.mark.long
 def test_a_fourth_votes_at_once_though_one_of_three_is_away() -> None:
     """The new member has no weight until its node is up, so the others keep their quorum."""
     sim = a_fourth_asks_while_gamma_is_away()
@@ -110,6 +111,7 @@ def test_a_fourth_votes_at_once_though_one_of_three_is_away() -> None:
     assert status(sim, "delta")["quorum"]["crash_faults_tolerated"] == 1
 
 
+@pytest.mark.long
 def test_by_the_first_rules_a_fourth_waits_while_one_of_three_is_away() -> None:
     """With a fourth member the quorum becomes two thirds. The two running members could not even give it its vote."""
     sim = a_fourth_asks_while_gamma_is_away(version=1)
@@ -161,6 +163,7 @@ def received(sim: SimFederation) -> int:
     )
 
 
+@pytest.mark.long
 def test_a_fifth_member_joins_while_one_of_four_is_away() -> None:
     sim = SimFederation("alpha", "beta", "gamma", "delta", "epsilon")
     sim.form(["alpha", "beta", "gamma", "delta"])

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.peers.neighbours import neighbours
 from wire.ids import SwarmId
@@ -23,11 +25,13 @@ def test_up_to_the_bound_all_others_are_neighbours() -> None:
     assert len(of(some[0], MANY[: CONFIG.full_mesh + 2])) < CONFIG.full_mesh
 
 
+@pytest.mark.long
 def test_the_neighbour_relation_is_symmetric() -> None:
     graph = {one: of(one, MANY) for one in MANY}
     assert all(one in graph[other] for one in MANY for other in graph[one])
 
 
+@pytest.mark.long
 def test_the_number_of_neighbours_is_near_the_configured_one() -> None:
     counts = [len(of(one, MANY)) for one in MANY]
     assert abs(sum(counts) / len(counts) - CONFIG.neighbours) < 3
@@ -40,6 +44,7 @@ def test_a_member_that_joins_moves_few_links() -> None:
     assert len(set(before) ^ set(after)) <= 3
 
 
+@pytest.mark.long
 def test_the_graph_stays_connected_with_few_neighbours() -> None:
     config = replace(CONFIG, neighbours=16)
     reached, rest = {MANY[0]}, [MANY[0]]

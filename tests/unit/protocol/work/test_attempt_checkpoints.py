@@ -297,6 +297,7 @@ def test_only_the_same_coding_agent_goes_on(unfit: str) -> None:
     assert_goes_on(agents)
 
 
+@pytest.mark.long
 def test_a_checkpoint_that_no_agent_can_read_ends_its_task() -> None:
     sim, agents, task = in_a_turn()
     lie = Checkpoint("unheard-of", state=b"s" * 32)

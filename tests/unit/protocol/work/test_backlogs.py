@@ -57,6 +57,7 @@ def inputs(agents):
     return [int(run.order.input) for run in agents.runs]
 
 
+@pytest.mark.long
 def test_quick_tasks_follow_each_other_without_a_round_trip():
     sim, agents = quick()
     batch(sim, 150)
@@ -100,6 +101,7 @@ def test_an_urgent_task_and_another_borrower_wait_for_one_backlog_at_most(name, 
     assert sorted(inputs(agents)) == list(range(-1, 300))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("number", [60, 63], ids=["at work", "waiting"])
 def test_a_cancel_ends_one_task_and_repeats_no_other(number):
     sim, agents = quick([60])
@@ -111,6 +113,7 @@ def test_a_cancel_ends_one_task_and_repeats_no_other(number):
     assert sorted(inputs(agents)) == [n for n in range(100) if n == 60 or n != number]
 
 
+@pytest.mark.long
 def test_a_drain_moves_the_run_and_gives_the_backlog_back():
     sim, agents = quick([60], beta=pool(), gamma=pool(count=2))
     ask(sim, "gamma", Drain())
@@ -131,6 +134,7 @@ def test_a_backlog_that_comes_back_after_a_cancel_loses_no_attempt():
     assert {task.attempt for task in finished(sim)} == {1}
 
 
+@pytest.mark.long
 def test_a_run_that_moved_while_its_borrower_was_away_is_not_lost_for_its_backlog():
     sim, agents = quick([60], beta=pool(), gamma=pool())
     world = sim.world

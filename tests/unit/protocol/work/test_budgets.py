@@ -140,6 +140,7 @@ def test_all_turns_share_the_limit_of_their_conversation():
     assert agents.runs[3].order.max_micro_usd == 900_000
 
 
+@pytest.mark.long
 def test_a_rewind_does_not_refill_the_budget():
     sim, agents = lenders(beta=coder(model_api="anthropic"))
     first = last = submit(sim, conversation_usd=1)

@@ -121,6 +121,7 @@ def test_a_conversation_with_a_running_turn_is_not_removed():
     assert "has not ended" in refused(sim, "alpha", RemoveConversation(conversation=first["id"])).message
 
 
+@pytest.mark.long
 def test_an_absent_lender_is_asked_when_she_returns_also_after_a_restart():
     sim, _, _ = talking()
     task = turn(sim)
@@ -170,6 +171,7 @@ def test_an_old_lender_is_named_as_unable():
     assert remove(sim, task)["lenders"] == [{"swarm": "beta", "copies": "too_old"}]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("name", ["alpha", "beta"])
 def test_a_restart_in_the_middle_finishes_the_deletion(name):
     sim, _, orders = talking()

@@ -106,6 +106,7 @@ def test_a_move_that_its_task_did_not_wait_for_says_so() -> None:
     assert (move["state"], move["cause"]) == ("ABORTED", "its task has ended meanwhile")
 
 
+@pytest.mark.long
 def test_a_stalled_move_of_an_ended_task_ends_when_its_destination_asks(monkeypatch: pytest.MonkeyPatch) -> None:
     sim, _, _ = busy_sim()
     monkeypatch.setattr(Moves, "_send_copy", lambda *_, **__: None)
@@ -142,6 +143,7 @@ def test_another_node_is_asked_when_the_first_one_does_not_answer(monkeypatch: p
     assert sim[str(wait(sim, task)["swarm"])].peer == asked[1]
 
 
+@pytest.mark.long
 def test_a_destination_frees_its_agent_when_the_abort_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     """The link stays up and the source sends nothing more, so only a timeout can free the agent."""
     sim, _, task = busy_sim()
@@ -193,6 +195,7 @@ def test_whatever_breaks_at_a_step_the_task_ends_once(step: Step, victim: str) -
         assert submit(sim, swarm=name, wait_s=60)["state"] == "DONE"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("step", [Step.VALIDATE, Step.PREPARE, Step.TRANSFER])
 @pytest.mark.parametrize("carried", [True, False])
 def test_only_a_move_on_a_carried_link_begins_again(step: Step, carried: bool) -> None:

@@ -107,6 +107,7 @@ TROUBLES: dict[str, Callable[[SimFederation], None]] = {
 }
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("trouble", TROUBLES)
 def test_words_reach_the_model_once_and_in_order(trouble: str) -> None:
     sim, agents, task = working()
@@ -226,6 +227,7 @@ def test_a_program_gets_words_as_its_next_turn_unless_it_has_files() -> None:
 # questions and plans
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("trouble", TROUBLES)
 def test_an_answer_reaches_the_model_once(trouble: str) -> None:
     sim, agents, task = working(asks=True)
@@ -291,6 +293,7 @@ def test_an_agent_asks_only_while_somebody_is_attached() -> None:
     assert (shown(sim, task)["state"], kinds(sim, task)[:2]) == ("DONE", ["question", "answered"])
 
 
+@pytest.mark.long
 def test_the_clocks_stand_still_while_a_question_waits() -> None:
     sim, agents = lenders(beta=coder(max_duration_s=30))
     agents.asks, agents.takes = True, 5 * SECOND

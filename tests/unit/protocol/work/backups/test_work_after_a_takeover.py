@@ -106,6 +106,7 @@ def test_a_plan_goes_on_with_one_run_for_each_step(world, takes_s):
     assert [run.granted for run in agents.runs] == [[("mail", True, "")]] * 2
 
 
+@pytest.mark.long
 def test_a_new_queen_that_restarts_keeps_the_work(world):
     sim, agents = world
     agents.takes = 50 * SECOND
@@ -118,6 +119,7 @@ def test_a_new_queen_that_restarts_keeps_the_work(world):
     assert (ended(sim, task, SPARE)["state"], len(agents.runs)) == ("DONE", 1)
 
 
+@pytest.mark.long
 def test_a_backup_that_starts_after_both_have_failed_repeats_nothing_and_can_cancel():
     sim, agents = backed(beta=(pool(count=2),))
     agents.takes = 3600 * SECOND
@@ -181,6 +183,7 @@ def test_a_booking_stays_booked(world):
     assert (ask(sim, SPARE, GetLeases())["bookings"], len(ask(sim, "beta", GetLeases())["promised"])) == (booked, 1)
 
 
+@pytest.mark.long
 def test_a_limit_and_the_named_lenders_hold():
     metered = (pool(model_api="anthropic"),)
     sim, agents = backed(beta=metered, gamma=metered)
@@ -194,6 +197,7 @@ def test_a_limit_and_the_named_lenders_hold():
     assert (agents.runs[1].host, agents.runs[1].order.max_tokens) == ("beta", 300)
 
 
+@pytest.mark.long
 def test_a_task_that_the_backup_never_heard_of_frees_its_agent(world):
     sim, agents = world
     agents.takes = 3600 * SECOND
@@ -248,6 +252,7 @@ def test_a_backup_that_is_switched_off_delays_no_task(off, restarted):
     assert max(takes(sim, type="own") for _ in range(2)) < SECOND
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("restarted", [False, True])
 def test_a_queen_that_is_alone_goes_on_once_the_tasks_of_her_backup_are_cancelled(restarted):
     sim, agents = backed(alpha=(pool("own"),), beta=(pool(),))
@@ -291,6 +296,7 @@ def test_the_work_comes_back_with_a_second_takeover(world):
     assert (work["tasks_done"], work["tasks_cancelled"], work["tasks_running"]) == (1, 0, 0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("before", [True, False], ids=["as the old one fails", "after the takeover"])
 def test_a_task_that_moves_is_followed_by_the_new_queen(before):
     movable = (pool(mode=Mode.LINES, move_to=("*",)),)
@@ -308,6 +314,7 @@ def test_a_task_that_moves_is_followed_by_the_new_queen(before):
     assert (done["state"], done["swarm"], done["attempt"]) == ("DONE", move["to"], 1)
 
 
+@pytest.mark.long
 def test_a_backup_keeps_its_own_tasks():
     sim, agents = backed(beta=(pool(count=2),))
     agents.takes = 40 * SECOND
@@ -318,6 +325,7 @@ def test_a_backup_keeps_its_own_tasks():
     assert ([ended(sim, task, SPARE)["state"] for task in tasks], len(agents.runs)) == (["DONE"] * 3, 3)
 
 
+@pytest.mark.long
 def test_a_backup_that_was_away_gets_the_archive_and_the_deletions(world, monkeypatch):
     monkeypatch.setattr("mesh.protocol.work.backups.stream.MAX_LISTED", 7)
     sim, _ = world

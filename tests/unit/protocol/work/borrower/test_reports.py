@@ -182,6 +182,7 @@ def test_a_conversation_is_found_after_its_lender_drained_and_stopped() -> None:
     assert (second["swarm"], agents.runs[-1].order.state) == ("gamma", b"\1" * 32), second["reason"]
 
 
+@pytest.mark.long
 def test_a_turn_fails_while_its_lender_stays_away_and_works_when_it_is_back() -> None:
     sim, agents, first = conversation()
     sim.world.crash(sim["beta"])

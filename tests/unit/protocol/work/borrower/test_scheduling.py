@@ -65,6 +65,7 @@ def test_a_retry_waits_for_the_busy_lender_but_not_for_ever() -> None:
     assert wait(sim, task)["state"] == "DONE"
 
 
+@pytest.mark.long
 def test_a_lender_that_fails_what_others_finish_is_passed_over_until_it_recovers() -> None:
     sim, agents = sim_of({"beta": (pool(cost_milli=1),), "gamma": (pool(),)})
     agents.fails = lambda run: "no credit" * (run.host == "gamma")
@@ -158,6 +159,7 @@ def test_the_work_for_one_task_does_not_grow_with_the_queue() -> None:
     assert calls(1000) < 1.1 * calls(30)
 
 
+@pytest.mark.long
 def test_requests_are_bounded_and_still_fill_a_large_pool() -> None:
     sim, agents = sim_of({"alpha": (pool(count=100),)})
     agents.takes = 10 * SECOND
@@ -217,6 +219,7 @@ def sleep(sim: SimFederation, seconds: int) -> None:
     alpha.process.resume()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("takes_s", "fields"), [(70, {}), (20, {}), (20, {"deadline_s": 30})])
 def test_a_borrower_that_wakes_asks_before_it_starts_anew(takes_s: int, fields: dict) -> None:
     sim, agents = sim_of({"alpha": (pool(),), "beta": (pool(),)})

@@ -133,6 +133,7 @@ def test_after_a_reload_the_running_task_ends_and_the_next_does_not_start(pools:
     assert ended(sim, second)["state"] == "DONE"
 
 
+@pytest.mark.long
 def test_urgent_requests_go_first_and_starve_nobody() -> None:
     sim, agents = lenders(beta=pool(), delta=pool(type="other"))
     submit(sim, "beta")

@@ -114,6 +114,7 @@ def test_the_destination_checks_the_permit_itself(sender: str, demands: Row, cha
     assert bool(answer.agent) == (not why)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("permit", ["seen", "self-made", "none"])
 def test_a_bystander_cannot_push_an_agent_onto_a_lender(permit: str) -> None:
     sim, agents, _, task, request = running()

@@ -66,6 +66,7 @@ def world():
     return World()
 
 
+@pytest.mark.long
 def test_attempts_take_booked_agents_rather_than_wait_for_busy_lenders(world):
     ask(world.sim, "alpha", BookAgents(type="indexer", count=3, swarm="beta"))
     for name in ("gamma", "delta"):
@@ -89,6 +90,7 @@ def test_each_lender_gets_one_attempt_and_a_restart_repeats_none(world, restart_
     assert len(ask(world.sim, "alpha", TaskList(type=CHECKER))["tasks"]) == 3
 
 
+@pytest.mark.long
 def test_without_a_sandbox_it_says_that_the_lenders_word_was_taken():
     world = World("bubblewrap is not installed")
     ask(world.sim, "alpha", RunPlan(name="p", steps=(STEP,)))
