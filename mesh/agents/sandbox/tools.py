@@ -35,6 +35,7 @@ _CODE = (
     "Cellar", "opt",  # Homebrew
 )  # fmt: skip
 _GO = ("VERSION", "api", "go.env", "misc", "pkg", "src")
+_LINKS = Path("/run/tools")
 _FIRST_LINE = re.compile(rb"#![ \t]*(?:\S*/env[ \t]+(?:-S[ \t]+)?)?([^\r\n\0]+)")
 _VENV_HOME = re.compile(r"^home *= *(/.*)$", re.MULTILINE)
 
@@ -53,10 +54,15 @@ def needs_of(tools: Iterable[str], readable: Iterable[str] = ()) -> ToolMounts:
     """Return what the sandbox needs to run `tools`. If two provide a program of the same name, the first wins."""
     needs = ToolMounts()
     seen: set[Path] = set()
+    of_system: list[Path] = []  # their directories come last, or all of the system would shadow later tools
     for tool in map(Path, tools):
         _add(tool, needs, seen)
-        if str(tool.parent) not in os.defpath.split(os.pathsep):  # system paths would shadow later tools
-            needs.path.append(str(tool.parent))
+        if str(tool.parent) in os.defpath.split(os.pathsep):
+            of_system.append(tool)
+        else:
+            shadowed = {_LINKS / one.name: one for one in of_system if (tool.parent / one.name).exists()}
+            needs.links |= shadowed
+            needs.path += [str(_LINKS), str(tool.parent)] if shadowed else [str(tool.parent)]
         if (tool.parent / "java").exists() and (tool.parent.parent / "release").exists():
             needs.variables.setdefault("JAVA_HOME", str(tool.parent.parent))
     if home := rustup_home(readable):  # rustup would look in the agent's home

@@ -126,6 +126,16 @@ async def test_the_sandbox_has_the_settings_of_this_machine(tmp_path):
         assert await driver.printed(lacks) == "/etc/profile"
 
 
+async def test_a_tool_of_the_system_wins_against_the_neighbour_of_a_later_tool(tmp_path):
+    (directory := tmp_path / "tool-1.0/bin").mkdir(parents=True)
+    for name in ("uname", "date"):
+        (directory / name).write_text("#!/bin/sh\necho other\n")
+        (directory / name).chmod(0o755)
+    pool = shell(closed=True, tools=("/bin/uname", str(directory / "date")))
+    async with working(tmp_path / "node", pool, sandbox=bubblewrap()) as driver:
+        assert await driver.printed("echo $(uname) $(date)") == "Linux other"
+
+
 async def test_a_task_finds_what_it_installed_also_in_a_login_shell(tmp_path, monkeypatch):
     monkeypatch.setenv("GOPATH", "/of/the/lender")
     monkeypatch.setenv("CARGO_HOME", "/of/the/lender")
@@ -142,6 +152,7 @@ background = runpy.run_path({background.__file__!r})
 before = background["running_commands"]()
 command = subprocess.Popen({script.split()}, start_new_session=True)
 if {script == "true"}: command.wait()
+while command.poll() is None and not open(f"/proc/{{command.pid}}/cmdline").read().startswith("sleep"): pass
 print(background["leftovers"](before) or "nothing")
 """
     pool = python(code, closed=True, readable=(background.__file__,))
@@ -171,6 +182,7 @@ import runpy, shutil, subprocess, sys
 HEADLESS, background = {headless!r}, runpy.run_path({background.__file__!r})
 before = background["running_commands"]()
 command = {start}
+while open(f"/proc/{{command.pid}}/stat").read().split()[2] not in "SZ": pass  # exec blanks the line for a moment
 while open(f"/proc/{{command.pid}}/cmdline").read().strip("\\0"): pass
 left = background["leftovers"](before)
 background["end_commands"](before)
