@@ -61,7 +61,7 @@ $(INSTALLED): requirements.lock pyproject.toml packaging/fastecdsa-shim/pyprojec
 # The stages of a test run would each compile the source, and a sandbox at each start.
 $(READY): $(INSTALLED) requirements-dev.lock
 	$(INSTALL) --require-hashes -r requirements-dev.lock
-	$(BIN)/python -m compileall -q -j $(JOBS) wire crdt consensus mesh bootstrap chaos zenmesh
+	$(BIN)/python -m compileall -q -j $(JOBS) wire crdt consensus mesh bootstrap frontends chaos zenmesh
 	@touch $@
 
 run: $(INSTALLED)

@@ -20,7 +20,7 @@ def prefer_own_packages() -> None:
         sys.path.insert(0, root)
 
 
-def run(module: str = "bootstrap.cli") -> None:
+def run(module: str = "frontends.cli") -> None:
     """Run a module as `python -m` does."""
     prefer_own_packages()
     import runpy

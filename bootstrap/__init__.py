@@ -1,4 +1,4 @@
-"""Assembles and starts a node: home, keys, configuration, the composition root, the command line.
+"""Assembles and starts a node: home, keys, configuration, the composition root, services.
 
 This package is internal. docs/reference/stability.md says which names keep working.
 """

@@ -7,11 +7,15 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from importlib.util import find_spec
 from operator import attrgetter
 from types import CodeType, ModuleType
 from typing import Any
 
-# By folder of `bootstrap.cli`: the modules that moved into it under the same name.
+# Folders that moved whole. The tables below name their modules by the new folder.
+FOLDERS = {f"bootstrap.{name}": f"frontends.{name}" for name in ("acp", "chat", "cli", "demo", "hive", "mcp", "web")}
+
+# By folder of `frontends.cli`: the modules that moved into it under the same name.
 _COMMANDS = {
     "first_steps": "demo up web",
     "work": "agents memories task_batches task_changes task_options task_progress task_text tasks usage",
@@ -48,35 +52,35 @@ _LIVE = "checks lag lans liar links netns plans play relays rules stories submit
 MODULES = {
     "bootstrap.live": "bootstrap.live_chaos",
     **{f"bootstrap.live.{name}": f"bootstrap.live_chaos.{name}" for name in _LIVE.split()},
-    **{f"bootstrap.live.demo_{name}": f"bootstrap.demo.{name}" for name in ("agent", "editor", "work")},
-    "bootstrap.live.demo": "bootstrap.demo.story",
+    **{f"bootstrap.live.demo_{name}": f"frontends.demo.{name}" for name in ("agent", "editor", "work")},
+    "bootstrap.live.demo": "frontends.demo.story",
     "bootstrap.live.grounds": "bootstrap.live_chaos.networks",
     "bootstrap.live.keeper": "bootstrap.live_chaos.watchdog",
     "bootstrap.live.stage": "bootstrap.live_chaos.cluster",
     "bootstrap.live.ways": "bootstrap.live_chaos.conditions",
     **{
-        f"bootstrap.cli.{name}": f"bootstrap.cli.{folder}.{name}"
+        f"frontends.cli.{name}": f"frontends.cli.{folder}.{name}"
         for folder, names in _COMMANDS.items()
         for name in names.split()
     },
     **{
-        f"bootstrap.cli.chaos_{name}": f"bootstrap.cli.chaos.{name}"
+        f"frontends.cli.chaos_{name}": f"frontends.cli.chaos.{name}"
         for name in ("files", "hunts", "live", "screen", "twins")
     },
-    "bootstrap.cli.chaos": "bootstrap.cli.chaos.scenarios",
+    "frontends.cli.chaos": "frontends.cli.chaos.scenarios",
     "bootstrap.archive": "bootstrap.home.archive",
     "bootstrap.armour": "bootstrap.home.checksummed_file",
     "bootstrap.backup_request": "bootstrap.identity.backup_request",
     "bootstrap.backups": "bootstrap.identity.backups",
     "bootstrap.certifying": "bootstrap.identity.certificates",
     "bootstrap.config": "bootstrap.home.config",
-    "bootstrap.console": "bootstrap.cli.console",
+    "bootstrap.console": "frontends.cli.console",
     "bootstrap.counters": "bootstrap.daemon.counters",
     "bootstrap.daemon": "bootstrap.daemon.daemon",
-    "bootstrap.demo": "bootstrap.demo.story",
-    "bootstrap.demo_agent": "bootstrap.demo.agent",
+    "frontends.demo": "frontends.demo.story",
+    "bootstrap.demo_agent": "frontends.demo.agent",
     "bootstrap.directories": "bootstrap.client.directories",
-    "bootstrap.doctor": "bootstrap.cli.maintenance.doctor_checks",
+    "bootstrap.doctor": "frontends.cli.maintenance.doctor_checks",
     "bootstrap.founding": "bootstrap.identity.founding",
     "bootstrap.home": "bootstrap.home.home",
     "bootstrap.home_format": "bootstrap.home.format",
@@ -84,7 +88,7 @@ MODULES = {
     "bootstrap.identity": "bootstrap.identity.identity",
     "bootstrap.keyfiles": "bootstrap.home.keyfiles",
     "bootstrap.lan_discover": "bootstrap.client.lan_discover",
-    "bootstrap.mcp.quoting": "zenmesh._quoting",
+    "frontends.mcp.quoting": "zenmesh._quoting",
     "bootstrap.multiaddrs": "bootstrap.home.multiaddrs",
     "bootstrap.open_files": "bootstrap.daemon.open_files",
     "bootstrap.options": "bootstrap.run_options",
@@ -226,21 +230,21 @@ MODULES = {
 
 # By current module: each old name and its new name, qualified if it moved to another module.
 NAMES = {
-    "bootstrap.cli.node.nodes": {"without_vote_text": "bootstrap.cli.node.status_text.without_vote_text"},
-    "bootstrap.cli.work.task_options": {
-        f"{name}Option": f"bootstrap._earlier.{name}Option"
+    "frontends.cli.node.nodes": {"without_vote_text": "frontends.cli.node.status_text.without_vote_text"},
+    "frontends.cli.work.task_options": {
+        f"{name}Option": f"frontends._earlier.{name}Option"
         for name in (
             *("Repo", "Dir", "CheckRounds", "BeforeAcceptance", "After", "Files", "Priority"),
             *("Budget", "MaxTokens", "Retries", "Deadline", "Memory", "Depth"),
         )
     },
-    "bootstrap.cli.work.tasks": {
-        "BRIEF": "bootstrap.cli.work.task_text.BRIEF",
+    "frontends.cli.work.tasks": {
+        "BRIEF": "frontends.cli.work.task_text.BRIEF",
         "ENDED": "zenmesh._task.ENDED",
         "LOOK_S": "zenmesh._session.POLL_S",
         "MAX_INPUT": "zenmesh._submission.MAX_JSON",
-        "OutOption": "bootstrap.cli.work.task_options.OutOption",
-        "TaskArgument": "bootstrap.cli.work.task_options.TaskArgument",
+        "OutOption": "frontends.cli.work.task_options.OutOption",
+        "TaskArgument": "frontends.cli.work.task_options.TaskArgument",
     },
     "bootstrap.client.directories": {"TOGETHER": "zenmesh.files.trees.node.TOGETHER"},
     "bootstrap.identity.identity": {"load_standing": "load_membership"},
@@ -362,7 +366,7 @@ NAMES = {
         "Catch": "chaos.hunting.Catch",
         "MOST_SEEDS": "chaos.hunting.MOST_SEEDS",
     },
-    "chaos.checkers.lending": {"may_have_agents": "bootstrap._earlier.may_have_agents"},
+    "chaos.checkers.lending": {"may_have_agents": "frontends._earlier.may_have_agents"},
     "chaos.federation": {"Colony": "SimulatedFederation"},
     "chaos.twins.explored_states": {"Mind": "ProcessState", "Minds": "ExploredStates"},
     "consensus.bft.normal_case": {"Ordering": "NormalCase"},
@@ -382,8 +386,8 @@ NAMES = {
         "PriorityImage": "PrioritySnapshot",
         "DirectiveImage": "DirectiveSnapshot",
     },
-    "bootstrap.demo.story": {
-        name: f"bootstrap.demo.stage.{name}" for name in ("NAMES", "STEP_S", "POLL_S", "LISTEN")
+    "frontends.demo.story": {
+        name: f"frontends.demo.stage.{name}" for name in ("NAMES", "STEP_S", "POLL_S", "LISTEN")
     },
     "consensus.takeover": {"draft": "consensus.chain.draft_takeover"},
     "mesh.agents.run.earlier": {"FILE": "mesh.agents.sandbox.program.AFTER_FILE"},
@@ -408,7 +412,7 @@ NAMES = {
     "mesh.protocol.peers.relaying": {"Pipes": "RelayedLinks"},
     "mesh.protocol.replication.writer": {"MEND_PAUSE": "CORRECTION_PAUSE"},
     "mesh.api.routes": {
-        "MAX_LONG_TEXT": "bootstrap._earlier.MAX_LONG_TEXT",
+        "MAX_LONG_TEXT": "frontends._earlier.MAX_LONG_TEXT",
         **{name: f"mesh.protocol.commands.{name}" for name in ("GRACE_S", "MAX_EXPIRY_S", "MAX_DEADLINE_S")},
     },
     "mesh.protocol.work.borrower.queue": {"want_of": "requirements_of"},
@@ -423,7 +427,7 @@ NAMES = {
     "mesh.protocol.failover.backup": {"Understudy": "BackupQueen"},
     "mesh.protocol.failover.detector": {"MOST_PURSUED": "MOST_ACCUSED"},
     "mesh.protocol.failover.failure_evidence": {"Charge": "FailureEvidence"},
-    "mesh.protocol.failover.watchlist": {"RING": "bootstrap._earlier.RING"},
+    "mesh.protocol.failover.watchlist": {"RING": "frontends._earlier.RING"},
     "mesh.protocol.failover.probes": {"Watching": "Probes"},
     "mesh.protocol.governance.decision_waiters": {"Askers": "DecisionWaiters"},
     "mesh.protocol.governance.equivocation": {"Witness": "EquivocationDetector"},
@@ -435,18 +439,18 @@ NAMES = {
         "MOST_OPEN": "mesh.protocol.members.queens_rule.MOST_OPEN",
     },
     "mesh.protocol.node.compaction": {
-        name: f"bootstrap._earlier.{name}" for name in ("VOTES_FILE", "BALLOTS_FILE", "INCARNATION_FILE")
+        name: f"frontends._earlier.{name}" for name in ("VOTES_FILE", "BALLOTS_FILE", "INCARNATION_FILE")
     },
     "mesh.protocol.node.services": {"Services": "mesh.protocol.node.registry.Services"},
     "mesh.protocol.node.status": {
         "CLOCK_WARNING_MS": "mesh.protocol.discovery.wall_clock.WARNING_MS",
-        "Operations": "bootstrap._earlier.Operations",
-        "consensus": "bootstrap._earlier.consensus",
-        "role": "bootstrap._earlier.role",
-        "version_vector": "bootstrap._earlier.version_vector",
-        "warnings": "bootstrap._earlier.warnings",
-        "without_vote": "bootstrap._earlier.without_vote",
-        "work": "bootstrap._earlier.work",
+        "Operations": "frontends._earlier.Operations",
+        "consensus": "frontends._earlier.consensus",
+        "role": "frontends._earlier.role",
+        "version_vector": "frontends._earlier.version_vector",
+        "warnings": "frontends._earlier.warnings",
+        "without_vote": "frontends._earlier.without_vote",
+        "work": "frontends._earlier.work",
     },
     "mesh.protocol.peers.addresses": {"Places": "KnownAddresses"},
     "mesh.protocol.peers.rate_limit": {"Allowance": "RateLimit"},
@@ -460,7 +464,7 @@ NAMES = {
         "Loan": "BorrowedLease",
         "LoanState": "BorrowedState",
         "LOANS": "mesh.protocol.work.borrower.lease.LEASES",
-        "User": "bootstrap._earlier.User",
+        "User": "frontends._earlier.User",
         "milli": "mesh.protocol.work.borrower.offers.milli",
         **{
             name: f"mesh.protocol.work.borrower.requests.{name}"
@@ -488,16 +492,16 @@ NAMES = {
         "YEAR_S": "mesh.protocol.work.borrower.task.YEAR_S",
     },
     "mesh.protocol.work.plans.plans": {"LEAST_MICRO_USD": "mesh.protocol.work.plans.budgets.LEAST_MICRO_USD"},
-    "mesh.runtime.dialling": {name: f"bootstrap._earlier.{name}" for name in ("WAKE_UPS", "pause_between_dials")},
+    "mesh.runtime.dialling": {name: f"frontends._earlier.{name}" for name in ("WAKE_UPS", "pause_between_dials")},
     "mesh.runtime.lanes": {"OPEN_S": "mesh.runtime.host.OPEN_S"},
-    "mesh.runtime.loop": {"WALL_CLOCK_PERIOD_S": "bootstrap._earlier.WALL_CLOCK_PERIOD_S"},
+    "mesh.runtime.loop": {"WALL_CLOCK_PERIOD_S": "frontends._earlier.WALL_CLOCK_PERIOD_S"},
     "mesh.runtime.names": {"HOPE_S": "REPLACE_AFTER_S"},
     "mesh.runtime.network": {
-        "ADDRESS_POLL_S": "bootstrap._earlier.ADDRESS_POLL_S",
+        "ADDRESS_POLL_S": "frontends._earlier.ADDRESS_POLL_S",
         "DIAL_S": "mesh.runtime.dial_queue.DIAL_S",
     },
     "wire.errors": {"Overtaken": "Stale"},
-    "bootstrap.chat.patches": {"MAX_WIDTH": "zenmesh.files.git.visible.MAX_LINE"},
+    "frontends.chat.patches": {"MAX_WIDTH": "zenmesh.files.git.visible.MAX_LINE"},
     "zenmesh.files.borrower.applying": {"place_of": "zenmesh.files.borrower.conversation.place_of"},
     "zenmesh.files.borrower.combining": {"safe_edits": "zenmesh._earlier_files.safe_edits"},
     "zenmesh.files.borrower.patch": {
@@ -547,7 +551,7 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
     "mesh.agents.ray.agent": {"RayAgent.place": attrgetter("context")},
     "mesh.agents.run.standby": {"Standby.place": attrgetter("context")},
     "mesh.agents.workspaces.interrupted": {
-        "Interrupted.expire": lambda attempts: partial(_load("bootstrap._earlier.expire"), attempts)
+        "Interrupted.expire": lambda attempts: partial(_load("frontends._earlier.expire"), attempts)
     },
     "mesh.agents.workspaces.kept_trees": {"KeptTrees.serve": _of_cache("serve")},
     "mesh.agents.workspaces.kept_workspaces": {
@@ -577,7 +581,7 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
         "Node.in_step": _service("replication.anti_entropy.AntiEntropy", "in_step"),
         "Node.lifecycle_reason": _service("node.lifecycle_tracker.LifecycleTracker", "reason"),
         "Node.may_sign": lambda node: lambda now: node.context.signing,
-        "Node.operations": lambda node: _load("bootstrap._earlier.Operations")(node),
+        "Node.operations": lambda node: _load("frontends._earlier.Operations")(node),
         "Node.penalties": _service("node.penalties.Penalties"),
         "Node.read_only_reason": _service("replication.signing.Signing", "read_only_reason"),
         "Node.reminding": _service("governance.vote_recovery.VoteRecovery"),
@@ -612,15 +616,25 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
 }
 
 
+def in_new_folder(module: str) -> str:
+    """Return the name of a module after the move of its folder."""
+    folder = ".".join(module.split(".")[:2])
+    return FOLDERS.get(folder, folder) + module.removeprefix(folder)
+
+
 class _Alias(SourceFileLoader):
     """Loads a module under its old name: both names give the same object."""
 
+    def __init__(self, old: str, new: str) -> None:
+        super().__init__(old, __file__)
+        self._new = new
+
     def exec_module(self, module: ModuleType) -> None:
-        sys.modules[self.name] = import_module(MODULES[self.name])
+        sys.modules[self.name] = import_module(self._new)
 
     def get_code(self, fullname: str) -> CodeType:
         """Return the code that `python -m` runs."""
-        return compile(f"import runpy; runpy.run_module({MODULES[self.name]!r}, None, '__main__')", self.path, "exec")
+        return compile(f"import runpy; runpy.run_module({self._new!r}, None, '__main__')", self.path, "exec")
 
 
 class _Package(SourceFileLoader):
@@ -657,6 +671,8 @@ class _Finder:
 
     @staticmethod
     def find_spec(name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        if (moved := in_new_folder(name)) != name:
+            return ModuleSpec(name, _Alias(name, moved)) if find_spec(moved) else None
         if (name in NAMES or name in ATTRIBUTES) and (spec := PathFinder.find_spec(name, path)) and spec.origin:
             spec.loader = _Renaming(name, spec.origin)
             return spec
@@ -664,7 +680,7 @@ class _Finder:
             return None
         package = PathFinder.find_spec(name, path)
         if package is None or package.origin is None or package.submodule_search_locations is None:
-            return ModuleSpec(name, _Alias(name, __file__))
+            return ModuleSpec(name, _Alias(name, MODULES[name]))
         package.loader = _Package(name, package.origin)
         return package
 

@@ -12,8 +12,8 @@
     tasks.db        ended tasks and their results                (mesh.storage.task_archive)
     chunks/         contents of directories that travel          (mesh.storage.chunks)
     agents/         programs, directories and logs of agents     (mesh.agents)
-    hive.db         which requests of a hive were carried out    (bootstrap.hive.journal)
-    access/         who may use this node from other hosts       (bootstrap.web.grants)
+    hive.db         which requests of a hive were carried out    (frontends.hive.journal)
+    access/         who may use this node from other hosts       (frontends.web.grants)
     restored        this home came out of an archive: it must start in a new term
     lock            held by the process that is this node
     control.sock    where its daemon answers                     (bootstrap.home.socket_path)

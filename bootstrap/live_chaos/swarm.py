@@ -22,7 +22,7 @@ from wire.errors import Unavailable, ZenmeshError
 from zenmesh import Client, _launch
 from zenmesh._transport import SocketTransport
 
-ZENMESH = tuple(_launch.command("bootstrap.cli"))
+ZENMESH = tuple(_launch.command("frontends.cli"))
 LIAR = tuple(_launch.command("bootstrap.live_chaos.liar"))
 INVITES = ("--invites", "1000")  # for `federation create`: lets the first swarm invite all others as voters
 ANSWER_S = 10.0

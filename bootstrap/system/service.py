@@ -51,7 +51,7 @@ class Service(ABC):
     def command(self) -> list[str]:
         """The command that the manager starts: a shell loads `service.env`, then execs the node."""
         # By the launcher's name: its path has the version of Python, which may change while the service stays.
-        node = [sys.executable, "-P", "-m", "zenmesh_launcher", "bootstrap.cli", "run", "--home", str(self.home)]
+        node = [sys.executable, "-P", "-m", "zenmesh_launcher", "frontends.cli", "run", "--home", str(self.home)]
         return ["/bin/sh", "-c", _START, str(self.home / FILE), *node]
 
     @classmethod

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = ("wire", "crdt", "consensus", "mesh", "bootstrap", "chaos", "zenmesh")
+PACKAGES = ("wire", "crdt", "consensus", "mesh", "bootstrap", "frontends", "chaos", "zenmesh")
 PURE = ("wire", "crdt", "consensus", "mesh/protocol")
 
 # These are generated or follow another project's interface, so their style is not checked.

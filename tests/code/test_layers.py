@@ -15,7 +15,7 @@ import pytest
 from tests.code.sources import PACKAGES, PURE, ROOT, modules
 
 CONTRACTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
-INTERPRETERS = ("mesh.runtime", "mesh.agents", "mesh.api", "bootstrap", "zenmesh")
+INTERPRETERS = ("mesh.runtime", "mesh.agents", "mesh.api", "bootstrap", "frontends", "zenmesh")
 
 
 def test_every_package_has_its_floor() -> None:
@@ -62,4 +62,4 @@ def test_a_pure_package_drags_in_neither_trio_nor_libp2p(folder: str) -> None:
 
 
 def test_the_command_line_answers_without_libp2p() -> None:
-    assert "libp2p" not in loaded_by("bootstrap.cli.main")
+    assert "libp2p" not in loaded_by("frontends.cli.main")

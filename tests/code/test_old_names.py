@@ -18,7 +18,7 @@ from mesh.protocol.outbox import Outbox
 from tests.support import earlier, public_names
 from tests.support.governed import sim_of
 from tests.support.trees import MemoryChunks, repository
-from zenmesh._renamed import ATTRIBUTES, MODULES, NAMES
+from zenmesh._renamed import ATTRIBUTES, MODULES, NAMES, in_new_folder
 from zenmesh.files import send_repository
 from zenmesh.files.borrower.patch import Patch
 from zenmesh.files.trees.errors import Report
@@ -29,6 +29,7 @@ STABLE = dict(re.findall(r"(?m)^\| `([\w.]+)` \|(.*)", (earlier.ROOT / "docs/ref
 def present(name: str) -> str:
     """Rewrite `module:name` with the module's current name, so that one exemption covers all its earlier names."""
     module, _, rest = name.partition(":")
+    module = in_new_folder(module)
     return f"{MODULES.get(module, module)}:{rest}"
 
 
@@ -96,6 +97,13 @@ def test_an_old_module_has_all_names_of_the_new_one(old, new):
     defined = [name for name, value in vars(present).items() if name[0] != "_" and not ismodule(value)]
     assert defined or former is present
     assert [name for name in defined if getattr(former, name) is not getattr(present, name)] == []
+
+
+def test_a_module_of_a_moved_folder_is_loaded_once():
+    from bootstrap.cli import console, tasks
+
+    assert console is import_module("bootstrap.cli.console") is import_module("frontends.cli.console")
+    assert tasks is import_module("bootstrap.cli.tasks") is import_module("frontends.cli.work.tasks")
 
 
 def test_a_name_that_never_existed_is_an_import_error():

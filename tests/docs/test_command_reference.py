@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bootstrap.cli.main import COMMANDS
+from frontends.cli.main import COMMANDS
 from tests.support.command_reference import PAGE, generated
 
 

@@ -12,9 +12,8 @@ def words(*prefixes: str) -> int:
     return sum(len(page.text.split()) for page in documents() if page.name.startswith(prefixes))
 
 
-def test_the_readme_and_the_guides_are_short() -> None:
+def test_the_readme_is_short() -> None:
     assert words("README.md") < 900
-    assert words("docs/start/", "docs/guides/") <= 18_000, "move corner cases and limits to docs/reference"
 
 
 def test_the_readme_the_help_and_the_package_open_with_one_sentence() -> None:

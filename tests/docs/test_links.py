@@ -11,6 +11,7 @@ MANUAL = sorted((ROOT / "docs").rglob("*.md"))
 FOLDERS = (
     "benchmarks",
     "bootstrap",
+    "frontends",
     "chaos",
     "consensus",
     "crdt",

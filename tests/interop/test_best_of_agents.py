@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import zenmesh
-from bootstrap.mcp.tools import Tools
+from frontends.mcp.tools import Tools
 from tests.support import npm
 from tests.support.coding import KEY, TURN_S, git, lend, repository, typed
 from tests.support.processes import Federation

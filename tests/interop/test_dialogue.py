@@ -9,7 +9,7 @@ import threading
 
 import pytest
 
-from bootstrap.cli.lending.lend_program import find_preset
+from frontends.cli.lending.lend_program import find_preset
 from mesh.agents.acp.turn import DECIDE, NOT_APPROVED
 from mesh.agents.presets import PRESETS
 from mesh.protocol.agent_io import Ability, Mode, Pool, ThawRun, Words, abilities_of

@@ -12,7 +12,7 @@ from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 
-from bootstrap.hive.hives import open_hive
+from frontends.hive.hives import open_hive
 from tests.support import claude_flow, npm
 from tests.support.coding import KEY, TURN_S, key_file_of, repository, typed
 from tests.support.loopback import loopback_only

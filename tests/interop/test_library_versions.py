@@ -21,7 +21,7 @@ pytestmark = pytest.mark.processes
 IMPORTS = """
 from mesh.runtime.stubs import import_libp2p_lean
 assert import_libp2p_lean()
-import bootstrap.web.connections, mesh.agents.gateway.prices, mesh.agents.gateway.server
+import frontends.web.connections, mesh.agents.gateway.prices, mesh.agents.gateway.server
 """
 
 

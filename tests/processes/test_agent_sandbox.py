@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 import trio
 
-from bootstrap.cli.lending.lend_program import find_command
+from frontends.cli.lending.lend_program import find_command
 from mesh.agents.sandbox.sandbox import Sandbox, find_sandbox
 from mesh.protocol.agent_io import AgentGone, AgentReady, Mode, Pool, RunOutput, TellRun
 from tests.support.agents import bubblewrap, shell, working

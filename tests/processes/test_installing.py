@@ -32,4 +32,4 @@ def test_the_command_of_the_manual_installs_what_runs(tmp_path: Path) -> None:
         "fastecdsa-2.3.2+zenmesh.shim.dist-info",
     ]
     assert run(zenmesh, "--version").startswith("zenmesh ")
-    run(python, "-m", "bootstrap.cli", "init", "--swarm", "a", "--project", "p", "--home", tmp_path / "home")
+    run(python, "-m", "frontends.cli", "init", "--swarm", "a", "--project", "p", "--home", tmp_path / "home")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.cli.first_steps.up import name_from
+from frontends.cli.first_steps.up import name_from
 from tests.support.commands import command, conforms
 from tests.support.pairings import code_at
 from tests.support.processes import LOOPBACK, ZENMESH, Federation, Home

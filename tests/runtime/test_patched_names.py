@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from hypercorn.trio.tcp_server import TCPServer
 
-from bootstrap.web.connections import Connections
+from frontends.web.connections import Connections
 from mesh.runtime import hardening
 from mesh.runtime.patched import require_names
 from wire.errors import UsageError

@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Literal, NotRequired, TypedDict
 
-from bootstrap.cli.lending.lend_change import Lent
-from bootstrap.cli.programs.hive import Attached
 from bootstrap.pulls.pull import PullRequest
+from frontends.cli.lending.lend_change import Lent
+from frontends.cli.programs.hive import Attached
 from mesh.api.routes import OPERATIONS
 from mesh.api.schemas import Schema, request_schema, result_schema, schema_of
 from tests.support.command_results import LOCAL_RESULTS, Failed

@@ -12,8 +12,8 @@ from typing import Any
 
 from typer.main import get_command
 
-from bootstrap.cli.helping import Row, by_section
-from bootstrap.cli.main import NAME, build
+from frontends.cli.helping import Row, by_section
+from frontends.cli.main import NAME, build
 from tests.support.documents import ROOT
 
 PAGE = ROOT / "docs/reference/commands.md"

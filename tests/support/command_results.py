@@ -4,7 +4,7 @@ from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
 from msgspec import Meta
 
-from bootstrap.cli.maintenance.doctor_checks import State
+from frontends.cli.maintenance.doctor_checks import State
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.lifecycle import Lifecycle
 from zenmesh.results import Backup, Hash, Id, PeerId, Subject, Tally

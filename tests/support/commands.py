@@ -20,10 +20,10 @@ from typing import Any
 
 import jsonschema
 
-from bootstrap.cli.main import GROUPS, main
 from bootstrap.home.home import Home
 from bootstrap.home.socket_path import prepare_socket
 from bootstrap.identity.founding import found_home
+from frontends.cli.main import GROUPS, main
 from mesh.api.metrics import Metrics
 from mesh.protocol.commands import GetStatus, Operation, Outcome, Success
 from tests.support.fakecontrol import serving_in_thread

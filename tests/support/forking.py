@@ -1,6 +1,6 @@
 """Fast starts for commands and nodes: one server process imports the code, and forks for each.
 
-    process = forked([sys.executable, "-m", "bootstrap.cli", "version"], stdout=PIPE)
+    process = forked([sys.executable, "-m", "frontends.cli", "version"], stdout=PIPE)
 
 A start takes 0.4 s of CPU for a command and 1.5 s for a node; a fork takes a few ms. The fork gets its own arguments,
 environment, directory and streams, and runs the same code. A fork does not test how that code is found and
@@ -43,7 +43,7 @@ _MOST_BYTES = 200_000  # the largest request that a Unix socket takes as one mes
 _PARENT_DEATH = 1  # PR_SET_PDEATHSIG of <sys/prctl.h>
 _ON_INTERRUPT = signal.getsignal(signal.SIGINT)  # the handler at start; a script's background jobs ignore SIGINT
 # Few forks need these. They would double the server's start, and make each fork larger.
-_RARE = ("bootstrap.acp.", "bootstrap.chat.", "bootstrap.mcp.", "mesh.agents.acp.", "mesh.agents.ray.")
+_RARE = ("frontends.acp.", "frontends.chat.", "frontends.mcp.", "mesh.agents.acp.", "mesh.agents.ray.")
 _LATE = ("multiaddr.codecs.cid", "multiaddr.codecs.ip4", "libp2p.network.connection.swarm_connection")  # on first use
 _OPTIONS = inspect.signature(subprocess.Popen._execute_child)
 _starting = threading.Lock()
@@ -228,14 +228,14 @@ def _import_all() -> None:
     from mesh.runtime.stubs import import_libp2p_lean
 
     import_libp2p_lean()
-    for package in ("mesh", "bootstrap", "chaos"):
+    for package in ("mesh", "bootstrap", "frontends", "chaos"):
         for module in pkgutil.walk_packages(import_module(package).__path__, f"{package}."):
             if not module.name.startswith(_RARE) and not module.name.endswith("__main__"):
                 import_module(module.name)
     for name in _LATE:
         import_module(name)
     with contextlib.redirect_stdout(io.StringIO()):
-        import_module("bootstrap.cli.main").main(["version"])  # typer imports many modules only when it parses
+        import_module("frontends.cli.main").main(["version"])  # typer imports many modules only when it parses
 
 
 if __name__ == "__main__":

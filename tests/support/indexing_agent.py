@@ -1,4 +1,4 @@
-"""The demo's indexer (`bootstrap.demo.agent`), which records each file that it reads as one effect.
+"""The demo's indexer (`frontends.demo.agent`), which records each file that it reads as one effect.
 
     python indexing_agent.py DIRECTORY
 
@@ -15,7 +15,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from bootstrap.demo.agent import index
+from frontends.demo.agent import index
 
 
 def say(**message: object) -> None:

@@ -43,7 +43,7 @@ MACHINES = (
 MEMORY_BYTES = 4 << 30  # a mutant may fill a list for ever
 
 PYTEST = "-m pytest -q -x -p no:cacheprovider"
-CHAOS = "-m bootstrap.cli chaos fuzz --seeds 5 --swarms 3"
+CHAOS = "-m frontends.cli chaos fuzz --seeds 5 --swarms 3"
 LAWS = [f"tests/laws/test_{about}_*.py" for about in ("crdt", "owner_log", "replica", "trie")]
 # The checks for the mutants of each package, as arguments of python. The quickest comes first.
 ROUNDS: list[dict[str, str]] = [

@@ -39,7 +39,7 @@ from mesh.api.client import CallFailed, Client
 from tests.support import forking
 from wire.errors import NotRunning
 
-ZENMESH = [sys.executable, "-m", "bootstrap.cli"]
+ZENMESH = [sys.executable, "-m", "bootstrap.cli"]  # every release knows this name
 LOOPBACK = "/ip4/127.0.0.1/tcp/0"
 
 _COMMAND_S = 60.0

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from bootstrap.demo import shop
-from bootstrap.demo.stand_in import is_demo_project, stand_in
+from frontends.demo import shop
+from frontends.demo.stand_in import is_demo_project, stand_in
 from zenmesh.agent import Failed
 
 

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from bootstrap.cli.work.plans import _show_order
+from frontends.cli.work.plans import _show_order
 from tests.support.trees import repository, sh
 from zenmesh import UsageError
 from zenmesh._plan import _check_branches

@@ -7,12 +7,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from bootstrap.acp.options import Options
-from bootstrap.cli.first_steps.chat import chat
-from bootstrap.cli.work.task_batches import map_
-from bootstrap.cli.work.tasks import submit
-from bootstrap.hive import requests
-from bootstrap.mcp.tools import Tools
+from frontends.acp.options import Options
+from frontends.cli.first_steps.chat import chat
+from frontends.cli.work.task_batches import map_
+from frontends.cli.work.tasks import submit
+from frontends.hive import requests
+from frontends.mcp.tools import Tools
 from mesh.protocol.agent_io import Project
 from mesh.protocol.spending import Usage
 from mesh.protocol.work.borrower.derivation import derive

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bootstrap.web.markdown import MAX_DEPTH, MAX_TEXTS, Tree, documents, parse
+from frontends.web.markdown import MAX_DEPTH, MAX_TEXTS, Tree, documents, parse
 from zenmesh.errors import UsageError
 
 TAGS = "p h3 h4 h5 h6 ul ol li blockquote pre code em strong s a span br hr table thead tbody tr th td"

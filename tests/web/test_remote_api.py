@@ -26,13 +26,13 @@ import zenmesh
 from bootstrap.home.home import Home as HomeFiles
 from bootstrap.live_chaos.netns import Lan
 from bootstrap.live_chaos.swarm import Swarm
-from bootstrap.web import diffs
-from bootstrap.web.app import LOGIN, MAX_BODY, TOKEN, App
-from bootstrap.web.connections import MAX_CONNECTIONS, MAX_HANDSHAKES
-from bootstrap.web.grants import Grants
-from bootstrap.web.logins import ALGORITHM, TOKEN_KEY
-from bootstrap.web.own_operations import OWN_OPERATIONS
-from bootstrap.web.scopes import SCOPES, Scope
+from frontends.web import diffs
+from frontends.web.app import LOGIN, MAX_BODY, TOKEN, App
+from frontends.web.connections import MAX_CONNECTIONS, MAX_HANDSHAKES
+from frontends.web.grants import Grants
+from frontends.web.logins import ALGORITHM, TOKEN_KEY
+from frontends.web.own_operations import OWN_OPERATIONS
+from frontends.web.scopes import SCOPES, Scope
 from mesh.api import files, routes
 from tests.support import processes
 from tests.support.commands import Machine, command, machine

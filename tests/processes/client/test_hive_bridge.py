@@ -8,9 +8,9 @@ from contextlib import closing
 import pytest
 
 import zenmesh
-from bootstrap.hive.bridge import Bridge
-from bootstrap.hive.hives import open_hive
-from bootstrap.hive.journal import Journal
+from frontends.hive.bridge import Bridge
+from frontends.hive.hives import open_hive
+from frontends.hive.journal import Journal
 from tests.support import workshop
 from tests.support.coding import git, repository, typed
 from tests.support.hives import TOKEN, ruflo, store, stored
@@ -156,7 +156,7 @@ def test_a_hive_cancels_only_its_own_tasks(hive):
 
 
 def test_the_journal_keeps_only_the_requests_that_the_hive_stores(hive, monkeypatch):
-    monkeypatch.setattr("bootstrap.hive.journal.KEEP_S", -1)
+    monkeypatch.setattr("frontends.hive.journal.KEEP_S", -1)
     hive.journal.put("deleted", {"state": "DONE"})
     hive.ask("stored", "no JSON")
     hive.bridge.step()

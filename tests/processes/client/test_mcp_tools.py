@@ -27,7 +27,7 @@ Call = Callable[..., str]
 def call(alpha: Home, repo: Path) -> Iterator[Call]:
     from mcp import Client  # slow to import, and every worker collects this file
 
-    from bootstrap.mcp.server import make_server
+    from frontends.mcp.server import make_server
 
     server = make_server(str(alpha.directory), None, repo)
     with start_blocking_portal() as portal, portal.wrap_async_context_manager(Client(server)) as client:
@@ -109,7 +109,7 @@ def test_memory_is_shared(call: Call) -> None:
 
 
 def test_a_missing_extra_is_named_with_its_install_command(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delitem(sys.modules, "bootstrap.mcp.server", raising=False)
+    monkeypatch.delitem(sys.modules, "frontends.mcp.server", raising=False)
     monkeypatch.setitem(sys.modules, "mcp.server.mcpserver", None)
     (requirement,) = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]["mcp"]
     ran = command("mcp")

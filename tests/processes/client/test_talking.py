@@ -18,12 +18,12 @@ import pytest
 import trio
 
 import zenmesh
-from bootstrap.chat.history import PromptHistory
 from bootstrap.home.home import Home as HomeOnDisk
-from bootstrap.mcp.tools import Tools
-from bootstrap.web.app import App
-from bootstrap.web.readers import Peeking
-from bootstrap.web.scopes import SCOPES, Scope
+from frontends.chat.history import PromptHistory
+from frontends.mcp.tools import Tools
+from frontends.web.app import App
+from frontends.web.readers import Peeking
+from frontends.web.scopes import SCOPES, Scope
 from tests.support import small_acp_agent
 from tests.support.commands import Machine
 from tests.support.processes import ZENMESH, Federation, Home, all_vote

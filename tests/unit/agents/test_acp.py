@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from bootstrap.chat.slash import as_sent
+from frontends.chat.slash import as_sent
 from mesh.agents.acp.record import RECORD
 from mesh.agents.acp.turn import UNKNOWN_OUTCOME
 from mesh.agents.presets import PRESETS

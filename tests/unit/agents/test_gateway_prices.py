@@ -208,7 +208,7 @@ def test_a_cut_answer_counts_at_the_pace_that_its_server_has_shown():
 
 @pytest.mark.long
 def test_the_node_does_not_load_the_table():
-    line = "import sys, bootstrap.daemon.daemon, bootstrap.cli.main; sys.exit('genai_prices' in sys.modules)"
+    line = "import sys, bootstrap.daemon.daemon, frontends.cli.main; sys.exit('genai_prices' in sys.modules)"
     subprocess.run([sys.executable, "-c", line], check=True)
 
 

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from bootstrap.cli.lending.lend_indexes import token_entry
+from frontends.cli.lending.lend_indexes import token_entry
 from mesh.agents.gateway.private.routes import KINDS
 from mesh.agents.gateway.private.tokens import IndexToken
 from tests.support.gateways import gateway

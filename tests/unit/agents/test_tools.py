@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.cli.lending.lend_tools import find_tools, read_warnings
+from frontends.cli.lending.lend_tools import find_tools, read_warnings
 from mesh.agents.acp import background
 from mesh.agents.sandbox import system
 from mesh.agents.sandbox.tools import needs_of

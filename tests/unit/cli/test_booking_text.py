@@ -1,7 +1,7 @@
 """The words that `request` and `leases` print about bookings."""
 
-from bootstrap.cli.work.agents import _show_leases
-from bootstrap.cli.work.bookings import show_negotiation
+from frontends.cli.work.agents import _show_leases
+from frontends.cli.work.bookings import show_negotiation
 
 WINDOW = {"swarm": "alice", "count": 1, "starts_ms": 1_900_000_000_000, "ends_ms": 1_900_003_600_000, "cost": 0}
 BOOKING = WINDOW | {"booking": "b" * 32, "type": "coder", "state": "booked", "reason": None}

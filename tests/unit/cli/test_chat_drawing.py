@@ -12,16 +12,16 @@ from unittest.mock import Mock
 
 import pytest
 
-from bootstrap.chat.drawing import Canvas
-from bootstrap.chat.follower import Follower
-from bootstrap.chat.history import KEPT, PromptHistory
-from bootstrap.chat.markdown import MAX_LINES, Markdown
-from bootstrap.chat.patches import show_patch
-from bootstrap.chat.slash import as_words, is_slash_command
-from bootstrap.chat.status import above, wait_parts
-from bootstrap.chat.transcript import Transcript
-from bootstrap.chat.view import View
-from bootstrap.chat.waits import wait_of_turn
+from frontends.chat.drawing import Canvas
+from frontends.chat.follower import Follower
+from frontends.chat.history import KEPT, PromptHistory
+from frontends.chat.markdown import MAX_LINES, Markdown
+from frontends.chat.patches import show_patch
+from frontends.chat.slash import as_words, is_slash_command
+from frontends.chat.status import above, wait_parts
+from frontends.chat.transcript import Transcript
+from frontends.chat.view import View
+from frontends.chat.waits import wait_of_turn
 from mesh.protocol.task_events import FETCHING
 
 COLOUR = re.compile(r"\x1b\[[0-9;]*m")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from bootstrap.cli.work.checker import lacks_of
+from frontends.cli.work.checker import lacks_of
 from mesh.protocol.agent_io import Pool
 
 

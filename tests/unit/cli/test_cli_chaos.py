@@ -12,13 +12,13 @@ from typing import Any
 
 import pytest
 
-from bootstrap.cli.chaos import hunts as chaos_hunts
-from bootstrap.cli.main import COMMANDS
 from chaos.campaign import Plan
 from chaos.canaries import CANARIES
 from chaos.hunting import hunt
 from chaos.named import NAMED
 from chaos.scenario import load
+from frontends.cli.chaos import hunts as chaos_hunts
+from frontends.cli.main import COMMANDS
 from mesh.protocol.commands import FailureKind
 from tests.support.commands import command, conforms, schema_name
 from tests.support.processes import Ran
@@ -216,7 +216,7 @@ def test_an_interrupted_search_keeps_what_it_has(hasty: Path, monkeypatch: pytes
 
 @pytest.mark.long
 def test_a_search_that_is_long_enough_keeps_what_it_has(hasty: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("bootstrap.cli.chaos.scenarios.time.monotonic", itertools.count().__next__)
+    monkeypatch.setattr("frontends.cli.chaos.scenarios.time.monotonic", itertools.count().__next__)
     result = result_of("minimize", str(hasty), "--time", "2s")
     assert (result["runs"], result["least"]) == (3, False)
     assert "stopped early" in chaos("minimize", str(hasty), "--time", "2s").out

@@ -10,8 +10,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from bootstrap.cli.failures import DEBUG, complaint_of
 from bootstrap.home.home import HomeInUse
+from frontends.cli.failures import DEBUG, complaint_of
 from mesh.protocol.commands import Failure, FailureKind, GetPeers, MemoryPut
 from tests.support.commands import Machine, command, conforms, machine
 from tests.support.fakecontrol import FakeControl, serving_in_thread
@@ -191,7 +191,7 @@ def test_a_put_that_too_few_confirmed_is_exit_5(alpha: Machine) -> None:
 )
 def test_output_that_nobody_takes_is_no_traceback(arguments: tuple[str, ...], held_back: str) -> None:
     """The disk is full, or a pager or `head` has closed the pipe."""
-    command = [sys.executable, "-m", "bootstrap.cli", *arguments]
+    command = [sys.executable, "-m", "frontends.cli", *arguments]
     environment = {**os.environ, "PYTHONUNBUFFERED": held_back}
     with open("/dev/full", "w") as full:
         ran = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, env=environment, check=False)

@@ -11,15 +11,15 @@ from typing import Any
 
 import pytest
 
-from bootstrap.cli.governance import deciding
-from bootstrap.cli.governance.deciding import Asked, await_decision
-from bootstrap.cli.governance.decision_text import details_text
-from bootstrap.cli.governance.governing import ACTIONS
-from bootstrap.cli.governance.members import _show_leave, _show_members
-from bootstrap.cli.node.nodes import show_status
 from bootstrap.home.keyfiles import ROOT, write_key
 from consensus.governance import actions
 from consensus.governance.proposals import Choice
+from frontends.cli.governance import deciding
+from frontends.cli.governance.deciding import Asked, await_decision
+from frontends.cli.governance.decision_text import details_text
+from frontends.cli.governance.governing import ACTIONS
+from frontends.cli.governance.members import _show_leave, _show_members
+from frontends.cli.node.nodes import show_status
 from mesh.protocol.commands import FailureKind
 from tests.support.commands import Machine, serving_sim
 from tests.support.governed import sim_of, swarm_hex
@@ -157,7 +157,7 @@ def test_a_terminal_shows_the_beginning_of_ids_and_of_what_is_long(
     long = alpha.json("expel", "gamma", "--reason", "x" * 400, "--deadline", "1s", "--wait")["proposal"]
     proposal = weigh(sim, alpha)
     for module in ("console", "governance.governing"):
-        monkeypatch.setattr(f"bootstrap.cli.{module}.on_terminal", lambda: True)
+        monkeypatch.setattr(f"frontends.cli.{module}.on_terminal", lambda: True)
     monkeypatch.setenv("COLUMNS", "300")
     for command, shown in (("proposals", proposal), ("decisions", long)):
         told = alpha(command).out

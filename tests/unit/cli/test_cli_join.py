@@ -10,11 +10,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from bootstrap.cli.node import pairing
 from bootstrap.home.keyfiles import NODE, ROOT, read_key
 from bootstrap.identity.identity import Outsider, load_intent, load_membership
 from consensus.genesis import Params
 from consensus.tickets import parse_ticket
+from frontends.cli.node import pairing
 from mesh.protocol.commands import Failure, FailureKind, GetStatus, Join, Success
 from tests.support.commands import Machine, machine, serving_sim, street
 from tests.support.fakecontrol import FakeControl, serving_in_thread

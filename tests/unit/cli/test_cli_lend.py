@@ -8,8 +8,8 @@ import sys
 
 import pytest
 
-from bootstrap.cli.lending.lend_quota import DEFAULT_QUOTA, with_quota
 from bootstrap.home.config_edit import editing
+from frontends.cli.lending.lend_quota import DEFAULT_QUOTA, with_quota
 from mesh.agents.workspaces.knows import update_copy
 from tests.support.coding import repository
 from tests.support.commands import command, conforms, machine

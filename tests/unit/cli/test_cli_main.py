@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 from typer.main import get_command
 
-from bootstrap.cli.main import COMMANDS, GROUPS, build
-from bootstrap.cli.option_groups import OPTION_GROUPS
 from bootstrap.version import VERSION
+from frontends.cli.main import COMMANDS, GROUPS, build
+from frontends.cli.option_groups import OPTION_GROUPS
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.lifecycle import Lifecycle
 from tests.support.commands import SCHEMAS, Machine, command, machine, schema
@@ -24,7 +24,7 @@ from tests.support.commands import SCHEMAS, Machine, command, machine, schema
 # Prints the heavy modules that each command line has imported so far.
 WATCH = """
 import contextlib, io, json, sys
-from bootstrap.cli.main import main
+from frontends.cli.main import main
 for line in json.loads(sys.argv[1]):
     with contextlib.redirect_stdout(io.StringIO()), contextlib.redirect_stderr(io.StringIO()):
         main(line)
@@ -81,7 +81,7 @@ def test_help_lists_each_option_once_and_many_options_in_groups(path: str) -> No
     lists = command(*path.split(), "--help").out.partition("ptions:\n")[2]
     shown = re.findall(r"^  (?:-\w, )?(--[\w-]+)", lists, re.MULTILINE)
     assert sorted(shown) == sorted(["--help", *(one.opts[0] for one in options)])
-    assert len(options) <= 16 or path in OPTION_GROUPS, "add a row to bootstrap/cli/option_groups.py"
+    assert len(options) <= 16 or path in OPTION_GROUPS, "add a row to frontends/cli/option_groups.py"
 
 
 @pytest.mark.parametrize(
@@ -178,7 +178,7 @@ def test_no_command_but_run_imports_libp2p(tmp_path: Path) -> None:
 
 def imported_by(*arguments: str) -> set[str]:
     """Run a command in a new interpreter, and return the names of all modules that it loaded."""
-    watch = "import sys; from bootstrap.cli.main import main; main(sys.argv[1:]); print(*sys.modules)"
+    watch = "import sys; from frontends.cli.main import main; main(sys.argv[1:]); print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", watch, *arguments], capture_output=True, text=True, timeout=60)
     return set(done.stdout.split())
 
@@ -188,21 +188,21 @@ def imported_by(*arguments: str) -> set[str]:
 def test_a_short_command_imports_little(tmp_path: Path, line: str) -> None:
     home = machine(tmp_path, "alpha").home.path
     modules = imported_by(*line.split(), *([] if line == "version" else ["--home", str(home)]))
-    assert "bootstrap.cli.main" in modules
-    assert not modules & {"pydantic", "consensus", "mesh.storage.store", "bootstrap.cli.chaos.scenarios"}
+    assert "frontends.cli.main" in modules
+    assert not modules & {"pydantic", "consensus", "mesh.storage.store", "frontends.cli.chaos.scenarios"}
     assert not modules & {"bootstrap.home.home", "bootstrap.home.config"}
 
 
 def test_submitting_a_task_loads_no_pydantic(tmp_path: Path) -> None:
     line = "task submit --type=coder --text=work --repo=. --exclude=a --apply"
     modules = imported_by(*line.split(), "--home", str(tmp_path))
-    assert modules & {"bootstrap.cli.work.tasks", "pydantic"} == {"bootstrap.cli.work.tasks"}
+    assert modules & {"frontends.cli.work.tasks", "pydantic"} == {"frontends.cli.work.tasks"}
     assert not modules & {"mesh.protocol.commands", "zenmesh.results", "zenmesh._plan"}
 
 
 @pytest.mark.long
 def test_the_chat_loads_for_its_prompt_only_what_that_needs() -> None:
-    watch = "import sys, bootstrap.cli.first_steps.chat, bootstrap.chat.app; print(*sys.modules)"
+    watch = "import sys, frontends.cli.first_steps.chat, frontends.chat.app; print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-c", watch], capture_output=True, text=True, check=True).stdout.split()
     assert {*modules}.isdisjoint({"markdown_it", "mesh.protocol", "zenmesh.results", "zenmesh.files.borrower.patch"})
 
@@ -227,7 +227,7 @@ def test_a_shell_can_ask_for_its_completion(shell: str, monkeypatch: pytest.Monk
 
 @pytest.mark.long
 def test_the_completion_script_is_shown_to_the_shell_that_asks() -> None:
-    line = f"{shlex.quote(sys.executable)} -m bootstrap.cli --show-completion; exit $?"
+    line = f"{shlex.quote(sys.executable)} -m frontends.cli --show-completion; exit $?"
     done = subprocess.run(["bash", "-c", line], capture_output=True, text=True, timeout=60)
     assert done.returncode == 0, done.stderr
     assert "complete -o default -F _zenmesh_completion zenmesh" in done.stdout
@@ -248,7 +248,7 @@ def test_the_completion_script_is_shown_to_the_shell_that_asks() -> None:
 def test_completion_knows_commands_and_options(typed: str, offered: set[str]) -> None:
     environment = {"_ZENMESH_COMPLETE": "complete_bash", "COMP_WORDS": typed, "COMP_CWORD": str(typed.count(" "))}
     done = subprocess.run(
-        [sys.executable, "-m", "bootstrap.cli"],
+        [sys.executable, "-m", "frontends.cli"],
         env={**os.environ, **environment},
         capture_output=True,
         text=True,
@@ -271,7 +271,7 @@ def test_what_a_terminal_cannot_show_is_no_error(tmp_path: Path, encoding: str) 
     strange = os.fsencode(tmp_path) + b"/h\xff\xc3\xbc"
     for options in (["--json"], []):
         done = subprocess.run(
-            [sys.executable, "-m", "bootstrap.cli", "status", "--home", strange, *options],
+            [sys.executable, "-m", "frontends.cli", "status", "--home", strange, *options],
             env={**os.environ, "PYTHONIOENCODING": encoding},
             capture_output=True,
             timeout=60,

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from bootstrap.cli.node.nodes import show_status
-from bootstrap.cli.node.status_text import Activity
 from consensus.tickets import parse_ticket
+from frontends.cli.node.nodes import show_status
+from frontends.cli.node.status_text import Activity
 from tests.support.commands import Machine, street
 
 

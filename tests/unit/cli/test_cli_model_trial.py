@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from bootstrap.cli import console
+from frontends.cli import console
 from tests.support import small_acp_agent
 from tests.support.commands import command, conforms, machine
 from tests.support.scripted_model import Raw, Say, ScriptedModel

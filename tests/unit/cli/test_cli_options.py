@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from bootstrap.cli.node.health_text import duration_text
-from bootstrap.cli.options import between, duration
+from frontends.cli.node.health_text import duration_text
+from frontends.cli.options import between, duration
 from wire.errors import UsageError
 
 

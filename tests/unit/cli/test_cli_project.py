@@ -8,7 +8,7 @@ import re
 
 import pytest
 
-from bootstrap.cli.project.proposal import propose
+from frontends.cli.project.proposal import propose
 from tests.support.commands import command, conforms
 from zenmesh._project import FILE, settings_in
 

@@ -16,10 +16,10 @@ from typing import Any
 import pytest
 import trio
 
-from bootstrap.cli import node_process
-from bootstrap.cli.node_process import Order
 from bootstrap.home.home import Home
 from bootstrap.run_options import LogFormat, RunOptions
+from frontends.cli import node_process
+from frontends.cli.node_process import Order
 from mesh.runtime.loop import Halted
 from tests.support.commands import Machine, command, conforms, machine
 from wire.errors import ConfigError, CorruptLog
@@ -59,7 +59,7 @@ def order_of(alpha: Machine, *arguments: str) -> str:
         alpha("run", *arguments)
     path, words = caught.value.args
     assert path == words[0] == sys.executable
-    assert words[-3:-1] == ["bootstrap.cli.start", "node_process"]
+    assert words[-3:-1] == ["frontends.cli.start", "node_process"]
     return str(words[-1])
 
 
@@ -119,7 +119,7 @@ def test_on_a_terminal_the_log_is_quiet(
     alpha: Machine, runs: list[tuple[Home, RunOptions]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     order = order_of(alpha)
-    monkeypatch.setattr("bootstrap.cli.node.start_screen.on_terminal", lambda: True)
+    monkeypatch.setattr("frontends.cli.node.start_screen.on_terminal", lambda: True)
     assert node_process.main(order) == 0
     assert runs == [(alpha.home, replace(RunOptions(), quiet=True))]
 

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from bootstrap.cli.node.start_screen import Lines, Live, OneObject, StartScreen, Story, follow, progress_percent
 from bootstrap.run_options import LogFormat
+from frontends.cli.node.start_screen import Lines, Live, OneObject, StartScreen, Story, follow, progress_percent
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome, Success
 from tests.support.commands import conforms, machine
 from tests.support.fakecontrol import FakeControl, serving_in_thread
@@ -189,7 +189,7 @@ def test_a_user_who_asks_for_a_log_gets_only_that(tmp_path: Path, log_format: Lo
 
 
 def test_on_a_terminal_the_screen_replaces_the_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("bootstrap.cli.node.start_screen.on_terminal", lambda: True)
+    monkeypatch.setattr("frontends.cli.node.start_screen.on_terminal", lambda: True)
     home = machine(tmp_path, "alpha").home
     with contextlib.redirect_stdout(io.StringIO()):
         with StartScreen.fitting(home, as_json=False, log_format=None) as screen:

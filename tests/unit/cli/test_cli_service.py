@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.cli.maintenance.doctor_machine import platform_findings
 from bootstrap.system.launchd_service import LaunchdService
 from bootstrap.system.service import ServiceState
 from bootstrap.system.service_variables import save_variables
 from bootstrap.system.systemd_service import SystemdService
+from frontends.cli.maintenance.doctor_machine import platform_findings
 from tests.support.commands import command, machine
 
 ODD = "a 100%h $HOME ${USER} $$ \"q\" 'r' ; é \\"

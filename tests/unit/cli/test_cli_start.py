@@ -29,7 +29,7 @@ sys.addaudithook(hold)
 
 
 @pytest.mark.parametrize(
-    "words", [("bootstrap.cli", "version"), ("bootstrap.cli.start", "node_process", "{}")], ids=str
+    "words", [("frontends.cli", "version"), ("frontends.cli.start", "node_process", "{}")], ids=str
 )
 def test_ctrl_c_while_modules_load_shows_no_traceback(words: tuple[str, ...], tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text(LOADING)
@@ -67,7 +67,7 @@ def test_a_projects_modules_replace_nothing_in_a_command_a_service_or_a_child(tm
 
 
 def test_the_command_of_an_earlier_service_still_starts(tmp_path: Path) -> None:
-    command = sys.executable, "-P", "-m", "bootstrap.cli", "chaos", "list"
+    command = sys.executable, "-P", "-m", "frontends.cli", "chaos", "list"
     assert beside(tmp_path, ("mesh", "wire", "chaos"), *command)
 
 

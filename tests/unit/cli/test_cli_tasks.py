@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.cli.work import tasks
+from frontends.cli.work import tasks
 from mesh.protocol.agent_io import AgentGone, AgentReady, Mode, Pool
 from mesh.protocol.events import Notice
 from mesh.protocol.work.commands import PRIORITIES
@@ -77,7 +77,7 @@ def test_a_script_hears_why_its_task_waits(
     machines: tuple[Machine, Machine, SimulatedAgents], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     alpha, beta, _ = machines
-    monkeypatch.setattr("bootstrap.cli.work.tasks.SILENT_S", 0)
+    monkeypatch.setattr("frontends.cli.work.tasks.SILENT_S", 0)
     beta.json("drain")
     ran = alpha("task", "submit", "--type", "indexer", "--deadline", "50s", "--wait")
     assert ran.err.count("indexer: waiting (every swarm with indexer agents drains") == 1
@@ -136,7 +136,7 @@ def test_a_drained_node_is_waited_for(
     machines: tuple[Machine, Machine, SimulatedAgents], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The command must wait longer than 75 s if the node needs that. Each request here advances the clock."""
-    monkeypatch.setattr("bootstrap.cli.lending.migrations.LOOK_S", 0)
+    monkeypatch.setattr("frontends.cli.lending.migrations.LOOK_S", 0)
     alpha, beta, agents = machines
     before, agents.takes = agents.takes, 100 * SECOND
     alpha.json("task", "submit", "--type", "indexer")

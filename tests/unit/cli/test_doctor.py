@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from bootstrap.cli.maintenance import doctor_checks
-from bootstrap.cli.maintenance.doctor_checks import Check, State, examine
 from bootstrap.identity.founding import found_home
+from frontends.cli.maintenance import doctor_checks
+from frontends.cli.maintenance.doctor_checks import Check, State, examine
 from mesh.agents.pool import RETIRED
 from wire.errors import Busy
 

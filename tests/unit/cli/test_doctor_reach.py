@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from bootstrap.cli.maintenance.doctor_reach import reach_finding, relay_findings
+from frontends.cli.maintenance.doctor_reach import reach_finding, relay_findings
 from mesh.protocol.peers.relay_io import FULL, OTHER_PEER, REFUSED
 
 

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.cli.asking import typed_text
 from bootstrap.client.verify import verify
 from bootstrap.home.home import read_genesis
 from chaos.named import named
 from chaos.scenario import dump
+from frontends.cli.asking import typed_text
 from tests.support.commands import command, machine
 from tests.unit.cli.test_cli_verify import Files, files  # noqa: F401  the fixture is used by its name
 from wire.errors import UsageError

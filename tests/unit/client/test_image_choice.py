@@ -9,9 +9,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from bootstrap.cli.lending.lend_change import _warnings
 from bootstrap.daemon.pools import BUILT_IN, pools_of
 from bootstrap.home.config import POOL_FIELDS
+from frontends.cli.lending.lend_change import _warnings
 from mesh.agents.sandbox.images import manifests
 from mesh.agents.sandbox.sandbox import Sandbox
 from mesh.protocol.agent_io import Pool

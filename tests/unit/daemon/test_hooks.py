@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.cli.maintenance.doctor_checks import State, examine
 from bootstrap.daemon.hooks import find_program, hook_of
 from bootstrap.home.config import Config, Hook
 from bootstrap.home.home import Home
 from bootstrap.identity.founding import found_home
+from frontends.cli.maintenance.doctor_checks import State, examine
 from mesh.protocol.commands import Operation, Outcome, Success
 from wire.errors import ConfigError
 

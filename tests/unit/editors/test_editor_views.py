@@ -10,13 +10,13 @@ from types import SimpleNamespace
 import acp
 import pytest
 
-from bootstrap.acp import prompts, questions
-from bootstrap.acp.commands import command_of
-from bootstrap.acp.editor import Editor
-from bootstrap.acp.events import TurnView
-from bootstrap.acp.options import Options
-from bootstrap.acp.paths import local_path
 from bootstrap.client.offers import Offer
+from frontends.acp import prompts, questions
+from frontends.acp.commands import command_of
+from frontends.acp.editor import Editor
+from frontends.acp.events import TurnView
+from frontends.acp.options import Options
+from frontends.acp.paths import local_path
 from mesh.protocol import task_events as kinds
 from tests.support.coding import repository
 from tests.support.editors import Screen, active, embedded, image, link, plain, words
@@ -282,7 +282,7 @@ def test_models_and_efforts_follow_the_lender():
 
 
 def test_an_editor_names_the_policy_that_forbids_all_coding_agents(monkeypatch):
-    monkeypatch.setattr("bootstrap.acp.options.coding_offers", lambda *_: [])
+    monkeypatch.setattr("frontends.acp.options.coding_offers", lambda *_: [])
     options = Options({})
     options.look(SimpleNamespace(agents=lambda: {"allowed_types": ["indexer"]}))
     assert options.problem().endswith("is on offer: the federation's policy lets this swarm borrow only indexer")

@@ -260,7 +260,7 @@ def test_a_file_that_only_the_sent_history_has_can_be_ruled_out(tmp_path):
 
 @pytest.mark.parametrize(("name", "value"), [("XDG_CONFIG_HOME", "."), ("GIT_CONFIG_GLOBAL", "git/config")])
 def test_global_rules_hold_when_an_mcp_client_hides_the_environment(shop, tmp_path, monkeypatch, name, value):
-    from bootstrap.mcp.server import make_server  # slow to import
+    from frontends.mcp.server import make_server  # slow to import
 
     write(tmp_path, {"git/config": f"[core]\nexcludesFile = {tmp_path}/rules\n", "rules": "notes", "shop/notes": ""})
     monkeypatch.delenv("GIT_CONFIG_GLOBAL")

@@ -7,8 +7,8 @@ import tracemalloc
 
 import pytest
 
-from bootstrap.acp.patches import _diff
-from bootstrap.mcp.tools import _page_of
+from frontends.acp.patches import _diff
+from frontends.mcp.tools import _page_of
 from tests.support.trees import as_git_sees, sh
 from zenmesh._manifest import MIB, Kind
 from zenmesh.files.git import unreadable as causes

@@ -9,9 +9,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from bootstrap.chat.wishes import Wishes
-from bootstrap.cli.first_steps import handover
 from bootstrap.client.offers import Offer
+from frontends.chat.wishes import Wishes
+from frontends.cli.first_steps import handover
 from tests.support.coding import repository
 from tests.support.transcripts import ID, OTHER, claude_file, said
 from zenmesh import Rejected, UsageError

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.hive.files import UnknownSchema
-from bootstrap.hive.hives import open_hive
-from bootstrap.hive.stores import JsonStore
+from frontends.hive.files import UnknownSchema
+from frontends.hive.hives import open_hive
+from frontends.hive.stores import JsonStore
 from tests.support.hives import HIVE, MEMORY, claude_flow, ruflo, sql, store, stored, write
 from zenmesh import Busy
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 
-from bootstrap.hive.journal import KEEP_S, Journal
+from frontends.hive.journal import KEEP_S, Journal
 
 
 def test_the_time_counts_from_the_last_deletion(tmp_path):

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.cli.maintenance.doctor_checks import State, examine
 from bootstrap.home.archive import export_home, restore_home
 from bootstrap.home.home import Home, copy_home
 from bootstrap.home.keyfiles import queen, write_key
 from bootstrap.home.ownership import give_to_neighbours, hand_to_owner
+from frontends.cli.maintenance.doctor_checks import State, examine
 from tests.support.homes import KEYS, SETTINGS, make_home
 from wire.keys import SigningKey
 

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.cli.work.pull_requests import Publisher, _explained
 from bootstrap.pulls.description import Facts
 from bootstrap.pulls.destination import Destination, Wishes
 from bootstrap.pulls.programs import Programs
 from bootstrap.pulls.pull import Pull, publish
 from bootstrap.pulls.remotes import Remotes, parse_url
 from bootstrap.pulls.sources import Work
+from frontends.cli.work.pull_requests import Publisher, _explained
 from tests.support.git_talk import Talk
 from tests.support.trees import repository, sh
 from zenmesh import OperationFailed, UsageError

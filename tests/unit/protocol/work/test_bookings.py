@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from bootstrap.chat.waits import wait_of_turn
 from consensus.governance.proposals import Choice
+from frontends.chat.waits import wait_of_turn
 from mesh.protocol.agent_io import LocalTime, PoolsChanged
 from mesh.protocol.commands import FailureKind, Leave
 from mesh.protocol.config import NodeConfig, VotingPolicy

@@ -1,0 +1,6 @@
+"""The front ends of a node: commands, chat, editor, MCP, page, hive and demo. They parse and render.
+
+This package is internal. docs/reference/stability.md says which names keep working.
+"""
+
+import zenmesh._renamed  # noqa: F401  imports of earlier releases keep working

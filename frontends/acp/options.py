@@ -1,0 +1,141 @@
+"""The options of a session: lender, mode, and the editor's settings. An empty choice leaves it to node or lender."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+
+from acp import schema
+
+from bootstrap.client.offers import Offer, coding_offers
+from frontends.acp.markdown import label
+from zenmesh import Client, Rejected, UsageError
+from zenmesh._policy import allowed_text
+from zenmesh._settings import offered_by
+
+DEFAULT, PLAN = "default", "plan"
+MODES = {
+    DEFAULT: ("Work", "The agent changes its copy. You review the changes before they reach your files."),
+    PLAN: ("Plan", "The agent changes nothing until you approve its plan."),
+}
+CAPS = {setting.name: setting for setting in offered_by("editor") if setting.bounds}  # in dollars
+_DOLLARS = ("0.5", "1", "2", "5", "10", "20", "50", "100")  # an editor has only lists to choose from
+
+
+class Options:
+    """A session's options, with their values in `chosen`. `lender` is `TYPE@SWARM`, or `TYPE` for any swarm."""
+
+    def __init__(self, chosen: dict[str, str]) -> None:
+        self.chosen = chosen
+        self.offers: Sequence[Offer] = ()
+        self._allowed: Sequence[str] | None = None  # the types that the policy allows, if nothing is on offer
+        self.fixed_type: str | None = None  # the type of the conversation, once it has begun
+
+    @property
+    def mode(self) -> str:
+        return self.chosen.get("mode", DEFAULT)
+
+    @property
+    def type(self) -> str | None:
+        """The type that was chosen, or the only one on offer."""
+        types = {offer.type for offer in self.offers if self._swarm in ("", offer.swarm)}
+        named = self.fixed_type or self.chosen.get("lender", "").partition("@")[0]
+        return named or (types.pop() if len(types) == 1 else None)
+
+    @property
+    def _swarm(self) -> str:
+        return self.chosen.get("lender", "").partition("@")[2]
+
+    def look(self, client: Client) -> None:
+        """Fetch the offers of coding agents. An old lender does not mark them, so also fetch the chosen type."""
+        offers: list[Offer] = []
+        with suppress(Rejected):
+            offers += coding_offers(client)
+        if self.type is not None and all(offer.type != self.type for offer in offers):
+            with suppress(Rejected):
+                offers += coding_offers(client, self.type)
+        self.offers = offers
+        self._allowed = None if offers else client.agents().get("allowed_types")
+
+    def problem(self) -> str | None:
+        """Say why no first turn can be sent."""
+        if self._matching():
+            return None
+        if not self.offers and self._allowed is not None:
+            return f"no coding agent is on offer: {allowed_text(self._allowed)}"
+        if not self.offers:
+            return "nobody offers you a coding agent. A teammate lends one with `zenmesh lend`"
+        offered = ", ".join(sorted({f"{offer.type} of {offer.swarm}" for offer in self.offers}))
+        if self._lender() == "@":
+            return f"choose the lender, or start `zenmesh acp` with `--type`. On offer: {offered}"
+        return f"{self.type or 'a coding agent'} of {self._swarm or 'anybody'} is not on offer. On offer: {offered}"
+
+    def for_turn(self) -> dict[str, Any]:
+        """Return the arguments of `Client.submit`."""
+        values = {one.name: (one.type, self.chosen.get(one.name)) for one in offered_by("editor")}
+        values["to"] = str, self._swarm
+        return {name: type_(value) for name, (type_, value) in values.items() if value and value != DEFAULT}
+
+    def choose(self, name: str, value: object) -> None:
+        """Set an option. A model or effort that the new lender lacks is dropped. Raises UsageError."""
+        values = self._values()
+        if name not in values:
+            raise UsageError(f"there is no option {name}; there are: {', '.join(values)}")
+        if not isinstance(value, str) or value not in values[name]:
+            raise UsageError(f"{name} cannot be {value}; it can be: {', '.join(values[name])}")
+        self.chosen[name] = value
+        for other in ("model", "effort") if name == "lender" else ():
+            if self.chosen.get(other) not in self._offered(f"{other}s"):
+                self.chosen.pop(other, None)
+
+    def listed(self) -> list[Any]:
+        """Return the options for the editor."""
+        categories = {"mode": "mode", "model": "model", "effort": "thought_level"}
+        return [
+            schema.SessionConfigOptionSelect(
+                id=name,
+                name=name.replace("_", " ").capitalize().replace("usd", "USD"),
+                description=CAPS[name].help if name in CAPS else None,
+                category=categories.get(name),
+                current_value=self._lender() if name == "lender" else self.chosen.get(name, DEFAULT),
+                options=[
+                    schema.SessionConfigSelectOption(value=value, name=label(title), description=about or None)
+                    for value, (title, about) in values.items()
+                ],
+            )
+            for name, values in self._values().items()
+        ]
+
+    def modes(self) -> schema.SessionModeState:
+        """Return the modes, for editors that have no options."""
+        modes = [schema.SessionMode(id=id_, name=name, description=about) for id_, (name, about) in MODES.items()]
+        return schema.SessionModeState(current_mode_id=self.mode, available_modes=modes)
+
+    def _lender(self) -> str:
+        return f"{self.type or ''}{'@' * bool(self._swarm)}{self._swarm}" or "@"
+
+    def _matching(self) -> list[Offer]:
+        return [one for one in self.offers if one.type == self.type and self._swarm in ("", one.swarm)]
+
+    def _offered(self, field: str) -> list[str]:
+        return [value for offer in self._matching() for value in getattr(offer, field)]
+
+    def _values(self) -> dict[str, dict[str, tuple[str, str]]]:
+        lenders = {self._lender(): (self._lender().replace("@", " of ") if self.type else "Choose a lender", "")}
+        for offer in self.offers:
+            if self.fixed_type in (None, type_ := offer.type):
+                lenders[type_] = f"{type_} of anybody", ""
+                lenders[f"{type_}@{offer.swarm}"] = f"{type_} of {offer.swarm}", label(offer.preset)
+        values = {"lender": dict(sorted(lenders.items())), "mode": dict(MODES)}
+        for name in ("model", "effort"):
+            now = self.chosen.get(name, DEFAULT)
+            # A turn's choice holds for the whole conversation, so there is no way back to the default.
+            first = {DEFAULT: (f"Default {name}", "")} if now == DEFAULT or self.fixed_type is None else {}
+            if named := [one for one in (*self._offered(f"{name}s"), now) if one != DEFAULT]:
+                values[name] = first | {one: (one, "") for one in named}
+        for name in CAPS:
+            now = self.chosen.get(name, DEFAULT)
+            first = {DEFAULT: ("No limit", "")} if now == DEFAULT or self.fixed_type is None else {}
+            values[name] = first | {one: (f"${one}", "") for one in sorted({*_DOLLARS, now} - {DEFAULT}, key=float)}
+        return values

@@ -1,0 +1,160 @@
+"""Shows what an apply would write, as diffs, and applies it after the user's permission."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Awaitable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from acp import schema
+
+from frontends.acp import markdown
+from frontends.acp.editor import Content, Editor, text_content
+from frontends.acp.paths import local_path
+from wire.text import counted
+from zenmesh import Task, ZenmeshError
+from zenmesh._async import in_thread
+from zenmesh._manifest import KIB, MIB, Kind
+from zenmesh.files import Change
+from zenmesh.files.borrower.conversation import Conversation
+from zenmesh.files.borrower.forks import fork_on_disk
+from zenmesh.files.borrower.merging import Merge, Overlay
+from zenmesh.files.borrower.other_work import name_other_work
+from zenmesh.files.borrower.patch import Patch, describe
+from zenmesh.files.borrower.pending import Pending
+from zenmesh.files.borrower.working_tree import working_tree
+from zenmesh.files.git.unreadable import Form, form_of, warnings_of
+from zenmesh.files.git.visible import decoded, visible, visible_lines
+from zenmesh.files.trees.blobs import Blob, Edit
+from zenmesh.files.trees.errors import Report, explained
+
+MAX_FILE = 512 * KIB  # bytes of one version of a file that is shown
+MAX_SHOWN = 8 * MIB
+MAX_FILES = 200  # the most files that are shown
+MAX_NAMED = 5000  # the most files beyond those that are named
+
+_KINDS = {Kind.FILE: "a plain file", Kind.PROGRAM: "executable"}
+
+
+@dataclass(frozen=True, slots=True)
+class Review:
+    """The changes that an apply would make to the user's files as they are now."""
+
+    changes: list[Change]
+    conflicts: dict[str, str]
+    diffs: list[Content]
+    warnings: Sequence[str] = ()  # about files that the diffs cannot show plainly
+
+
+def review_of(work: Task, directory: Path) -> Review:
+    """Merge the work of a turn with `directory` in memory. Conflicts get git's markers. Raises ZenmeshError."""
+    (sent, result), store, tell = work._roots(), work._session.chunks(), work._warn_once
+    with Report(tell) as report, explained():
+        conversation = Conversation(sent, store, directory)
+        patch = Patch(sent, result, store, report, conversation, checked=work._checked)
+        name_other_work(result, store, tell)
+        with working_tree(conversation.place) as tree:
+            own = Overlay(tree, {})
+            merge = Merge(
+                patch.only(Pending(patch, tree).paths) if patch.applied else patch,
+                own,
+                "the agent's",
+                fork_on_disk(conversation, own, ()),
+            )
+            steps = {path: (tree.get(path), new) for path, new in sorted(merge.writes.items())}
+            diffs: list[Content] = []
+            room = MAX_SHOWN
+            for path, (old, new) in list(steps.items())[:MAX_FILES]:
+                size = max(blob.size if blob else 0 for blob in (old, new))
+                fits = size <= min(MAX_FILE, room)
+                diffs += _diff(directory, os.fsdecode(path), old, new, fits=fits)
+                room -= 2 * size * fits
+            if rest := list(steps)[MAX_FILES:]:
+                names = ", ".join(_code(os.fsdecode(path)) for path in rest[:MAX_NAMED]) + " …" * (
+                    len(rest) > MAX_NAMED
+                )
+                whole = f"`zenmesh task diff {work.id}`"
+                diffs.append(text_content(f"{len(rest):,} more files: {whole}. Not shown: {names}"))
+        warnings = warnings_of(patch.edits)
+    conflicts = {os.fsdecode(path): why for path, why in merge.conflicts.items()}
+    return Review(describe(steps, patch.renames, merge.conflicts), conflicts, diffs, warnings)
+
+
+def _diff(directory: Path, name: str, old: Blob | None, new: Blob | None, *, fits: bool) -> list[Content]:
+    def remark(text: str) -> list[Content]:
+        return [text_content(f"{_code(name)} {text}")]
+
+    if new is not None and new.kind is Kind.LINK:
+        return remark(f"becomes a link to {_code(decoded(new.read()))}")
+    parts: list[Content] = []
+    if new and new.kind is not (old.kind if old else Kind.FILE):
+        parts = remark(f"changes its mode or kind: it becomes {_KINDS[new.kind]}" if old else "is executable")
+    if form_of(os.fsencode(name), Edit(old, old, new)) in (Form.MEDIA, Form.BINARY):
+        return [*remark("is binary" if new else "is deleted"), *parts]
+    if not fits:
+        return [*remark("is too large to show" if new else "is deleted"), *parts]
+    versions = [decoded(blob.read() if blob else b"").split("\n") for blob in (old, new)]
+    crlf = all(line.endswith("\r") for lines in versions for line in lines[:-1])
+    old_text, new_text = ("\n".join(visible_lines(lines, crlf)) for lines in versions)
+    if (path := local_path(directory, name)) is None:
+        return [*parts, *remark(f"becomes:\n{markdown.block(new_text)}" if new else "is deleted")]
+    return [schema.FileEditToolCallContent(path=path, old_text=old_text if old else None, new_text=new_text), *parts]
+
+
+def _code(name: str) -> str:
+    return markdown.code(visible(name))
+
+
+async def offer(editor: Editor, work: Task, directory: Path, *, ask: bool = True, markers: bool = False) -> bool:
+    """Show the changes. With `ask`, apply them if the user allows it. Return False if there are none."""
+    review = await in_thread(lambda: review_of(work, directory))
+    if not review.changes:
+        return False
+    files = counted(len(review.changes), "file")
+    editor.note(f"The agent's changes to {files}:\n\n{listed(review.changes)}")
+    for warning in review.warnings:
+        editor.note(f"Warning: {markdown.code(warning)}")
+    if review.conflicts:
+        causes = [f"- {_code(path)}: {why}" for path, why in review.conflicts.items()][:MAX_FILES]
+        editor.note("\n".join(["They conflict with your edits:", "", *causes]))
+    if not ask or (review.conflicts and not markers):
+        editor.start_call(f"Changes to {files}", "edit", "completed", content=review.diffs or None)
+        if ask:
+            editor.note("Nothing is applied. `/apply conflicts` writes git's markers, or ask the agent to redo it.")
+        return True
+    button = "Apply with conflict markers" if review.conflicts else "Apply"
+    call, chosen = await editor.permission(f"Apply changes to {files}", "edit", [button], "Not now", review.diffs)
+    if chosen is None:
+        editor.note("Nothing is applied. The agent keeps its work: go on, or take it with `/apply` or `/branch`.")
+        return True
+    applying = asyncio.ensure_future(
+        in_thread(lambda: work.apply(directory, conflicts=bool(review.conflicts), lacking=True))
+    )
+    try:
+        await asyncio.wait([applying])
+    finally:  # the apply continues after a cancel, so always report its outcome
+        await _tell_outcome(editor, call, applying)
+    return True
+
+
+async def _tell_outcome(editor: Editor, call: str, applying: Awaitable[list[Change]]) -> None:
+    try:
+        done = await applying
+    except ZenmeshError:
+        editor.change_call(call, "failed")
+        raise
+    editor.change_call(call, "completed")
+    marked = [one for one in done if one.status == "conflict"]
+    resolve = f" Resolve these:\n\n{listed(marked)}" if marked else ""
+    editor.note(f"Applied to {counted(len(done), 'file')}. `/undo` takes it back.{resolve}")
+
+
+def listed(changes: Sequence[Change]) -> str:
+    """Return changes as a list in Markdown."""
+    lines = [
+        f"- {one.status} {f'{_code(one.old_path)} to ' if one.old_path else ''}{_code(one.path)}"
+        for one in changes[:MAX_FILES]
+    ]
+    return "\n".join(lines + [f"- and {len(changes) - MAX_FILES:,} more"] * (len(changes) > MAX_FILES))

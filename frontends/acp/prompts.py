@@ -1,0 +1,163 @@
+"""Turns the blocks of an editor's prompt into text and attached files.
+
+Some editors add the open file to each prompt. So a file that is not sent with the repository needs the user's
+permission. Other files are only named. Text from the editor is included: it may be a selection, or unsaved.
+"""
+
+from __future__ import annotations
+
+import base64
+import mimetypes
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from urllib.parse import unquote, urlsplit
+
+from acp import schema
+
+from frontends.acp import markdown
+from frontends.acp.editor import Editor
+from frontends.acp.paths import inside
+from zenmesh import UsageError
+from zenmesh._async import in_thread
+from zenmesh.files.borrower import origins
+from zenmesh.files.borrower.survey import Survey
+from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.paths import in_git
+
+MAX_INLINE = 16_000  # characters of resources inside the prompt's text; further ones are attached
+
+
+@dataclass(slots=True)
+class Prompt:
+    """A prompt for the agent. An attached file is on the disk, or is a name with bytes."""
+
+    words: list[str] = field(default_factory=list)
+    context: list[str] = field(default_factory=list)
+    files: list[Path | tuple[str, bytes]] = field(default_factory=list)
+
+    @property
+    def text(self) -> str:
+        return "\n\n".join([_joined(self.words).strip(), *self.context]).strip() or "See the attached files."
+
+    def attachments(self, scratch: Path) -> list[Path]:
+        """Return the attached files. Those that are not on the disk are written to `scratch`."""
+        paths = []
+        for number, file in enumerate(self.files):
+            paths.append(file if isinstance(file, Path) else scratch / str(number) / file[0])
+            if not isinstance(file, Path):
+                with explained(file[0]):
+                    paths[-1].parent.mkdir()
+                    paths[-1].write_bytes(file[1])
+        return paths
+
+
+async def read(editor: Editor, blocks: Sequence[object], directory: Path, sent: str | None) -> Prompt:
+    """Return the prompt. `sent` is the root of the files of the last turn. Raises ZenmeshError."""
+    prompt, files = Prompt(), {path for block in blocks if (path := _file_of(_uri_of(block))) and _sends(block, path)}
+    private = await in_thread(lambda: _private_files(files, directory, sent)) if files else set()
+    refused = {path for path in sorted(private) if not await _may_send(editor, path)}
+    for block in blocks:
+        path = _file_of(uri := _uri_of(block))
+        if path in refused:
+            continue
+        name = _name(uri, path, directory)
+        match block:
+            case schema.TextContentBlock():
+                prompt.words.append(block.text)
+            case schema.ImageContentBlock():
+                suffix = mimetypes.guess_extension(block.mime_type) or ""
+                prompt.files.append((f"image-{len(prompt.files) + 1}{suffix}", _decoded(block.data)))
+            case schema.ResourceContentBlock():
+                prompt.words.append(f"`{name}`")
+                prompt.files += [path] if path in private and _sends(block, path) else []
+            case schema.EmbeddedResourceContentBlock(resource=resource):
+                prompt.words.append(f"`{name}`")
+                _embed(prompt, name, path.name if path else "context.txt", resource)
+            case _:
+                raise UsageError("the agent takes text, images and files, and no audio")
+    if not ("".join(prompt.words).strip() or prompt.files):
+        raise UsageError("the message is empty")
+    return prompt
+
+
+def _embed(
+    prompt: Prompt, name: str, file: str, resource: schema.TextResourceContents | schema.BlobResourceContents
+) -> None:
+    if isinstance(resource, schema.BlobResourceContents):
+        prompt.files.append((file, _decoded(resource.blob)))
+    elif sum(map(len, prompt.context)) + len(resource.text) > MAX_INLINE:
+        prompt.files.append((file, resource.text.encode(errors="replace")))
+    else:
+        text = resource.text.replace("\r\n", "\n").removesuffix("\n")
+        prompt.context.append(f"`{name}` in the editor:\n{markdown.block(text)}")
+
+
+async def _may_send(editor: Editor, path: Path) -> bool:
+    title = f"Send {path} to the lender? It does not travel with the repository"
+    call, chosen = await editor.permission(title, "other", ["Send it"], "Keep it here")
+    if chosen is not None:
+        editor.change_call(call, "completed")
+    return chosen is not None
+
+
+def _private_files(files: set[Path], directory: Path, sent: str | None) -> set[Path]:
+    """Return the files that the rules of the repository and of the conversation do not send."""
+    with explained(directory):
+        survey = Survey(Path(os.path.realpath(directory)), repo=True)
+        origin = origins.recall(bytes.fromhex(sent)) if sent else None
+        rules = origin.rules.joined(survey.rules) if origin and origin.rules else survey.rules
+        rules = survey.completed(rules)
+        names = {path: os.fsencode(inside(directory, path) or "") for path in files}
+        known = {*survey.known.tracked, *survey.known.untracked, *survey.included(rules.include)}
+        known = {name for name in known.intersection(names.values()) if not in_git(name)}
+        known -= rules.refused(known, survey.git).keys()
+    return {path for path, name in names.items() if name not in known}
+
+
+def _sends(block: object, path: Path) -> bool:
+    """Whether to send a mentioned path. A directory is only named, unless the editor adds the text of its files."""
+    return isinstance(block, schema.EmbeddedResourceContentBlock) or not os.path.isdir(path)
+
+
+def _uri_of(block: object) -> str:
+    if isinstance(block, schema.EmbeddedResourceContentBlock):
+        return block.resource.uri
+    return block.uri if isinstance(block, schema.ResourceContentBlock) else ""
+
+
+def _file_of(uri: str) -> Path | None:
+    """Return the file that a URI names, or None for other URIs. Some editors send a plain path instead."""
+    if not uri.lower().startswith(("file:", "/")):
+        return None
+    try:
+        path = uri if uri.startswith("/") else unquote(urlsplit(uri).path, errors="surrogateescape")
+    except ValueError:
+        path = ""
+    if "\0" in path or not path.startswith("/"):
+        raise UsageError(f"{uri} names no file")
+    return Path(path)
+
+
+def _name(uri: str, path: Path | None, directory: Path) -> str:
+    """Return a name that does not reveal the user's paths to the lender."""
+    if path is None:
+        return uri if uri.startswith(("http://", "https://")) else "context"
+    lines = uri.partition("#")[2] if not uri.startswith("/") else ""
+    return (inside(directory, path) or path.name) + f"#{lines}" * bool(lines)
+
+
+def _decoded(data: str) -> bytes:
+    try:
+        return base64.b64decode(data)
+    except ValueError:
+        raise UsageError("the editor sent a file that is not in base64") from None
+
+
+def _joined(words: Sequence[str]) -> str:
+    """Join the blocks of a prompt. Start a new line between two, unless a space or punctuation separates them."""
+    text = ""
+    for word in words:
+        text += "\n" * bool(text and word and not text[-1].isspace() and word[0] not in " \t\n.,;:!?)") + word
+    return text

@@ -1,0 +1,241 @@
+"""One session of an editor: a conversation in one directory."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import tempfile
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, cast
+
+from acp import schema
+
+from bootstrap.system.directories import settings_file
+from frontends.acp import commands, markdown, notes, patches, prompts
+from frontends.acp.editor import Editor
+from frontends.acp.options import CAPS, DEFAULT, PLAN, Options
+from frontends.acp.turns import Turns
+from zenmesh import Client, Conversation, Task, TaskFailed, UsageError, ZenmeshError
+from zenmesh._async import in_thread
+from zenmesh._submission import TaskOptions
+from zenmesh.files.git import git
+from zenmesh.personal.settings_file import UserSettings
+
+Connect = Callable[..., Client]  # takes `on_warning`
+
+
+class Session:
+    """One editor session. Of concurrent prompts, one shows the turn and the others steer it. Raises ZenmeshError."""
+
+    def __init__(
+        self, id: str, directory: Path, note: notes.Note, editor: Editor, connect: Connect, no_settings: bool = False
+    ) -> None:
+        self.id, self.editor, self.options = id, editor, Options(note.chosen)
+        self._directory, self._note, self._no_settings = directory, note, no_settings
+        self._client = connect(on_warning=partial(editor.from_thread, self._warn))
+        self._warned: set[str] = set()  # since the last prompt; each reader of a task repeats its warnings
+        self._lasting: set[str] = set()  # the warnings that each send repeats, such as those about personal files
+        self._conversation = Conversation(self._client, repo=directory)
+        self._turns = Turns(editor, directory, self._follow_mode)
+        self._prompts: set[asyncio.Task[None]] = set()
+        self._acting = asyncio.Lock()  # held during a send, a review or a command
+        self._showing = asyncio.Lock()
+        self._sent: asyncio.Future[Task] | None = None  # the last send; a cancel must wait for it
+        self._stopping: asyncio.Task[None] | None = None  # the last cancel; later messages must wait for it
+        self._listed: list[Any] = []  # the options as the editor has them
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._prompts)
+
+    async def open(self) -> list[Any]:
+        """Load the conversation, and return the options. A new session opens even if no agent is available yet."""
+        if self._note.conversation is not None:
+            await self._load(self._note.conversation)
+        with suppress(ZenmeshError):
+            await in_thread(lambda: self.options.look(self._client))
+        await self.editor.flush()
+        return self._list_options()
+
+    def choose(self, name: str, value: object) -> list[Any]:
+        """Set an option, and return all options."""
+        self.options.choose(name, value)
+        return self._list_options()
+
+    def tell_options(self) -> None:
+        """Send the options if they have changed."""
+        if self._listed != (listed := self._list_options()):
+            self.editor.update(schema.ConfigOptionUpdate(config_options=listed))
+
+    async def prompt(self, blocks: list[object]) -> bool:
+        """Run a prompt to its end. Return False if it was cancelled. If the editor goes away, the turn goes on."""
+        self._warned = set(self._lasting)
+        work = asyncio.create_task(self._prompt(blocks))
+        self._prompts.add(work)
+        try:
+            await asyncio.wait([work])
+            if work.cancelled():
+                await self._stopped()
+                return False
+            work.result()
+            return True
+        finally:
+            self._prompts.discard(work)
+            work.cancel()
+            await self.editor.flush()
+
+    def cancel(self) -> None:
+        """Cancel the prompts, and with them the turn."""
+        for work in self._prompts:
+            work.cancel()
+        if self._prompts:
+            self._stopping = asyncio.create_task(self._stop(set(self._prompts)))
+
+    async def steer(self, blocks: list[object]) -> bool:
+        """Send the user's message to the running turn. Return False if no turn runs."""
+        await self._stopped()
+        async with self._acting:
+            if runs := self._showing.locked():
+                await self._send(blocks)
+        await self.editor.flush()
+        return runs
+
+    async def _load(self, id: str) -> None:
+        found = await in_thread(lambda: self._client.conversation(id))
+        if found.get("directory") not in (None, await in_thread(lambda: os.path.realpath(self._directory))):
+            raise UsageError(f"this conversation is about {markdown.code(found['directory'] or '')}: open it there")
+        self._conversation = await in_thread(lambda: Conversation(self._client, id, repo=self._directory))
+        self.options.fixed_type, last = found["type"], found["last_turn"]
+        held = {"model": last.get("model"), "effort": last.get("effort"), "mode": last.get("plan") and PLAN}
+        limits: Mapping[str, object] = last.get("limits", {})
+        held |= {name: f"{limits[name]:g}" if name in limits else None for name in CAPS}
+        for name, value in held.items():
+            if name not in self.options.chosen or self._note.turn != last["id"]:  # it was sent from elsewhere
+                self.options.chosen[name] = str(value or DEFAULT)
+        self._note.turn = last["id"]
+        for turn in found["turns"]:
+            self.editor.user_said(turn["prompt"])
+            await self._turns.replay(await in_thread(partial(self._client.task, turn["id"])))
+        if last["id"] not in self._turns.shown:
+            self.editor.note("This turn still runs. `/follow` shows the rest, and any other message steers it.")
+        elif found.get("applied") is False:
+            self.editor.note("The agent's changes are not applied: `/diff`, `/apply` or `/branch`.")
+
+    def _warn(self, warning: str) -> None:
+        if warning not in self._warned:
+            self._warned.add(warning)
+            self.editor.note(warning)
+
+    def _list_options(self) -> list[Any]:
+        notes.remember(self.id, self._note)
+        self._listed = self.options.listed()
+        return self._listed
+
+    def _follow_mode(self, plans: bool) -> None:
+        """Show the editor the turn's mode.
+
+        The repository or the agent may start plan mode, and the next message must not end it.
+        """
+        if self.options.mode != (mode := PLAN if plans else DEFAULT):
+            self.options.choose("mode", mode)
+            self.editor.update(schema.CurrentModeUpdate(current_mode_id=mode))
+            self.tell_options()
+
+    async def _prompt(self, blocks: list[object]) -> None:
+        await self._stopped()
+        async with self._acting:
+            command = commands.command_of(blocks)
+            turn = await (self._send(blocks) if command is None else self._run(*command))
+        if turn is not None:
+            async with self._showing:
+                if turn.id not in self._turns.shown:  # the prompt that this one steered may have shown it
+                    await self._follow(turn)
+
+    async def _run(self, command: str, argument: str) -> Task | None:
+        if command == "follow":
+            for turn in await in_thread(self._conversation.turns):
+                if turn["id"] not in self._turns.shown:
+                    return await in_thread(partial(self._client.task, turn["id"]))
+            self.editor.note("No turn runs.")
+        elif command == "model":
+            self.options.chosen["model"] = argument
+            self.tell_options()
+            self.editor.note(f"The next turn asks for {markdown.code(argument)}.")
+        else:
+            await commands.run(command, argument, self.editor, self._conversation, self._directory)
+        return None
+
+    async def _send(self, blocks: list[object]) -> Task:
+        conversation, options = self._conversation, self.options
+        if is_first := conversation.task is None:
+            await in_thread(lambda: git.top_of(self._directory))
+            await in_thread(lambda: options.look(self._client))
+            self.tell_options()
+            if problem := options.problem():
+                raise UsageError(problem)
+            conversation.type = options.type
+        sent = conversation.task.info.get("sent_files") if conversation.task else None
+        prompt = await prompts.read(self.editor, blocks, self._directory, sent)
+        conversation.options = cast(TaskOptions, {"repo": self._directory, "attached": True, **options.for_turn()})
+
+        def send() -> Task:
+            if not self._no_settings:
+                settings = UserSettings(settings_file(), partial(self.editor.from_thread, self._warn))
+                conversation.options["personal"] = settings.values.get("personal", {})
+            with tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
+                attach = prompt.attachments(Path(scratch))
+                task = conversation.send(prompt.text, attach=attach, plan=options.mode == PLAN)
+            self._note.conversation, self._note.turn, options.fixed_type = conversation.id, task.id, conversation.type
+            notes.remember(self.id, self._note)
+            return task
+
+        before, self._sent = set(self._warned), asyncio.ensure_future(in_thread(send))
+        task = await asyncio.shield(self._sent)
+        self._lasting |= {one for one in self._warned - before if one.startswith("warning: ")}
+        if is_first:
+            self.editor.update(schema.SessionInfoUpdate(title=markdown.label(task.info.get("summary", ""))))
+        self.tell_options()
+        return task
+
+    async def _follow(self, first: Task) -> None:
+        """Show a turn and those that follow it. Then offer their changes."""
+        turns = self._conversation.follow(first)
+        turn = next(turns)
+        while True:
+            if turn.id not in self._turns.shown:
+                await self._turns.follow(turn)
+            async with self._acting:  # so that no message is sent between the last turn and the review
+                if (later := await in_thread(lambda: next(turns, None))) is None:
+                    return await self._conclude(turn)
+            turn = later
+
+    async def _conclude(self, turn: Task) -> None:
+        if turn.info["state"] == "FAILED":
+            kept = "\n\nIts work is kept: `/diff` shows it, and your next message goes on with it."
+            raise TaskFailed(f"the turn failed: {turn.info['error']}{kept * bool(turn.info['files'])}")
+        if turn.info["state"] == "CANCELLED":
+            self.editor.note("The turn was stopped from elsewhere.")
+        elif turn.info["files"]:
+            await patches.offer(self.editor, turn, self._directory)
+
+    async def _stopped(self) -> None:
+        if self._stopping is not None:
+            await asyncio.wait([self._stopping])
+
+    async def _stop(self, prompts: set[asyncio.Task[None]]) -> None:
+        await asyncio.wait(prompts)
+        async with self._acting:
+            if self._sent is not None:
+                await asyncio.wait([self._sent])
+            try:
+                if await in_thread(self._conversation.cancel):
+                    self.editor.note("Stopped. The agent's work is kept: `/diff` shows it.")
+                for turn in await in_thread(self._conversation.turns):
+                    if turn["id"] not in self._turns.shown:
+                        self._turns.give_up(turn)
+            except ZenmeshError as error:
+                self.editor.note(f"The turn may still run: {error}")
+        await self.editor.flush()  # after `$/cancel_request`, the prompt's handler has ended already

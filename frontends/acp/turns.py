@@ -1,0 +1,103 @@
+"""Shows the turns of a conversation in the editor, each event once: from the past, or while they run."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from frontends.acp import questions
+from frontends.acp.editor import Editor
+from frontends.acp.events import TurnView
+from mesh.protocol.spending import dollars, micro_usd
+from zenmesh import Task, ZenmeshError
+from zenmesh._async import in_thread
+from zenmesh._task import ENDED
+
+if TYPE_CHECKING:
+    from zenmesh.results import TaskEvent, TaskInfo
+
+
+class Turns:
+    """Shows turns. `shown` has the ids of the fully shown ones. `on_mode` is told whether a plan awaits approval."""
+
+    def __init__(self, editor: Editor, directory: Path, on_mode: Callable[[bool], None]) -> None:
+        self.shown: set[str] = set()
+        self._editor, self._directory, self._on_mode = editor, directory, on_mode
+        self._views: dict[str, TurnView] = {}  # of the turns that are partly shown
+        self._spent_usd = 0.0
+
+    async def replay(self, turn: Task) -> None:
+        """Show what has happened so far."""
+        view = self._view(turn)
+        while events := await in_thread(lambda: list(turn.typed_events(after=view.after, follow=False))):
+            for event in events:
+                view.take(event, replay=True)
+            await self._editor.flush()
+        if turn.info["state"] in ENDED:
+            self._end(turn.info)
+        if turn.info["state"] in ("FAILED", "CANCELLED"):
+            error = turn.info["error"]
+            self._editor.note(f"The turn failed: {error}" if turn.info["state"] == "FAILED" else "Stopped.")
+
+    async def follow(self, turn: Task) -> None:
+        """Show the rest of a turn, and put its questions to the user."""
+        view = self._view(turn)
+        on_change = partial(self._editor.from_thread, view.show_reason)
+        events = turn.typed_events(after=view.after, on_change=on_change, attached=True)
+        asking: dict[str, asyncio.Task[None]] = {}
+        try:
+            while True:
+                for id_ in [id_ for id_ in asking if view.question is None or id_ != view.question["id"]]:
+                    asking.pop(id_).cancel()
+                if view.question is not None and view.question["id"] not in asking:
+                    asking[view.question["id"]] = asyncio.create_task(self._ask(turn, view.question))
+                await self._editor.flush()
+                if (event := await in_thread(lambda: next(events, None))) is None:
+                    break
+                view.take(event)
+                if event["kind"] == "plan" or event.get("approved"):
+                    self._on_mode(event["kind"] == "plan")
+        finally:
+            for one in asking.values():
+                one.cancel()
+        self._end(turn.info)
+
+    def give_up(self, turn: TaskInfo) -> None:
+        """Show no more of a cancelled turn."""
+        if view := self._views.pop(turn["id"], None):
+            view.close()
+        self._count(turn)
+
+    async def _ask(self, turn: Task, question: TaskEvent) -> None:
+        try:
+            waiting = (await in_thread(turn.refresh)).get("question")
+            if waiting and waiting["id"] == question["id"]:  # old events may hold closed questions
+                answer = await questions.ask(self._editor, question)
+                await in_thread(lambda: turn.answer(question["id"], **answer))
+        except (ZenmeshError, ConnectionError) as error:
+            self._editor.note(f"Your answer did not reach the agent: {error}")
+        await self._editor.flush()
+
+    def _count(self, turn: TaskInfo) -> None:
+        self.shown.add(turn["id"])
+        cost = turn.get("cost")
+        self._spent_usd += (cost["usd"] or 0) if cost else 0
+
+    def _view(self, turn: Task) -> TurnView:
+        return self._views.setdefault(turn.id, TurnView(self._editor, self._directory))
+
+    def _end(self, turn: TaskInfo) -> None:
+        """Close a turn, and show its lender and its cost."""
+        self._views.pop(turn["id"]).end(turn)
+        self._count(turn)
+        usage, cost = turn.get("usage"), turn.get("cost")
+        parts = [f"{turn['type']} of {turn['swarm']}"]
+        parts += [f"{usage['input_tokens'] + usage['output_tokens']:,} tokens"] if usage else []
+        if cost and (usd := cost["usd"]) is not None:
+            parts.append(f"about {dollars(micro_usd(usd))}")
+            parts += [f"{dollars(micro_usd(self._spent_usd))} in all"] * (self._spent_usd > usd)
+        if turn["swarm"]:
+            self._editor.note(f"*{' · '.join(parts)}*")

@@ -1,0 +1,84 @@
+"""A list to choose from, with the arrow keys or by number: an agent's question, a plan, a model, a conversation."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from rich.console import RenderableType
+from rich.text import Text
+
+from frontends.chat.drawing import BLANK, Marked, plain
+
+
+class Option(NamedTuple):
+    """One row of a choice."""
+
+    label: str
+    description: str = ""
+
+
+class Choice:
+    """A menu. `answer` gets the chosen indexes, or typed text. `other` allows typed text, and describes it.
+
+    A choice `of_agent` belongs to the conversation, not to a command. So commands may run while it is open.
+    """
+
+    def __init__(
+        self,
+        title: str,
+        options: Sequence[Option],
+        *,
+        multiple: bool = False,
+        other: str = "",
+        of_agent: bool = False,
+    ) -> None:
+        self.of_agent = of_agent
+        self.title, self.options, self.multiple, self.other = title, options, multiple, other
+        self.answer: asyncio.Future[list[int] | str] = asyncio.get_running_loop().create_future()
+        self._at = 0
+        self._marked: set[int] = set()
+
+    def move(self, step: int) -> None:
+        self._at = (self._at + step) % max(1, len(self.options))
+
+    def toggle(self) -> None:
+        """Toggle the mark of the selected option, in a choice that allows several."""
+        self._marked ^= {self._at}
+
+    def close(self) -> None:
+        """Close the choice with an empty answer."""
+        if not self.answer.done():
+            self.answer.set_result([])
+
+    def enter(self, text: str) -> bool:
+        """Take a typed line. Return False if it is no answer."""
+        if self.answer.done():
+            return False
+        numbers = [int(one) - 1 for one in re.findall(r"\d+", text)] if re.fullmatch(r"[0-9, ]{1,60}", text) else []
+        chosen = numbers if text else sorted(self._marked) or [self._at]
+        if chosen and all(0 <= one < len(self.options) for one in chosen) and (self.multiple or len(chosen) == 1):
+            self.answer.set_result(list(dict.fromkeys(chosen)))
+        elif text and self.other:
+            self.answer.set_result(text)
+        return self.answer.done()
+
+    def hint(self) -> str:
+        keys = ["↑↓ select", "space marks" * self.multiple, "enter confirms"] if self.options else []
+        return " · ".join(filter(None, [*keys, self.other and f"{'or ' * bool(keys)}type {self.other}"]))
+
+    def parts(self, most: int) -> Iterator[RenderableType]:
+        """Yield the title and up to `most` options around the selected one. Only that one may take several lines."""
+        yield BLANK
+        if self.title:
+            yield Marked("  ", plain(self.title, "bold"))
+        first = max(0, min(self._at - most // 2, len(self.options) - most))
+        for index, option in list(enumerate(self.options))[first : first + most]:
+            selected = index == self._at
+            box = ("[x] " if index in self._marked else "[ ] ") * self.multiple
+            label = plain(option.label, "cyan" if selected else "", one_line=True)
+            row = Text.assemble(label, "  ", plain(option.description, "dim", one_line=True))
+            row.no_wrap, row.overflow = not selected, "fold" if selected else "ellipsis"
+            yield Marked(f"{'❯' if selected else ' '} {index + 1}. {box}", row, "cyan" if selected else "dim")

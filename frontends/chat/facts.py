@@ -1,0 +1,130 @@
+"""`/status` and `/cost`: the facts about the conversation on the screen. Both ask only the user's own node."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from rich.table import Table
+
+from bootstrap.client.offers import offline_members
+from frontends.chat.drawing import BLANK, Marked, note, plain
+from frontends.chat.slash import as_typed
+from frontends.chat.talk import Talk, branch_in
+from frontends.chat.waits import wait_of_turn
+from frontends.cli.work.usage import cost_text, usd_cell, usd_text
+from wire.text import counted, shortened
+from zenmesh._async import in_thread
+from zenmesh.files.borrower.switching import branch_text
+
+if TYPE_CHECKING:
+    from zenmesh.results import ConversationInfo, TaskInfo, Turn
+
+TURNS = 20  # the newest turns that /cost lists
+PROMPT = 36  # characters of a prompt
+
+_ENDS = {"DONE": "is done", "CANCELLED": "was interrupted"}
+
+
+async def show_status(talk: Talk, _: str) -> None:
+    """Show the node, the agent, the conversation and the choices for its next turn."""
+    conversation, follower = talk.conversation, talk.follower
+    with talk.view.busy("Asking your node"):
+        status = await in_thread(talk.client.status)
+        info = await in_thread(conversation.info) if conversation.id else None
+        if info is not None and not follower.runs:
+            await follower.look_at_changes()
+        branch = await in_thread(lambda: _branch(talk))
+    lender, offline = info and info["swarm"], ", ".join(offline_members(status))
+    facts = {
+        "node": f"{status['swarm']}{'; offline: ' * bool(offline)}{offline}",
+        "agent": f"{conversation.type} at {lender}" if lender else conversation.type,
+        "directory": talk.directory,
+        "branch": branch,
+        "conversation": f"{info['id'][:8]}, {counted(info['turn_count'], 'turn')}" if info else "new",
+        "last turn": info and _state(talk, info["last_turn"]),
+        "model": talk.chosen("model") or "the agent's default",
+        "effort": talk.chosen("effort"),
+        "mode": "plan: the agent changes nothing until you approve" * talk.plans,
+        "memory": conversation.options.get("memory_prefix"),
+        "attached": ", ".join(path.name for path in talk.wishes.attach),
+        "to apply": counted(len(follower.changes), "file") if follower.changes else info and "nothing",
+        "cost": info and _spent(info),
+        "limits": _limits(talk, info),
+    }
+    talk.view.print(BLANK, _table([(name, str(value)) for name, value in facts.items() if value]))
+
+
+async def show_cost(talk: Talk, _: str) -> None:
+    """Show the tokens and the estimated cost of each turn, and of all."""
+    id_ = talk.conversation.id
+    with talk.view.busy("Asking your node"):
+        info = await in_thread(lambda: talk.client.conversation(id_)) if id_ else None
+    if info is None or not info["usage"]:
+        talk.view.tell("No tokens were spent. Only agents that use their lender's gateway are counted")
+    else:
+        turns = info["turns"][-TURNS:]
+        rows = [("", "input", "from cache", "output", "cost")]
+        if earlier := info["turn_count"] - len(turns):
+            rows.append((f"… {counted(earlier, 'earlier turn')}", "", "", "", ""))
+        rows += [_row(shortened(" ".join(as_typed(turn["prompt"]).split()), PROMPT), turn) for turn in turns]
+        talk.view.print(BLANK, _table([*rows, _row("all turns", info)], numbers=4))
+        talk.view.tell(f"That is {_spent(info)}, by the prices that the lender knows")
+    if limits := _limits(talk, info):
+        talk.view.print(note(f"Limits: {limits}"))
+
+
+def _branch(talk: Talk) -> str | None:
+    if switch := talk.conversation.switch():
+        return f"you are on {branch_text(switch.now)}, and the conversation is on {branch_text(switch.was)}"
+    name = None if talk.directory is None else branch_in(talk.directory)
+    return None if name is None else branch_text(name).removeprefix("branch ")
+
+
+def _state(talk: Talk, turn: TaskInfo) -> str:
+    if turn["ended_ms"]:
+        return _ENDS.get(turn["state"], f"has failed: {turn['error']}")
+    if turn.get("question"):
+        return "waits for your answer"
+    if talk.follower.transcript is None:
+        return turn["state"].lower()
+    wait = wait_of_turn(turn, talk.follower.transcript)
+    return ": ".join(filter(None, (wait.text[0].lower() + wait.text[1:], wait.why)))
+
+
+def _spent(info: ConversationInfo) -> str | None:
+    usage = info["usage"]
+    return cost_text(info["cost"]) or (usage and f"{usage['input_tokens'] + usage['output_tokens']:,} tokens") or None
+
+
+def _limits(talk: Talk, info: ConversationInfo | None) -> str:
+    """Describe the limits of the next turn: those of the command line, or else of the last turn."""
+    limits: Mapping[str, object] = {
+        **(info["last_turn"].get("limits", {}) if info else {}),
+        **talk.conversation.options,
+    }
+    texts = {"max_usd": "for each turn", "max_tokens": "tokens for each turn", "conversation_usd": "for all turns"}
+    return ", ".join(
+        f"{usd_text(most) if name.endswith('usd') else f'{most:,}'} {text}"
+        for name, text in texts.items()
+        if isinstance(most := limits.get(name), int | float)
+    )
+
+
+def _row(title: str, of: Turn | ConversationInfo) -> tuple[str, str, str, str, str]:
+    usage, cost = of.get("usage"), of.get("cost")
+    if not usage:
+        return title, "0", "0", "0", ""
+    cached = cost["cache_read_tokens"] if cost else 0
+    return title, f"{usage['input_tokens']:,}", f"{cached:,}", f"{usage['output_tokens']:,}", usd_cell(cost) or ""
+
+
+def _table(rows: Iterable[Sequence[str]], numbers: int = 0) -> Marked:
+    """Draw rows of a name and a text, or of a name and so many numbers."""
+    table = Table.grid(padding=(0, 2))
+    table.add_column(style="dim", overflow="fold")
+    for _ in range(numbers or 1):
+        table.add_column(justify="right" if numbers else "left", overflow="fold")
+    for row in rows:
+        table.add_row(*map(plain, row))
+    return Marked("  ", table)

@@ -1,0 +1,266 @@
+"""Shows the turns of a conversation as they come, whoever has sent them.
+
+The node has the whole conversation. The follower only remembers how far it has read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from rich.text import Text
+
+from frontends.chat.drawing import BLANK, Marked, note, plain, prompt
+from frontends.chat.markdown import Markdown
+from frontends.chat.questions import ask
+from frontends.chat.slash import as_words
+from frontends.chat.transcript import Transcript
+from frontends.chat.view import View
+from frontends.cli.work.task_reviews import review_lines
+from zenmesh import Busy, Client, Conversation, NotRunning, Task, ZenmeshError
+from zenmesh._async import in_thread
+from zenmesh._submission import is_rewind
+
+if TYPE_CHECKING:
+    from zenmesh.files import Change
+    from zenmesh.results import TaskEvent, TaskInfo, Turn
+
+LOOK_S = 1.0  # between two polls for turns from other clients, or for a node that is down
+EARLIER_TURNS = 10  # the most earlier turns that a resumed conversation shows
+CHANGES = 8  # files that the end of a turn names
+CHECK_LINES = 20
+
+_LETTERS = {"added": ("A", "green"), "deleted": ("D", "red"), "renamed": ("R", "cyan"), "conflict": ("C", "red")}
+
+
+class Follower:
+    """Follows one conversation until it is cancelled."""
+
+    def __init__(self, view: View, client: Client, conversation: Conversation) -> None:
+        self._view, self._client, self._conversation = view, client, conversation
+        self.turn: TaskInfo | None = None  # the current or the last turn
+        self.transcript: Transcript | None = None  # while that turn is read
+        self.sent: list[tuple[str, str]] = []  # id and prompt of turns that were sent, and are not shown yet
+        self.changes: list[Change] = []  # the changes that are not applied
+        self._named: list[Change] = []  # the changes that were listed at the end of the last turn
+        self.offline = False
+        self.saves_since: float | None = None  # while the agent of an interrupted turn still saves its work
+        self.compares_since: list[float] = []  # for each comparison with the user's files that runs
+        self._spent: dict[str, tuple[int, float | None]] = {}  # tokens and dollars, by turn
+        self._seq = 0
+        self._in_review: str | None = None  # the turn whose change waits for the owner of the project
+        self._asked: tuple[str, asyncio.Task[None]] | None = None
+        self._news = asyncio.Event()
+        self._resumes = conversation.id is not None
+
+    @property
+    def runs(self) -> bool:
+        """True if a turn has not ended, as far as the chat knows."""
+        return bool(self.sent) or (self.turn is not None and not self.turn["ended_ms"])
+
+    def spent(self) -> tuple[int, float | None]:
+        """Return the tokens of all turns, and their cost if it is known."""
+        dollars = [usd for _, usd in self._spent.values() if usd is not None]
+        return sum(tokens for tokens, _ in self._spent.values()), sum(dollars) if dollars else None
+
+    def expect(self, task: Task, text: str) -> None:
+        """Record that `task` has received the user's message, and poll for news at once."""
+        if task.id not in self._spent and all(task.id != id_ for id_, _ in self.sent):
+            self.sent.append((task.id, text))
+        elif self.turn is not None and self.turn["id"] == task.id and not self.turn["ended_ms"]:
+            self.turn = max(self.turn, task.info, key=lambda row: row["revision"])
+        self._news.set()
+
+    async def run(self) -> None:
+        """Show each turn. If the node is down, wait until it is back."""
+        try:
+            while True:
+                self._news.clear()
+                pause: float | None = LOOK_S
+                try:
+                    await self._catch_up()
+                except (NotRunning, Busy):
+                    self.offline = True
+                    self._view.screen.refresh()
+                except Exception as error:  # a retry would fail again, so wait for the user's next message
+                    self._view.fail(error)
+                    self.transcript, self.turn, self.sent, self._resumes, pause = None, None, [], True, None
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(self._news.wait(), pause)
+        finally:
+            self._stop_asking()
+
+    async def look_at_changes(self) -> None:
+        """Refresh the list of unapplied changes. Ignore errors here: `/diff` reports them."""
+        self.compares_since.append(began := time.time())
+        try:
+            self.changes = await in_thread(self._conversation.changes)
+        except ZenmeshError:
+            self.changes = []
+        finally:
+            self.compares_since.remove(began)
+        if not self.changes:
+            self._named = []
+        self._view.screen.refresh()
+
+    async def _catch_up(self) -> None:
+        if self._conversation.id is None:
+            return
+        if self.turn is not None and self.transcript is not None:
+            await self._read(self.turn["id"], self.transcript)
+        while turns := await self._news_of_turns():
+            for turn in turns:
+                self._note_cost(turn)
+            if self._resumes:
+                *earlier, last = turns
+                self._show_earlier(earlier)
+                turns, self._resumes = [last], False
+            for turn in turns:
+                self.sent = [one for one in self.sent if one[0] != turn["id"]]
+                self._show_prompt(turn)
+                self.turn, self.transcript, self._seq = turn, Transcript(), 0
+                await self._read(turn["id"], self.transcript)
+
+    async def _news_of_turns(self) -> list[Turn]:
+        """Return the new turns. First show a review's decision, since it may have started one of them."""
+        turns = await self._later_turns()
+        if (asked := self._in_review) is not None:
+            turn = await in_thread(lambda: self._client.task(asked).info)
+            if turn["review"] and turn["review"]["state"] != "waiting":
+                self._show_review(turn)
+        return turns
+
+    def _show_review(self, turn: TaskInfo) -> None:
+        if (review := turn.get("review")) and (lines := review_lines(turn)):
+            self._in_review = turn["id"] if review["state"] == "waiting" else None
+            colour = "green" if review["state"] == "accepted" else "yellow"
+            self._view.print(BLANK, Marked("◆ ", plain("\n".join(lines)), colour))
+
+    async def _later_turns(self) -> list[Turn]:
+        fields = {"conversation": self._conversation.id} | ({"after": self.turn["id"]} if self.turn else {})
+        turns: list[Turn] = (await in_thread(lambda: self._client.call("conversation/show", fields)))["turns"]
+        if self.offline:
+            self.offline = False
+            self._view.screen.refresh()
+        return turns
+
+    def _show_earlier(self, turns: list[Turn]) -> None:
+        if (hidden := len(turns) - EARLIER_TURNS) > 0:
+            self._view.tell(f"… {hidden:,} earlier turns: `zenmesh conversation show {turns[0]['id'][:8]}`")
+        for turn in turns[-EARLIER_TURNS:]:
+            self._show_prompt(turn)
+            self._show_end(turn, with_result=True)
+
+    def _show_prompt(self, turn: Turn) -> None:
+        if not is_rewind(turn):
+            self._view.print(BLANK, prompt(turn["prompt"]))
+
+    async def _read(self, id_: str, transcript: Transcript) -> None:
+        soon, after = self._view.soon, self._seq
+
+        def read() -> Task:
+            task = self._client.task(id_)
+            for event in task.typed_events(
+                after=after, attached=True, on_change=lambda row: soon(changed, task, row)
+            ):
+                soon(take, event)
+            return task
+
+        def changed(task: Task, row: TaskInfo) -> None:
+            if self.transcript is transcript:
+                self._changed(task, row)
+
+        def take(event: TaskEvent) -> None:
+            if self.transcript is transcript:
+                self._seq = event["seq"]
+                if event["kind"] == "cost":
+                    self._spent[id_] = event["input_tokens"] + event["output_tokens"], event["usd"]
+                self._view.print(*transcript.take(event))
+
+        task = await in_thread(read)
+        is_done = task.info["state"] == "DONE"
+        self._view.print(*transcript.close(), *(transcript.take_as_read() if is_done else ()))
+        self.transcript = None
+        self._changed(task, task.info)
+        self._note_cost(task.info)
+        self._show_end(task.info, with_result=not (transcript.has_words or transcript.open_plan))
+        if not is_done and (lost := transcript.unread(task.info)):
+            self._view.give_back(as_words("\n".join(lost)))  # another client may have sent them
+            self._view.tell("The agent may not have read your last words. Enter sends them again")
+        if is_done and task.info.get("plan"):  # approving or rejecting the plan then begins the next turn
+            self._put(task, transcript.open_plan)
+        self.saves_since = time.time() if task.info.get("checkpoint_due") else None
+        try:
+            await self.look_at_changes()
+        finally:
+            self.saves_since = None
+        if self.changes != self._named and not (self.sent or self._view.activity):  # not if the user is already busy
+            self._named = self.changes
+            self._view.print(BLANK, *change_rows(self.changes, CHANGES))
+            self._view.print(note("/diff shows the changes, /apply takes them"))
+
+    def _changed(self, task: Task, row: TaskInfo) -> None:
+        self.turn, self.offline = row, False
+        self._put(task, row.get("question"))
+
+    def _put(self, task: Task, question: TaskEvent | None) -> None:
+        if self._asked is None or question is None or self._asked[0] != question["id"]:
+            self._stop_asking()
+            if question is not None:
+                self._asked = question["id"], asyncio.create_task(self._ask(task, question))
+        self._view.screen.refresh()
+
+    async def _ask(self, task: Task, question: TaskEvent) -> None:
+        """Ask the user a question until the node accepts the answer. Cancelled when the question is closed."""
+        while True:
+            try:
+                await ask(self._view, task, question)
+                break
+            except ZenmeshError as error:
+                self._view.fail(error)
+        self._news.set()
+
+    def _stop_asking(self) -> None:
+        if self._asked is not None:
+            self._asked[1].cancel()
+            self._asked = None
+
+    def _note_cost(self, turn: TaskInfo) -> None:
+        usage, cost = turn.get("usage"), turn.get("cost")
+        if usage and cost:
+            self._spent[turn["id"]] = usage["input_tokens"] + usage["output_tokens"], cost["usd"]
+        self._spent.setdefault(turn["id"], (0, None))
+
+    def _show_end(self, turn: TaskInfo, *, with_result: bool) -> None:
+        view, result, check = self._view, turn["result"], turn.get("check")
+        if is_rewind(turn):  # the words are the node's, and the check is that of an earlier turn
+            view.tell(str(result))
+            return
+        if with_result and result not in (None, ""):
+            view.print(
+                BLANK, Marked("● ", Markdown(result) if isinstance(result, str) else plain(json.dumps(result)))
+            )
+        if check and check["status"] == "failed" and check["output"].strip():
+            view.tell("\n".join(check["output"].strip("\n").split("\n")[-CHECK_LINES:]), "")
+        elif check and check["status"] == "passed":
+            view.print(BLANK, Marked("✔ ", plain(f"{check['command']} passed"), "green"))
+        self._show_review(turn)
+        if turn["state"] == "FAILED":
+            view.print(BLANK, Marked("✘ ", plain(f"The turn failed: {turn['error']}", "red"), "red"))
+        elif turn["state"] == "CANCELLED":
+            view.print(
+                BLANK, Marked("■ ", plain("Interrupted. Tell the agent what to do instead.", "yellow"), "yellow")
+            )
+
+
+def change_rows(changes: list[Change], most: int) -> list[Marked]:
+    """Return a line for each of the first changes, with the letters of `git status`."""
+    rows = []
+    for change in changes[:most]:
+        letter, style = _LETTERS.get(change.status, ("M", "yellow"))
+        before = f"{change.old_path} → " if change.old_path else ""
+        rows.append(Marked(f"  {letter} ", Text.assemble(plain(f"{before}{change.path}".replace("\n", "?"))), style))
+    return rows + [note(f"… {len(changes) - most:,} more files")] * (len(changes) > most)

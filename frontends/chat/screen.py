@@ -1,0 +1,152 @@
+"""The terminal: normal scrollback, and below it the parts that change, the input and a footer.
+
+No line above the cursor fills the width while the chat is idle, so a terminal that rewraps its lines leaves no
+debris.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
+
+from prompt_toolkit.application import Application, in_terminal
+from prompt_toolkit.buffer import Buffer
+from prompt_toolkit.completion import Completer
+from prompt_toolkit.filters import has_completions
+from prompt_toolkit.formatted_text import ANSI
+from prompt_toolkit.history import History
+from prompt_toolkit.key_binding import KeyBindings
+from prompt_toolkit.layout import (
+    BufferControl,
+    CompletionsMenu,
+    ConditionalContainer,
+    Dimension,
+    FormattedTextControl,
+    HSplit,
+    Layout,
+    Window,
+)
+from prompt_toolkit.output.vt100 import Vt100_Output
+from prompt_toolkit.styles import Style
+from prompt_toolkit.widgets import SearchToolbar
+from rich.console import RenderableType
+
+from frontends.chat.drawing import BLANK, Canvas
+
+INPUT_LINES = 10
+FRAME_S = 0.02
+ESCAPE_S = 0.05  # the time in which the rest of a key's code must follow an Esc
+
+_STYLE = Style.from_dict(
+    {
+        "mark": "bold ansicyan",
+        "completion-menu": "bg:default fg:default",
+        "completion-menu.completion.current": "noreverse bold bg:default fg:ansicyan",
+        "completion-menu.meta.completion": "bg:default fg:ansibrightblack",
+        "completion-menu.meta.completion.current": "bg:default fg:ansicyan",
+        "scrollbar.background": "bg:default",
+    }
+)
+
+Parts = Callable[[], Sequence[RenderableType]]
+
+
+class _Output(Vt100_Output):
+    """Writes each frame in one flush, so that it does not flicker. Bracketed paste stays on during the frame."""
+
+    in_frame = False
+
+    def flush(self) -> None:
+        if not self.in_frame:
+            super().flush()
+
+    def disable_bracketed_paste(self) -> None:
+        if not self.in_frame:
+            super().disable_bracketed_paste()
+
+
+class Screen:
+    """Draws the terminal, and calls `above` and `footer` for each frame. Use it only in the event loop's thread."""
+
+    def __init__(self, above: Parts, footer: Parts, history: History, completer: Completer) -> None:
+        self._above, self._footer = above, footer
+        self._canvas = Canvas()
+        self._output = _Output.from_pty(sys.stdout, enable_bell=False)
+        self._output.enable_cpr = False  # the layout needs no position of the cursor
+        self._unprinted: list[RenderableType] = []
+        self._top = self._bottom = ANSI("")
+        self.keys = KeyBindings()
+        self.input = Buffer(history=history, completer=completer, complete_while_typing=True, tempfile_suffix=".md")
+        search = SearchToolbar(ignore_case=True)
+        typing = Window(
+            BufferControl(self.input, search_buffer_control=search.control, preview_search=True),
+            height=Dimension(1, INPUT_LINES),
+            dont_extend_height=True,
+            wrap_lines=True,
+            get_line_prefix=lambda line, wrapped: [("class:mark", "  " if line or wrapped else "› ")],
+        )
+        top = Window(FormattedTextControl(lambda: self._top), dont_extend_height=True)
+        bottom = Window(FormattedTextControl(lambda: self._bottom), dont_extend_height=True)
+        below = CompletionsMenu(max_height=8), ConditionalContainer(bottom, ~has_completions)
+        self.application = Application[None](
+            Layout(HSplit([top, typing, search, *below]), typing),
+            _STYLE,
+            key_bindings=self.keys,
+            erase_when_done=True,
+            min_redraw_interval=FRAME_S,
+            before_render=self._begin_frame,
+            after_render=self._end_frame,
+            output=self._output,
+        )
+        self.application.ttimeoutlen = self.application.timeoutlen = ESCAPE_S
+
+    @property
+    def height(self) -> int:
+        return self._output.get_size().rows
+
+    def print(self, parts: Iterable[RenderableType]) -> None:
+        """Add to the scrollback with the next frame."""
+        self._unprinted += parts
+        self.refresh()
+
+    def refresh(self) -> None:
+        self.application.invalidate()
+
+    @asynccontextmanager
+    async def handed_over(self) -> AsyncIterator[None]:
+        """Leave the terminal to another program during this block. What is printed meanwhile follows its output."""
+        async with in_terminal():
+            self.finish()
+            try:
+                yield
+            finally:  # a row of spaces wraps only if the program has left its last line open
+                self._output.write_raw(f"{' ' * self._output.get_size().columns}\r\x1b[K")
+
+    def finish(self) -> None:
+        """Print the rest, while the application does not draw."""
+        with suppress(OSError):  # the terminal is gone
+            self._write_unprinted()
+            self._output.flush()
+
+    def _begin_frame(self, application: Application[None]) -> None:
+        assert isinstance(self._output, _Output)
+        self._output.in_frame = True
+        if self._unprinted:
+            application.renderer.erase()
+            self._write_unprinted()
+        size = self._output.get_size()
+        footer = self._canvas.draw([BLANK, *self._footer()], size.columns - 1)
+        room = max(1, size.rows - len(footer) - min(INPUT_LINES, self.input.document.line_count) - 1)
+        self._top = ANSI("\n".join(self._canvas.draw([*self._above(), BLANK], size.columns - 1)[-room:]) + " ")
+        self._bottom = ANSI("\n".join(footer))
+
+    def _end_frame(self, application: Application[None]) -> None:
+        assert isinstance(self._output, _Output)
+        self._output.in_frame = False
+        self._output.flush()
+
+    def _write_unprinted(self) -> None:
+        parts, self._unprinted = self._unprinted, []
+        lines = self._canvas.draw(parts, self._output.get_size().columns - 1)
+        self._output.write_raw("".join(f"{line}\r\n" for line in lines))

@@ -1,0 +1,233 @@
+"""The conversation on the screen, and the user's choices for its next turn."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple, cast
+
+from rich.text import Text
+
+from bootstrap.client.offers import Offer, coding_offers
+from frontends.chat.choice import Choice, Option
+from frontends.chat.drawing import BLANK, Marked, note, plain
+from frontends.chat.follower import Follower
+from frontends.chat.view import View
+from frontends.chat.wishes import Wishes
+from frontends.cli.work.conversations import changes_text, last_turn_text
+from frontends.cli.work.usage import usd_cell
+from wire.text import counted, shortened
+from zenmesh import Client, Conversation, Rejected, TaskOptions, UsageError, ZenmeshError
+from zenmesh._async import in_thread
+from zenmesh._settings import SETTINGS
+from zenmesh._submission import several
+from zenmesh.files.borrower.switching import Switch, branch_text, current_branch
+
+if TYPE_CHECKING:
+    from zenmesh.results import ConversationInfo
+
+ONLY_WORDS = "It changes its lender's project, and the lender reviews that. None of your files are sent"
+RESUMABLE = 200  # conversations in the list
+RECENT = 20  # conversations that are searched for the one of a branch
+
+Way = Callable[[], Awaitable[bool]] | None  # opens another conversation, and returns False if the user gives up
+
+
+class _Held(NamedTuple):
+    """A message that waits until the user has chosen its conversation."""
+
+    question: Choice
+    sending: asyncio.Task[None]
+
+
+class Talk:
+    """Holds the chat's current conversation, and sends the user's messages to it."""
+
+    def __init__(self, view: View, client: Client, wishes: Wishes) -> None:
+        self.view, self.client, self.wishes = view, client, wishes
+        self.conversation = Conversation(client)
+        self.follower = Follower(view, client, self.conversation)
+        self.directory: Path | None = None  # the conversation's files, if they are on this machine
+        self._following: asyncio.Task[None] | None = None
+        self._held: _Held | None = None
+        self._left_plan_after: str | None = None  # the id of the turn after which the user left plan mode
+
+    @property
+    def plans(self) -> bool:
+        """True if the next turn is in plan mode. It lasts until a plan is approved, or the user switches it off."""
+        turn = self.follower.turn
+        return self.wishes.plan or (
+            turn is not None and turn.get("plan", False) and turn["id"] != self._left_plan_after
+        )
+
+    def switch_plan(self, on: bool) -> None:
+        """Choose the mode of the next turn."""
+        self.wishes.plan = on
+        if not on and (turn := self.follower.turn) is not None and turn["ended_ms"]:
+            self._left_plan_after = turn["id"]
+
+    def chosen(self, name: str) -> str | None:
+        """Return the model or the effort of the next turn, if one was chosen."""
+        turn = self.follower.turn
+        value = self.conversation.options.get(name) or (turn and turn.get(name))
+        return str(value) if value else None
+
+    async def offers(self, type_: str | None) -> list[Offer]:
+        """List the agents that may take a turn."""
+        with self.view.busy("Looking for agents"):
+            return await in_thread(lambda: coding_offers(self.client, type_, several(self.wishes.options.get("to"))))
+
+    async def begin(self) -> bool:
+        """Start a new conversation. Return False if the user chooses no agent."""
+        offers = await self.offers(self.wishes.type or self.conversation.type)
+        lenders = {one.type: [offer.swarm for offer in offers if offer.type == one.type] for one in offers}
+        options = [Option(type_, f"at {', '.join(swarms)}") for type_, swarms in sorted(lenders.items())]
+        chosen = await self.view.choose(Choice("Which agent?", options)) if len(options) > 1 else [0]
+        if not isinstance(chosen, list) or not chosen:
+            return False
+        type_, where = options[chosen[0]]
+        self.wishes.only_words = all(offer.works_on for offer in offers if offer.type == type_)
+        directory = ONLY_WORDS if self.wishes.only_words else str(self.wishes.directory)
+        branch = None if self.wishes.only_words else await in_thread(lambda: branch_in(self.wishes.directory))
+        self._open(self.wishes.new(self.client, type_), f"{type_} {where}", directory, branch)
+        return True
+
+    async def begin_again(self) -> None:
+        """Show the conversation that a rewind has emptied. It keeps its agent, its directory and its options."""
+        directory = self.directory or self.wishes.directory
+        branch = await in_thread(lambda: branch_in(directory))
+        self._open(self.conversation, f"{self.conversation.type}, a new conversation", str(directory), branch)
+
+    async def resume(self, id_: str | None) -> bool:
+        """Resume an earlier conversation. Without an id the user picks one; return False if none is picked."""
+        if (found := id_ or await self._pick()) is None:
+            return False
+        with self.view.busy("Opening the conversation"):
+            conversation = await in_thread(lambda: self.wishes.resumed(self.client, found))
+            info = await in_thread(conversation.info)
+        if self._following is not None and info["directory"] != str(self.wishes.directory):
+            # The user has given these options for another directory.
+            kept = {name: value for name, value in conversation.options.items() if not SETTINGS[name].of_directory}
+            conversation.options = cast(TaskOptions, kept)
+        named = self.wishes.directory if conversation.options.get("repo") else None
+        directory = named or info["directory"] or info["repository"] or "no files"
+        if info["last_turn"].get("works_on"):
+            directory = ONLY_WORDS
+        self._open(conversation, f"{info['type']}, conversation {info['id'][:8]}", str(directory), info.get("branch"))
+        return True
+
+    async def send(self, text: str) -> None:
+        """Send the user's message: as the next turn, or to the turn that runs. After a switch, she is asked first."""
+        if self._held is not None:
+            self._held.question.close()
+            await self._held.sending
+        if self.follower.runs or not (switch := await in_thread(self.conversation.switch)):
+            return await self._send(text)
+        await self.follower.look_at_changes()
+        ways = await self._ways_on(switch)
+        title = f"This conversation is on {branch_text(switch.was)}, and you are on {branch_text(switch.now)}."
+        # The chat takes commands meanwhile: she may want to see the work, or to go back and apply it.
+        question = Choice(title, list(ways), of_agent=True)
+        self._held = _Held(question, asyncio.create_task(self._send_as_chosen(question, list(ways.values()), text)))
+        return None
+
+    async def _ways_on(self, switch: Switch) -> dict[Option, Way]:
+        """Return the conversations in which a message may go on after a switch, each with the way to it."""
+        work = f" with {counted(len(self.follower.changes), 'file')} to apply" * bool(self.follower.changes)
+        stays, here = f"this one stays on {branch_text(switch.was)}{work}", self.wishes.directory
+        ways: dict[Option, Way] = {}
+
+        def own() -> ConversationInfo | None:
+            rows = islice(self.client.conversations(directory=here), RECENT)
+            return next((row for row in rows if row["branch"] == switch.now), None)
+
+        if (await in_thread(self.conversation.info))["directory"] == str(here):
+            if switch.now and (row := await in_thread(own)):
+                ways[Option(f"Go on with “{shortened(row['title'], 40)}”", stays)] = partial(self.resume, row["id"])
+            ways[Option("Begin a new conversation", stays)] = self.begin
+        return ways | {Option("Take this one along", f"it goes on here{work}"): None}
+
+    async def _send_as_chosen(self, question: Choice, ways: list[Way], text: str) -> None:
+        try:
+            chosen = await self.view.choose(question)
+            if isinstance(chosen, list) and chosen and ((way := ways[chosen[0]]) is None or await way()):
+                return await self._send(text)
+            self.view.tell("Nothing was sent")
+        except Exception as error:
+            self.view.fail(error)
+        return self.view.give_back(text)
+
+    async def _send(self, text: str) -> None:
+        steers, wishes = self.follower.runs, self.wishes
+        plan, attach = self.plans and not steers, list(wishes.attach)
+        with self.view.busy("Sending" if steers or wishes.only_words else "Sending your files"):
+            task = await in_thread(lambda: self.conversation.send(text, attach=attach, plan=plan))
+        wishes.plan, wishes.attach = wishes.plan and not plan, []
+        self.follower.expect(task, text)
+
+    async def interrupt(self) -> None:
+        """Stop the turn that runs."""
+        with self.view.busy("Interrupting"):
+            await in_thread(self.conversation.cancel)
+
+    async def require(self, ability: str) -> list[Offer]:
+        """Return the offers of this conversation's agent that have an ability. Raises Rejected if none has."""
+        able = [offer for offer in await self.offers(self.conversation.type) if ability in offer.abilities]
+        if not able:
+            raise Rejected(f"{self.conversation.type} does not have /{ability}: its agent or its lender lacks that")
+        return able
+
+    def close(self) -> None:
+        """Stop following. The turn goes on."""
+        if self._following is not None:
+            self._following.cancel()
+        if self._held is not None:
+            self._held.question.close()
+        if self.follower.transcript is not None:
+            self.view.print(*self.follower.transcript.close())
+            self.follower.transcript = None
+
+    def _open(self, conversation: Conversation, agent: str, directory: str, branch: str | None) -> None:
+        self.close()
+        conversation.options["attached"] = True
+        self.conversation, self.follower = conversation, Follower(self.view, self.client, conversation)
+        path, home = Path(directory), Path.home()
+        self.directory = path if path.is_absolute() else None
+        shown = f"~/{path.relative_to(home)}" if path.is_relative_to(home) else directory
+        title = Text.assemble(("zenmesh chat", "bold"), "  ", plain(agent), overflow="fold")
+        self.view.print(
+            BLANK,
+            Marked("◆ ", title, "cyan"),
+            note(shown if branch is None else f"{shown}, on {branch_text(branch)}"),
+        )
+        self._following = asyncio.create_task(self.follower.run())
+        conversation.prepare()
+
+    async def _pick(self) -> str | None:
+        """Let the user pick a conversation. Those of this directory come first."""
+
+        def newest(directory: Path | None) -> dict[str, Option]:
+            rows = {}
+            for row in islice(self.client.conversations(directory=directory), RESUMABLE):
+                place = row["repository"], row.get("branch"), row["swarm"]
+                facts = *place, last_turn_text(row), usd_cell(row["cost"]), changes_text(row)
+                rows[row["id"]] = Option(row["title"][:50], " · ".join(filter(None, facts)))
+            return rows
+
+        with self.view.busy("Looking for conversations"):
+            found = await in_thread(lambda: newest(self.wishes.directory) | newest(None))
+        if not found:
+            raise UsageError("there is no conversation yet: `zenmesh chat` begins one")
+        chosen = await self.view.choose(Choice("Which conversation?", list(found.values())))
+        return list(found)[chosen[0]] if isinstance(chosen, list) and chosen else None
+
+
+def branch_in(directory: Path) -> str | None:
+    """Return the current branch: empty for a detached HEAD, and None outside of a repository."""
+    with suppress(ZenmeshError, OSError):  # the first turn says what is wrong with the directory
+        return current_branch(directory)
+    return None

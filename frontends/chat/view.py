@@ -1,0 +1,118 @@
+"""The state that the parts of the chat share: the scrollback, open choices, and the current wait."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from prompt_toolkit.document import Document
+from rich.console import RenderableType
+
+from frontends.chat.choice import Choice
+from frontends.chat.drawing import BLANK, note
+from frontends.chat.screen import Screen
+from frontends.cli.failures import complaint_of
+
+
+class Activity(NamedTuple):
+    """Something that takes time, and when it began."""
+
+    text: str
+    since: float
+
+
+@dataclass
+class Transfer:
+    """The bytes of the files that travel between the chat and its node. The client's threads call `update`."""
+
+    done: int = 0
+    total: int = 0
+
+    def update(self, done: int, total: int) -> None:
+        self.done, self.total = done, total
+
+
+class View:
+    """Prints to the screen, and holds the open choices. Only `soon` may be called from other threads."""
+
+    def __init__(self, screen: Screen, transfer: Transfer | None = None) -> None:
+        self.screen = screen
+        self.transfer = transfer or Transfer()  # of the current activity
+        self.choices: list[Choice] = []  # the last one gets the keys
+        self.activity: Activity | None = None
+        self.warned: set[str] = set()  # warnings that repeat with each turn, and are shown once
+        self._loop = asyncio.get_running_loop()
+        self._closed = False
+
+    def close(self) -> None:
+        """Stop taking answers."""
+        self._closed = True
+        for choice in self.choices:
+            choice.close()
+
+    def print(self, *parts: RenderableType) -> None:
+        self.screen.print(parts)
+
+    def tell(self, text: str, style: str = "dim") -> None:
+        """Print a note that comes from zenmesh, not from the agent."""
+        self.print(BLANK, note(text, style))
+
+    def give_back(self, text: str) -> None:
+        """Put an undelivered message back into the input field, before the text that is typed there."""
+        typed = self.screen.input.text
+        self.screen.input.document = Document(f"{text}\n{typed}" if typed else text)
+
+    def soon(self, call: Callable[..., object], *arguments: object) -> None:
+        """Call this in the thread of the event loop, unless the chat has ended."""
+        if not self._loop.is_closed():
+            self._loop.call_soon_threadsafe(call, *arguments)
+
+    async def choose(self, choice: Choice) -> list[int] | str:
+        """Wait for the answer. It is empty if the user has closed the choice."""
+        if self._closed:
+            return []
+        self.choices.append(choice)
+        self.screen.refresh()
+        try:
+            return await choice.answer
+        finally:
+            self.choices.remove(choice)
+            self.screen.refresh()
+
+    @contextmanager
+    def busy(self, text: str) -> Iterator[None]:
+        """Show `text` as the current activity while the block runs."""
+        self.activity = Activity(text, time.time())
+        self.transfer.update(0, 0)
+        self.screen.refresh()
+        try:
+            yield
+        finally:
+            self.activity = None
+            self.screen.refresh()
+
+    def fail(self, error: Exception) -> None:
+        """Show an error. The chat goes on."""
+        self.tell(complaint_of(error).message, "red")
+
+
+class Warnings(io.StringIO):
+    """Replaces standard error, and shows the client's warnings in the chat. Raw output would corrupt the screen."""
+
+    def __init__(self, view: View) -> None:
+        super().__init__()
+        self._view = view
+
+    def write(self, text: str) -> int:
+        line = text.removeprefix("zenmesh: ").rstrip()
+        is_given_back = line.startswith("your words ") and line.endswith("the task ended first")
+        if line and line not in self._view.warned and not is_given_back:
+            self._view.soon(self._view.tell, line, "dim" if "that git ignores" in line else "yellow")
+        if line.startswith("warning: ") or "left out" in line:
+            self._view.warned.add(line)
+        return len(text)

@@ -1,0 +1,62 @@
+"""Says what the chat waits for at present: its own work, the node, a lender, or a step of the turn."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, NamedTuple
+
+from frontends.chat.talk import Talk
+from frontends.chat.transcript import Transcript
+from zenmesh._times import time_text
+
+if TYPE_CHECKING:
+    from zenmesh.results import TaskInfo
+
+_PERCENT = r"(?:: (100|[0-9]{1,2})%)?"
+
+
+class Wait(NamedTuple):
+    """One wait. `why` may be a long text of another swarm. `share` is the part that is done, if that is known."""
+
+    text: str
+    since: float
+    why: str = ""
+    share: float | None = None
+    is_turn: bool = True  # Esc ends it
+
+
+def wait_of(talk: Talk) -> Wait | None:
+    """Return the present wait, or None if the chat is idle."""
+    view, follower = talk.view, talk.follower
+    turn, transcript = follower.turn, follower.transcript
+    if follower.saves_since is not None:  # the user's next turn or command waits for this too
+        return Wait("Waiting for the agent to save its work", follower.saves_since, is_turn=False)
+    if view.activity is not None:
+        done, total = view.transfer.done, view.transfer.total
+        amount = f": {done / 1e6:,.1f} of {total / 1e6:,.1f} MB" * bool(total)
+        share = done / total if total else None
+        return Wait(view.activity.text + amount, view.activity.since, share=share, is_turn=False)
+    if follower.compares_since:  # it takes seconds in a large repository
+        return Wait("Comparing the agent's work with your files", follower.compares_since[0], is_turn=False)
+    if turn is None or transcript is None or turn["ended_ms"]:
+        return None
+    if follower.offline:
+        return Wait("Waiting for your node, which does not answer", turn["submitted_ms"] / 1000, is_turn=False)
+    return wait_of_turn(turn, transcript)
+
+
+def wait_of_turn(turn: TaskInfo, transcript: Transcript) -> Wait:
+    """Return what a turn that has not ended waits for."""
+    from mesh.protocol.task_events import FETCHING
+
+    since, reason, lender = turn["submitted_ms"] / 1000, turn["reason"] or "", turn["swarm"]
+    if turn["state"] == "QUEUED":
+        expected = f": the next is free by {time_text(at_ms)}" if (at_ms := turn.get("expected_ms")) else ""
+        return Wait(f"Waiting for an agent{expected}", since, reason)
+    if fetching := re.fullmatch(FETCHING + _PERCENT, turn["note"] or ""):
+        return Wait(f"Sending your files to {lender}", since, reason, int(fetching[1] or 0) / 100)
+    if awaited := transcript.waits_for():
+        return Wait(awaited.capitalize(), since)
+    if not transcript.has_begun:
+        return Wait(f"Starting the agent at {lender}", since, reason)
+    return Wait("Working", since, turn["note"])

@@ -1,0 +1,48 @@
+"""The options of `zenmesh chat`. They start a new conversation or resume one."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from frontends.cli.work.user_settings import with_defaults
+from zenmesh import Client, Conversation, TaskOptions
+from zenmesh._settings import Derived
+from zenmesh.personal.settings_file import UserSettings
+
+
+@dataclass
+class Wishes:
+    """The options of the command. `type` and `options` are completed from `settings`, for a new conversation."""
+
+    directory: Path  # the directory that a new conversation sends
+    type: str | None = None
+    options: TaskOptions = field(default_factory=TaskOptions)  # `repo` only if the user has named it
+    plan: bool = False
+    attach: list[Path] = field(default_factory=list)
+    only_words: bool = False  # True if the agents of `type` work on their lender's project, and so take no files
+    settings: UserSettings | None = None
+    first: TaskOptions = field(default_factory=TaskOptions)  # only for the first conversation, and not after /new
+
+    def __post_init__(self) -> None:
+        self._given_type, self._given = self.type, self.options
+        types, self.options = with_defaults(self.settings, [self.type] if self.type else [], self._given, None)
+        self.type = next(iter(types), None)
+
+    @property
+    def resuming(self) -> TaskOptions:
+        """The options for an existing conversation. No default replaces its agent, its lender or its limits."""
+        return with_defaults(self.settings, [], self._given, Derived.CHAT)[1]
+
+    def new(self, client: Client, type_: str) -> Conversation:
+        """Return a conversation that has no turn yet."""
+        options, self.first = self.options | self.first, {}
+        if self.only_words:
+            options["history"] = self._given.get("history", False)
+        else:
+            options["repo"] = self.directory
+        return Conversation(client, type=type_, **options)
+
+    def resumed(self, client: Client, id_: str) -> Conversation:
+        """Return an existing conversation."""
+        return Conversation(client, id_, type=self._given_type, **self.resuming)

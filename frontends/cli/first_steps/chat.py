@@ -1,0 +1,205 @@
+"""`chat`: talk to a coding agent about this repository."""
+
+from __future__ import annotations
+
+import os
+import re
+import select
+import stat
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from frontends.cli.asking import node_of, warn
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.work import task_options as shared
+from frontends.cli.work.user_settings import NoSettingsOption, offer_personal, user_settings, with_defaults
+from zenmesh import Client, TaskOptions, UsageError, ZenmeshError
+from zenmesh._submission import several
+
+if TYPE_CHECKING:
+    from frontends.chat.wishes import Wishes
+
+PIPE_S = 3.0  # the wait for piped input, if the command line has a prompt too
+
+
+@shared.with_task_options
+def chat(
+    words: Annotated[
+        list[str] | None, typer.Argument(metavar="TEXT", help="The first prompt. With --resume, an id comes first.")
+    ] = None,
+    last: Annotated[bool, typer.Option("--continue", "-c", help="Continue this branch's last conversation.")] = False,
+    resume: Annotated[bool, typer.Option("--resume", "-r", help="Pick a conversation, or give its id.")] = False,
+    print_: Annotated[bool, typer.Option("--print", "-p", help="Print the answer to TEXT, and exit.")] = False,
+    type_: Annotated[
+        str | None, typer.Option("--type", metavar="TYPE", help="The kind of agent, if several are on offer.")
+    ] = None,
+    to: shared.ToOption = None,
+    repo: Annotated[
+        str | None, typer.Option("--repo", metavar="DIR", help="Send this directory. Default: this whole repository.")
+    ] = None,
+    plan: shared.PlanOption = False,
+    model: shared.ModelOption = None,
+    effort: shared.EffortOption = None,
+    attach: shared.AttachOption = None,
+    history: shared.HistoryOption = False,
+    exclude: shared.ExcludeOption = None,
+    include: shared.IncludeOption = None,
+    setup: shared.SetupOption = None,
+    check: shared.CheckOption = None,
+    max_usd: shared.MaxUsdOption = None,
+    apply: Annotated[bool, typer.Option("--apply", help="With -p: merge the changes into your files.")] = False,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+    no_settings: NoSettingsOption = False,
+    from_: Annotated[
+        str | None,
+        typer.Option("--from", metavar="AGENT[:ID]", help="Go on from a local claude or codex conversation."),
+    ] = None,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list what would be sent.")] = False,
+    *,
+    options: TaskOptions,
+) -> int:
+    """Talk to a coding agent about this repository."""
+    from frontends.chat.wishes import Wishes
+
+    if last and resume:
+        raise UsageError("--continue and --resume exclude each other")
+    if from_ is not None and (last or resume):
+        raise UsageError("--from begins a new conversation, so it takes neither --continue nor --resume")
+    if dry_run and as_json:
+        raise UsageError("--dry-run prints no JSON here: `zenmesh task submit --dry-run --json` does")
+    words = list(words or ())
+    id_ = "last" if last else words.pop(0) if resume and words and re.fullmatch("[0-9a-f]{4,32}", words[0]) else None
+    options |= TaskOptions(
+        repo=repo,
+        to=to or (),
+        model=model,
+        effort=effort,
+        history=history,
+        exclude=exclude or (),
+        include=include or (),
+        setup=setup,
+        check=check,
+        max_usd=max_usd,
+    )
+    files = [Path(name) for name in attach or ()]
+    for path in files:
+        if not path.is_file():
+            raise UsageError(f"--attach {path}: not a file")
+    settings = user_settings(ignored=no_settings)
+    types, completed = with_defaults(settings, [type_] if type_ else [], options, None)
+    only_words = bool(types) and _takes_only_words(home, credentials, types[0], several(completed.get("to")))
+    directory = _directory(repo, needed=not (last or resume or only_words))
+    is_interactive = sys.stdin.isatty() and sys.stdout.isatty() and not (print_ or as_json)
+    if resume and id_ is None and (dry_run or not is_interactive):
+        raise UsageError("--resume needs an id here: see `zenmesh conversation list`")
+    if is_interactive and not dry_run:
+        _check_terminal(apply=apply)
+        if not only_words:
+            offer_personal(settings, lambda: node_of(home, credentials).status())
+    wishes = Wishes(directory, type_, options, plan, files, only_words, settings)
+    text = " ".join(words)
+    if from_ is not None:
+        from frontends.cli.first_steps import handover
+
+        outbound = handover.prepared(from_, wishes)
+        if dry_run:
+            handover.show_all(outbound)
+        elif not handover.agreed(node_of(home, credentials), outbound, wishes, asks=is_interactive):
+            return 0
+    if dry_run:
+        _show_files(node_of(home, credentials), wishes, id_)
+        return 0
+    if not is_interactive:
+        from frontends.cli.work.tasks import wait
+
+        task = _send(node_of(home, credentials), wishes, id_, _with_piped(text))
+        return wait(task, apply=apply, home=home, credentials=credentials, as_json=as_json)
+    import asyncio
+
+    from frontends.chat.app import Chat
+    from frontends.chat.view import Transfer
+
+    async def run() -> None:
+        transfer = Transfer()
+        await Chat(node_of(home, credentials, transfer.update), wishes, transfer).run(last or resume, id_, text)
+
+    asyncio.run(run())
+    return 0
+
+
+def _check_terminal(*, apply: bool) -> None:
+    if apply:
+        raise UsageError("--apply needs -p; in the chat, /apply takes the changes")
+    if os.environ.get("TERM") in ("dumb", "unknown"):
+        raise UsageError("this terminal cannot move its cursor: use `zenmesh chat -p TEXT`")
+
+
+def _takes_only_words(home: str | None, credentials: str | None, type_: str, to: Sequence[str]) -> bool:
+    from bootstrap.client.offers import takes_only_words
+
+    with suppress(ZenmeshError):  # the chat reports the error later
+        return takes_only_words(node_of(home, credentials), type_, to)
+    return False
+
+
+def _directory(repo: str | None, *, needed: bool) -> Path:
+    """Return `repo` if given, else the top of the current git repository. A resumed conversation needs none."""
+    from zenmesh.files import DirectoryError
+    from zenmesh.files.git import git
+
+    if repo == "":
+        raise UsageError("the name of the directory is empty; the current directory is '.'")
+    named = Path(repo or ".").expanduser()
+    try:
+        top = git.top_of(named)
+    except DirectoryError as error:
+        if needed or repo:
+            raise UsageError(f"{error}. The chat works on a git repository: go to one, or run `git init`") from None
+        top = named
+    return (named if repo else top).resolve()
+
+
+def _show_files(node: Client, wishes: Wishes, id_: str | None) -> None:
+    """List the files that the next turn would send."""
+    from frontends.cli.work.task_changes import show_preview
+
+    conversation = wishes.new(node, wishes.type or "") if id_ is None else wishes.resumed(node, id_)
+    continues = None if conversation.task is None else conversation.task.id
+    show_preview(node.preview(continues=continues, **conversation.options), as_json=False)
+
+
+def _with_piped(text: str) -> str:
+    mode = os.fstat(sys.stdin.fileno()).st_mode
+    if text == "-" or not (text or sys.stdin.isatty()):
+        return sys.stdin.buffer.read().decode(errors="replace").rstrip()
+    if not (stat.S_ISFIFO(mode) or stat.S_ISREG(mode)):
+        return text
+    if not select.select([sys.stdin], [], [], PIPE_S)[0]:
+        warn(f"nothing came on standard input within {PIPE_S:g} s, so only the prompt is sent")
+        return text
+    return f"{text}\n\n{sys.stdin.buffer.read().decode(errors='replace')}".rstrip()
+
+
+def _send(node: Client, wishes: Wishes, id_: str | None, text: str) -> str:
+    """Send `text` as a turn, and return its task id. If `text` is empty, return the id of the last turn."""
+    from bootstrap.client.offers import coding_offers
+
+    if id_ is not None:
+        conversation = wishes.resumed(node, id_)
+    elif not text:
+        raise UsageError("the prompt is missing: `zenmesh chat -p TEXT`. The chat itself needs a terminal")
+    else:
+        types = sorted({offer.type for offer in coding_offers(node, wishes.type, several(wishes.options.get("to")))})
+        if len(types) > 1:
+            raise UsageError(f"several coding agents are on offer: add --type with one of {', '.join(types)}")
+        conversation = wishes.new(node, types[0])
+    task = conversation.send(text, attach=wishes.attach, plan=wishes.plan) if text else conversation.task
+    assert task is not None
+    return task.id

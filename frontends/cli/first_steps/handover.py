@@ -1,0 +1,94 @@
+"""`chat --from`: shows what of a local conversation would leave, and lets the user decide."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+
+from bootstrap.client.offers import Offer, coding_offers
+from frontends.chat.wishes import Wishes
+from frontends.cli.asking import warn
+from frontends.cli.console import say, show_text
+from frontends.cli.work.conversations import ago
+from wire.text import counted
+from zenmesh import Client, Rejected, UsageError
+from zenmesh._submission import several
+from zenmesh.handover.messages import Role
+from zenmesh.handover.outbound import Outbound, first_prompt, prepare
+from zenmesh.handover.state import PROGRAMS
+
+
+def prepared(source: str, wishes: Wishes) -> Outbound:
+    """Read the conversation that `--from` names, as AGENT or AGENT:ID."""
+    preset, colon, id_ = source.partition(":")
+    if colon and not id_:  # an unset variable must not send another conversation
+        raise UsageError(f"--from {source} lacks the id; `--from {preset}` takes the newest conversation")
+    exclude, include = several(wishes.options.get("exclude")), several(wishes.options.get("include"))
+    return prepare(preset, wishes.directory, id_, exclude, include)
+
+
+def show_all(outbound: Outbound) -> None:
+    """Print each message as it would leave, and then the summary."""
+    _show_messages(outbound)
+    for line in _summary(outbound):
+        say(line)
+
+
+def agreed(node: Client, outbound: Outbound, wishes: Wishes, *, asks: bool) -> bool:
+    """Say what will leave and to whom, and add it to `wishes`. Return False if the user declines."""
+    offers = _offers(node, outbound, wishes)
+    swarms = sorted({offer.swarm for offer in offers})
+    receiver = f"{offers[0].type} at {' or '.join(swarms)}"
+    for line in _summary(outbound):
+        (say if asks else warn)(line)
+    if not asks:
+        warn(f"These messages go to {receiver}. --dry-run prints them")
+    elif not _confirmed(outbound, receiver):
+        say("Nothing was sent.")
+        return False
+    wishes.type, wishes.first = offers[0].type, {"handover": outbound.handover(offers[0].preset), "to": swarms}
+    return True
+
+
+def _offers(node: Client, outbound: Outbound, wishes: Wishes) -> list[Offer]:
+    """Return the offers of one type and one preset. The local program's own preset comes first."""
+    offered = coding_offers(node, wishes.type, several(wishes.options.get("to")))
+    for preset in (outbound.program.preset, *PROGRAMS):
+        offers = [offer for offer in offered if offer.preset == preset and not offer.works_on]
+        if len(types := sorted({offer.type for offer in offers})) > 1:
+            raise UsageError(f"several coding agents are on offer: add --type with one of {', '.join(types)}")
+        if offers:
+            return offers
+    others = ", ".join(sorted({offer.type for offer in offered}))
+    raise Rejected(f"only Claude Code or Codex on your own files can take a conversation over, and not: {others}")
+
+
+def _confirmed(outbound: Outbound, receiver: str) -> bool:
+    while True:
+        print(f"Send these messages to {receiver}? [y]es, [n]o, [v]iew them: ", end="", flush=True)
+        answer = sys.stdin.readline().strip().lower()
+        if answer not in ("v", "view"):
+            return answer in ("y", "yes")
+        _show_messages(outbound)
+
+
+def _summary(outbound: Outbound) -> Iterator[str]:
+    messages, (id_, path) = outbound.messages, outbound.transcript
+    when = ago(path.stat().st_mtime_ns // 1_000_000)
+    yield f'{outbound.program.title}, conversation {id_}, {when}: "{first_prompt(messages)}"'
+    size = counted(sum(len(text) for _, text in messages), "character")
+    yield f"Leaves: {counted(len(messages), 'message')} with {size}"
+    if any(role is Role.SUMMARY for role, _ in messages):
+        yield "Among them: the agent's summary of earlier messages, which may quote what it has read"
+    older = f", the {counted(outbound.older, 'oldest message')}" * bool(outbound.older)
+    yield f"Stays here: tool calls and results, images, instructions, settings, account data{older}"
+    masked = ", ".join(f"{label} ({counted(count, 'time')})" for label, count in sorted(outbound.masked.items()))
+    yield f"Masked: {masked or 'nothing, as no known secret was found'}"
+    if outbound.damaged:
+        yield f"Damaged: {counted(outbound.damaged, 'line')} of its file, so messages may be missing"
+
+
+def _show_messages(outbound: Outbound) -> None:
+    for role, text in outbound.messages:
+        show_text("\n".join(f"> {line}" for line in text.splitlines()) if role is Role.USER else text)
+        say("")

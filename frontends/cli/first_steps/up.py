@@ -1,0 +1,239 @@
+"""`zenmesh up`: runs the missing steps of `init`, `federation create` or `join`, and `run`."""
+
+from __future__ import annotations
+
+import getpass
+import re
+import socket
+import time
+import unicodedata
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from bootstrap.system import git_variables
+from frontends.cli.asking import Result, client_of, hand_over, typed_ticket, warn
+from frontends.cli.console import say
+from frontends.cli.maintenance import service
+from frontends.cli.node import nodes, pairing
+from frontends.cli.node.federations import member_address
+from frontends.cli.node.relay import keep_relays, typed_relays
+from frontends.cli.options import HomeOption, JsonOption, MapPortOption
+from mesh.protocol.commands import Join
+from wire.errors import NotRunning, UsageError
+from zenmesh._session import given
+
+if TYPE_CHECKING:
+    from bootstrap.client.lan_discover import Found
+    from bootstrap.home.home import Home
+    from consensus.tickets import Ticket
+
+Tell = Callable[[str], None]
+_KEEPS_OPTIONS = (
+    "a running node keeps its --bootstrap, --listen, --mdns and --map-port. To change them, stop it and run this"
+    " again. If it is a service, add --service instead"
+)
+_MAX_NAME = 40
+
+
+def up(
+    join: Annotated[
+        str | None,
+        typer.Option("--join", metavar="TICKET", help="Join with this ticket; - reads it from standard input."),
+    ] = None,
+    swarm: Annotated[
+        str | None, typer.Option("--swarm", metavar="NAME", help="The name of a new swarm. Default: USER-HOST.")
+    ] = None,
+    project: Annotated[
+        str | None, typer.Option("--project", metavar="NAME", help="Its project. Default: this directory's name.")
+    ] = None,
+    federation: Annotated[
+        str | None,
+        typer.Option("--federation", metavar="NAME", help="The name of a new federation. Default: the project."),
+    ] = None,
+    listen: Annotated[
+        list[str] | None, typer.Option("--listen", metavar="MULTIADDR", help="Listen on this address. Repeatable.")
+    ] = None,
+    mdns: Annotated[bool | None, typer.Option("--mdns/--no-mdns", help="Find others on this LAN.")] = None,
+    home: HomeOption = None,
+    as_json: JsonOption = False,
+    relay: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--relay", metavar="ADDRESS", help="Use this relay from now on; - reads it from standard input."
+        ),
+    ] = None,
+    map_port: MapPortOption = None,
+    as_service: Annotated[
+        bool, typer.Option("--service", help="Run it as a service, and save these options in config.toml.")
+    ] = False,
+    bootstrap: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--bootstrap", metavar="MULTIADDR", help="Dial this member, and at first ask it to join. Repeatable."
+        ),
+    ] = None,
+) -> None:
+    """Set up what is missing, and run the node. The first time, it makes a home and founds or joins a federation.
+
+    If it finds a federation on this LAN then, it offers to ask a member to let you in.
+    """
+    from consensus.tickets import parse_ticket
+    from frontends.cli.node.start_screen import follow
+
+    if (join is not None or bootstrap) and federation is not None:
+        option = "--bootstrap" if join is None else "--join"
+        raise UsageError(f"--federation names a new federation, and {option} enters an existing one: give only one")
+    members = [member_address("--bootstrap", text) for text in bootstrap or ()]
+    relays = typed_relays(relay or [])
+    if as_service:
+        service.check_possible(home)
+    ticket = None if join is None else parse_ticket(typed_ticket(join))
+    tell: Tell = (lambda _: None) if as_json else say
+    found = _home(home, swarm, project, listen or [], mdns, tell)
+    git_variables.save(found.path, from_shell=True)
+    if relays:
+        keep_relays(found, relays)
+        tell(f"Saved the relay {', '.join(one.name for one in relays)}. Once it is connected, new tickets name it.")
+    nearby = _look(found, listen, mdns) if ticket is None and federation is None and not members else []
+    able = [member for member in nearby if member.pairs]
+    asks = bool(able) and not as_json and pairing.can_ask_user()
+    if asks and (member := pairing.offer(able)) is not None:
+        ticket = pairing.pair(found, member.peer, member.addresses)
+    if ticket is not None:
+        _join(found, ticket, next(iter(members), None))
+    elif members:
+        _join_at(found, members)
+    else:
+        _found_federation(found, federation, tell)
+        for line in pairing.other_federations(nearby):
+            warn(line) if as_json else say(line)
+    if as_service:
+        options = {"listen": listen or None, "mdns": mdns, "map_port": map_port, "bootstrap": members or None}
+        service.up_as_service(found, options, as_json)
+        return
+    with suppress(NotRunning):
+        status: Result = client_of(found).call("status")
+        joining = bool(ticket or members) and status["role"] == "applicant"
+        if relays or joining:
+            status = follow(lambda: client_of(found).call("status"), tell, until_ready=joining)
+        result = {name: status[name] for name in ("pid", "swarm", "peer_id", "addresses", "lifecycle")}
+        running = f"{status['swarm']} is up already, as process {status['pid']}."
+        hand_over({"home": str(found.path), **result}, as_json, lambda _: say(running))
+        if listen or mdns is not None or map_port is not None or (members and not joining):
+            warn(_KEEPS_OPTIONS)
+        return
+    tell("In another terminal: `zenmesh invite` brings in a teammate, and `zenmesh web` shows the federation.")
+    nodes.run(listen=listen, bootstrap=members, mdns=mdns, home=home, as_json=as_json, map_port=map_port)
+
+
+def name_from(text: str, fallback: str) -> str:
+    """Turn a user, host or directory name into a valid zenmesh name. Return `fallback` if nothing is left."""
+    plain = unicodedata.normalize("NFKD", text.casefold()).encode("ascii", "ignore").decode()
+    return "-".join(re.findall(r"[a-z0-9]+", plain))[:_MAX_NAME].rstrip("-") or fallback
+
+
+def _default_swarm() -> str:
+    user = ""
+    with suppress(KeyError, OSError):  # a container's user may have no name
+        user = getpass.getuser()
+    host = socket.gethostname().partition(".")[0]
+    return name_from(host if user == "root" or user.lower() in host.lower() else f"{user}-{host}", "swarm")
+
+
+def _home(
+    option: str | None, swarm: str | None, project: str | None, listen: list[str], mdns: bool | None, tell: Tell
+) -> Home:
+    """Open the home, or make one. A new home saves `listen` and `mdns`, so a later start announces nothing more."""
+    from bootstrap.home.config_edit import editing
+    from bootstrap.home.home import Home
+    from bootstrap.identity.founding import found_home
+
+    path = Home.locate(option)
+    if Home(path).is_free():
+        swarm = swarm or _default_swarm()
+        home = found_home(path, swarm, project or name_from(Path.cwd().name, "default"), "lan", listen)
+        if mdns is not None:
+            with editing(home.config_file) as file:
+                file.set_field("mdns", mdns)
+                file.save()
+        tell(f"Made the swarm {swarm}. Its keys are in {home.keys}: keep a copy of root.key in a safe place.")
+        return home
+    home = Home.open(path)
+    config = home.config()
+    _check_same(home, "swarm", swarm, config.swarm)
+    _check_same(home, "project", project, config.project)
+    return home
+
+
+def _look(home: Home, listen: list[str] | None, mdns: bool | None) -> list[Found]:
+    """Return the members on the LAN, if this home is about to found a federation and its node will be on the LAN."""
+    from bootstrap.home.config import override
+
+    if home.genesis_file.exists() or home.backup_file.exists() or home.pending_join() is not None:
+        return []
+    config = override(home.config(), listen=tuple(listen) if listen else None, mdns=mdns)
+    return pairing.members_nearby() if config.mdns and not config.only_loopback else []
+
+
+def _found_federation(home: Home, name: str | None, tell: Tell) -> None:
+    from bootstrap.identity.founding import found_federation, genesis_of
+
+    genesis = genesis_of(home)
+    if genesis is not None:
+        _check_same(home, "federation", name, genesis.name)
+    elif not home.backup_file.exists() and (name is not None or home.pending_join() is None):
+        config = home.config()
+        name = name or name_from(config.project, config.swarm)
+        found_federation(home, name, "ticket", _now_ms())
+        tell(f"Founded the federation {name}.")
+
+
+def _join(home: Home, ticket: Ticket, member: str | None) -> None:
+    from bootstrap.identity.founding import genesis_of
+    from frontends.cli.node.switching import lone_federation, switch_refusal
+
+    genesis = genesis_of(home)
+    if genesis is not None and genesis.federation_id == ticket.federation:
+        return
+    if (leaving := lone_federation(home)) is not None:
+        raise switch_refusal(leaving)
+    _ask(home, Join(ticket=ticket.text, peer=member))
+
+
+def _join_at(home: Home, members: list[str]) -> None:
+    """Ask one of these members to join, unless the home has a federation, or a valid ticket from one of them."""
+    from bootstrap.identity.founding import genesis_of
+    from bootstrap.identity.identity import load_intent
+
+    if (genesis := genesis_of(home)) is not None:
+        warn(
+            f"this home belongs to the federation {genesis.name!r}, so --bootstrap only dials. If you are alone"
+            " there, `zenmesh join --switch ADDRESS` takes you to another"
+        )
+        return
+    saved = load_intent(home)
+    is_invited = saved and saved.peer in members and saved.ticket and saved.ticket.expires_ms > _now_ms()
+    if not (is_invited or home.backup_file.exists()):
+        _ask(home, pairing.join_at(home, members))
+
+
+def _ask(home: Home, join: Join) -> None:
+    from bootstrap.identity.founding import keep_join
+
+    try:
+        client_of(home).call("join", given(ticket=join.ticket, peer=join.peer, federation=join.federation))
+    except NotRunning:
+        keep_join(home, join, _now_ms())
+
+
+def _check_same(home: Home, option: str, named: str | None, actual: str) -> None:
+    if named not in (None, actual):
+        raise UsageError(f"the {option} of {home.path} is {actual!r}: leave out --{option}, or name another --home")
+
+
+def _now_ms() -> int:
+    return int(time.time() * 1000)

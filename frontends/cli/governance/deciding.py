@@ -1,0 +1,126 @@
+"""The common part of `propose`, `expel` and `reinstate`: make a proposal, and wait for its decision."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from frontends.cli.asking import Result, hand_over, node_of
+from frontends.cli.console import facts, say
+from frontends.cli.governance.decision_text import Names, decision_facts, is_swarm_id, names_in, names_of_swarms
+from frontends.cli.work.memories import parsed
+from wire.errors import FailureKind, NoQuorum, NotRunning, UsageError, ZenmeshError
+from zenmesh import Client
+
+GRACE_S = 30.0  # extra wait after the deadline; a proposal that is still open then has no quorum
+_WAIT_S = 30.0  # the timeout of one long poll: the node answers as soon as the proposal is decided
+
+OPEN = "OPEN"
+APPROVED = "APPROVED"
+
+
+@dataclass(frozen=True, slots=True)
+class Asked:
+    """A proposal that is on the chain."""
+
+    client: Client
+    proposal: str
+    height: int
+    deadline_s: int
+
+    @classmethod
+    def of(
+        cls,
+        home: str | None,
+        subject: str,
+        action: str,
+        details: Mapping[str, object],
+        deadline_s: int,
+        credentials: str | None = None,
+    ) -> Asked:
+        """Submit a proposal. Raises ZenmeshError."""
+        client = node_of(home, credentials)
+        fields = {"subject": subject, "action": action, "details": details, "deadline_s": deadline_s}
+        taken = client.call("propose", fields)
+        return cls(client, str(taken["proposal"]), int(taken["height"]), deadline_s)
+
+    def opened(self) -> dict[str, Any]:
+        """Return the result to print for a proposal that is not decided yet."""
+        return {"proposal": self.proposal, "status": OPEN, "height": self.height}
+
+
+def await_decision(asked: Asked) -> dict[str, Any]:
+    """Wait until the proposal is decided, and return the decision with its proof.
+
+    Raises NoQuorum if nobody could close the proposal by the deadline, and NotRunning if the node has stopped. The
+    other members can still decide the proposal then.
+    """
+    if sys.stderr.isatty():
+        print(f"proposed {asked.proposal}: waiting for the queens", file=sys.stderr)
+    deadline = time.monotonic() + asked.deadline_s + GRACE_S
+    look = f"`zenmesh decisions --id {asked.proposal}` shows the outcome"
+    while True:
+        wait_s = min(_WAIT_S, max(1.0, deadline - time.monotonic()))
+        try:
+            return asked.client.call("decisions", {"proposal": asked.proposal, "wait_s": wait_s})
+        except NotRunning as error:
+            raise NotRunning(f"{error}; proposal {asked.proposal} may still be decided: {look}") from None
+        except NoQuorum:
+            pass  # not decided yet
+        except ZenmeshError as error:
+            error.args = (f"{error}; {look}",)
+            raise
+        if time.monotonic() >= deadline:
+            why = "too few members could be reached in time"
+            raise NoQuorum(f"proposal {asked.proposal} is not decided: {why}; {look}", 5.0)
+
+
+def tell_decision(asked: Asked, wait: bool, as_json: bool) -> int:
+    """Print the current or final outcome. Return 0 if the proposal is open, or was approved and took effect."""
+    result = await_decision(asked) if wait else asked.opened()
+    hand_over(result, as_json, lambda result: _show(result, names_in(asked.client)))
+    done = result["status"] in (OPEN, APPROVED) and not result.get("void")
+    return 0 if done else int(FailureKind.REJECTED)
+
+
+def _show(result: Result, names: Names) -> None:
+    if result["status"] == OPEN:
+        say(f"proposed {result['proposal']}: `zenmesh proposals` shows its votes")
+    else:
+        facts(decision_facts(result, names))
+
+
+def details_of(home: str | None, text: str, credentials: str | None = None) -> dict[str, object]:
+    """Parse `--details`, and replace the names of swarms by their ids. Raises UsageError."""
+    details = parsed(text, "--details", 'quote it for the shell: \'{"kind": "task"}\'')
+    if not isinstance(details, dict):
+        raise UsageError('--details is a JSON object, such as \'{"kind": "task"}\'')
+    swarms = names_of_swarms(details)
+    named = {name: value for name, value in details.items() if name in swarms and isinstance(value, str)}
+    if any(not is_swarm_id(value) for value in named.values()):
+        rows = node_of(home, credentials).call("members")["members"]
+        details |= {name: swarm_id(rows, value) for name, value in named.items()}
+    return details
+
+
+def swarm_id(rows: list[dict[str, Any]], swarm: str, *states: str) -> str:
+    """Return the id of the one swarm with this name or id, among `states` if given. Raises UsageError."""
+    if is_swarm_id(swarm):
+        return swarm
+    called = [row for row in rows if row["swarm"] == swarm]
+    fitting = [row for row in called if not states or row["state"] in states]
+    belonging = [row for row in fitting if row["state"] not in ("LEFT", "EXPELLED")]
+    chosen = belonging or fitting
+    if len(chosen) == 1:
+        return str(chosen[0]["swarm_id"])
+    if len(chosen) > 1:
+        ids = ", ".join(row["swarm_id"] for row in chosen)
+        raise UsageError(f"{len(chosen)} swarms were called {swarm!r}: name one by its id ({ids})")
+    if called:
+        raise UsageError(
+            f"{swarm} is {called[0]['state']}: this command is for a member that is {' or '.join(states)}"
+        )
+    raise UsageError(f"no swarm is called {swarm!r}: `zenmesh members` lists them")

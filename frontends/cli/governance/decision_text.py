@@ -1,0 +1,79 @@
+"""Formats proposals and decisions for people, with short ids, one-line details and the names of swarms."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
+from frontends.cli.asking import Result
+from wire.errors import ZenmeshError
+from wire.text import shortened
+
+if TYPE_CHECKING:
+    from zenmesh import Client
+
+Names = Mapping[str, str]  # swarm id to swarm name
+
+_NAMED = ("swarm", "lender", "borrower", "inviter")  # details that name a swarm
+_ID_SHOWN = 8  # digits of an id on a terminal: `vote` and `decisions --id` accept a prefix
+_SHOWN = 48  # characters of one detail on a terminal
+
+
+def names_in(client: Client) -> Names:
+    """Return the names of all swarms that the node knows, or none if it does not answer."""
+    try:
+        return {row["swarm_id"]: row["swarm"] for row in client.call("members")["members"]}
+    except ZenmeshError:
+        return {}
+
+
+def decision_facts(result: Result, names: Names) -> dict[str, object]:
+    tally, proposer = result["tally"], result["proposer_id"]
+    decided = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(result["decided_ms"] / 1000))
+    return {
+        "proposal": result["proposal"],
+        "status": f"{result['status']} at height {result['height']}, {decided}",
+        "weight": f"{tally['approve']} approve, {tally['reject']} reject, {tally['abstain']} abstain, "
+        f"of {tally['total']}",
+        "void": result["void"] and f"it changed nothing: {result['void']}",
+        "subject": f"{result['subject']}, {result['action']}",
+        "details": details_text(result["details"], names, short=False),
+        "proposer": names.get(proposer, proposer),
+    }
+
+
+def details_text(details: Mapping[str, object], names: Names, short: bool) -> str:
+    """Format details on one line. Null values are left out, and a certificate is shown as the swarm that it names."""
+    parts = {name: value if isinstance(value, str) else json.dumps(value) for name, value in details.items()}
+    parts |= {name: names.get(part, part) for name, part in parts.items() if name in names_of_swarms(details)}
+    if "certificate" in parts:
+        parts["certificate"] = _named_in(parts["certificate"])
+    if short:
+        parts = {name: shortened(part, _SHOWN) for name, part in parts.items()}
+    return " ".join(f"{name}={part}" for name, part in parts.items() if part != "null")
+
+
+def _named_in(certificate: str) -> str:
+    """Return the swarm that a certificate names, unverified. Text that is no certificate is returned as it is."""
+    from consensus.certificates import peek_cert
+
+    try:
+        body = peek_cert(bytes.fromhex(certificate))
+    except (ValueError, ZenmeshError):
+        return certificate
+    return f"{body.name} (project {body.project})"
+
+
+def names_of_swarms(details: Mapping[str, object]) -> tuple[str, ...]:
+    """Return the keys of `details` whose values may be swarms."""
+    return (*_NAMED, "target") if details.get("kind") == "swarm" else _NAMED
+
+
+def is_swarm_id(text: str) -> bool:
+    return len(text) == 32 and set(text) <= set("0123456789abcdef")
+
+
+def shown_id(text: str, short: bool) -> str:
+    return f"{text[:_ID_SHOWN]}…" if short else text

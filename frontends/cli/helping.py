@@ -1,0 +1,133 @@
+"""The layout of `--help`: commands in sections, options in groups, and sentences for the parser's notation."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from typer.core import TyperCommand, TyperGroup
+
+from frontends.cli.option_groups import OPTION_GROUPS
+from frontends.cli.values import validated_late
+
+Row = tuple[str, str]  # a name, and the text beside it
+
+# The commands of `zenmesh --help`: those that most people need.
+FIRST_SCREEN = {
+    "Get started": ("demo", "up", "invite", "status", "doctor"),
+    "Get work done": ("chat", "task", "plan", "agents", "conversation", "memory"),
+    "Lend agents": ("lend", "lent", "review", "usage"),
+    "Use other programs": ("web", "acp", "mcp"),
+}
+# The sections of `zenmesh help --all`. A command that is in no section is listed last.
+SECTIONS = {
+    "Get started": FIRST_SCREEN["Get started"],
+    "Get work done": (*FIRST_SCREEN["Get work done"], "project", "notify", "request", "release", "leases"),
+    "Lend agents": (*FIRST_SCREEN["Lend agents"], "reload", "drain", "migrate", "migration"),
+    "Use other programs": (*FIRST_SCREEN["Use other programs"], "hive", "access"),
+    "Decide together": ("members", "propose", "proposals", "vote", "decisions", "verify", "expel", "reinstate"),
+    "Run a node step by step": ("init", "federation", "join", "run", "relay", "discover", "peers", "leave"),
+    "Maintain and repair": ("service", "home", "backup", "renew", "recover", "takeover"),
+}
+_MORE = "`zenmesh help --all` lists all commands, and `zenmesh help COMMAND` explains one."
+_ALL = "--all"
+_COMMON = frozenset({"--home", "--credentials", "--json", "--help"})  # listed after the options of the command
+_WIDEST_RANGE = 100  # a higher bound only guards against mistakes, and the error names it
+
+
+class Group(TyperGroup):
+    """A group of commands, such as `zenmesh task`, or the top level."""
+
+    def get_params(self, ctx: Any) -> list[Any]:
+        return validated_late(super().get_params(ctx))
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Accept --all beside a request for help, and nowhere else."""
+        if any({*args} == {_ALL, name} for name in ctx.help_option_names):
+            ctx.meta[_ALL] = True
+            args = ["--help"]
+        return super().parse_args(ctx, args)
+
+    def format_options(self, ctx: Any, formatter: Any) -> None:
+        """At the top level, list the commands in sections: the first screen, or all with the options."""
+        if ctx.parent is not None:
+            super().format_options(ctx, formatter)
+            return
+        everything = ctx.meta.get(_ALL, False)
+        sections = by_section(self.commands) if everything else FIRST_SCREEN
+        width = max(map(len, self.commands))
+        limit = formatter.width - 6 - width
+        for title, names in sections.items():
+            rows = [(name.ljust(width), self.commands[name].get_short_help_str(limit)) for name in names]
+            _write_section(formatter, title, rows)
+        if everything:
+            _write_section(formatter, "Options", [one.get_help_record(ctx) for one in self.get_params(ctx)])
+        else:
+            formatter.write_paragraph()
+            formatter.write_text(_MORE)
+
+
+class Command(TyperCommand):
+    """A command whose arguments are shown by their names alone."""
+
+    def get_params(self, ctx: Any) -> list[Any]:
+        return validated_late(super().get_params(ctx))
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Refuse a second --type. The parser would keep the last, and the work would go to the wrong agent."""
+        given = self.make_parser(ctx).parse_args(args=list(args))[2]
+        if sum("--type" in one.opts and not one.multiple for one in given) > 1 and not ctx.resilient_parsing:
+            ctx.fail("--type is given more than once, and takes one type")
+        return super().parse_args(ctx, args)
+
+    def collect_usage_pieces(self, ctx: Any) -> list[str]:
+        """Return the rest of the line that begins with `Usage:`."""
+        arguments = [_spelled(one) for one in self.get_params(ctx) if one.param_type_name == "argument"]
+        return [self.options_metavar or "", *arguments]
+
+    def format_options(self, ctx: Any, formatter: Any) -> None:
+        for title, rows in self.sections(ctx).items():
+            _write_section(formatter, title, rows)
+
+    def sections(self, ctx: Any) -> dict[str, list[Row]]:
+        """Return the arguments, the options of each group, and then the other options, the common ones last."""
+        params = self.get_params(ctx)
+        arguments = [(_spelled(one), _sentence(one)) for one in params if one.param_type_name == "argument"]
+        options = [one for one in params if one.param_type_name == "option" and not one.hidden]
+        options.sort(key=lambda one: not _COMMON.isdisjoint(one.opts))
+        left = {one.opts[0]: _row(one, ctx) for one in options}
+        groups = OPTION_GROUPS.get(ctx.command_path.partition(" ")[2], {})
+        grouped = {title: [left.pop(name) for name in names.split()] for title, names in groups.items()}
+        return {"Arguments": arguments, **grouped, "Other options" if groups else "Options": [*left.values()]}
+
+
+def by_section(names: Iterable[str]) -> dict[str, tuple[str, ...]]:
+    """Return SECTIONS, and a last section with the other commands among `names`."""
+    placed = {name for section in SECTIONS.values() for name in section}
+    return {**SECTIONS, "Other": tuple(name for name in names if name not in placed)}
+
+
+def _write_section(formatter: Any, title: str, rows: list[Row]) -> None:
+    if rows:
+        with formatter.section(title):
+            formatter.write_dl(rows)
+
+
+def _row(option: Any, ctx: Any) -> Row:
+    """Return the row of an option, with sentences in place of the parser's `[default: 3; 2<=x<=16]`."""
+    name, text = option.get_help_record(ctx)
+    sentences = [_sentence(option)]
+    notes = text.removeprefix(sentences[0]).strip().removeprefix("[").removesuffix("]").split("; ")
+    if option.min is not None and option.max is not None and option.max <= _WIDEST_RANGE:
+        sentences.append(f"From {option.min} to {option.max}.")
+    sentences += [f"{note[0].upper()}{note[1:]}." for note in notes if note.startswith(("default: ", "required"))]
+    return name, " ".join(sentences)
+
+
+def _spelled(argument: Any) -> str:
+    name = argument.metavar or argument.name.upper()
+    return str(name) if argument.required else f"[{name}]"
+
+
+def _sentence(parameter: Any) -> str:
+    return str(parameter.help or "")

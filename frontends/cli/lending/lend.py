@@ -1,0 +1,279 @@
+"""`zenmesh lend` and `zenmesh reload`: change the agents of a node while it runs."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import sys
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from frontends.cli import console
+from frontends.cli.asking import Result, ask, hand_over, home_of, warn
+from frontends.cli.options import HomeOption, JsonOption, between
+from wire.errors import UsageError
+from wire.text import counted
+
+if TYPE_CHECKING:
+    from bootstrap.home.home import Home
+    from mesh.protocol.agent_io import Pool
+
+Text = str | None
+Texts = list[str] | None
+Number = int | None
+Switch = bool | None
+
+_TERMS = "a vendor may forbid paying for outsiders; see docs/start/coding-agents.md#whom-you-may-lend-to"
+_TRIED = {"preset", "key_file", "key_env", "model_api", "model_url", "models", "model_headers", "context_window"}
+
+
+def _option(spelled: str, text: str) -> Any:
+    name, _, value = spelled.partition(" ")
+    return typer.Option(name, metavar=value or None, help=text, show_default=False)
+
+
+def lend(
+    type_: Annotated[str, typer.Argument(metavar="TYPE", help="The name that borrowers ask for, such as coder.")],
+    command: Annotated[Texts, typer.Argument(metavar="-- COMMAND...", help="The program and its arguments.")] = None,
+    preset: Annotated[Text, _option("--preset NAME", "A coding agent: claude, codex, gemini or opencode.")] = None,
+    to: Annotated[Texts, _option("--to SWARM", "A swarm that may borrow it. Repeatable.")] = None,
+    count: Annotated[Number, _option("--count N", "How many tasks run at once. Default: 1.")] = None,
+    key_file: Annotated[Text, _option("--key-file FILE", "The file with your API key. No agent sees it.")] = None,
+    key_env: Annotated[Text, _option("--key-env NAME", "Or the node's environment variable with the key.")] = None,
+    model: Annotated[Texts, _option("--model NAME", "A model on offer. Repeatable, the default first.")] = None,
+    model_url: Annotated[Text, _option("--model-url URL", "Another model server, such as Ollama or vLLM.")] = None,
+    model_api: Annotated[Text, _option("--model-api API", "The server's API: anthropic, openai or gemini.")] = None,
+    tokens_per_day: Annotated[
+        Number, _option("--tokens-per-day N", "A limit in tokens for each borrower. 0 means no limit.")
+    ] = None,
+    knows: Annotated[Text, _option("--knows DIR", "A git repository that it and its borrowers may read.")] = None,
+    allow_host: Annotated[Texts, _option("--allow-host HOST", "A host that it may reach. Repeatable.")] = None,
+    vendor_tools: Annotated[
+        Switch, _option("--vendor-tools/--no-vendor-tools", "Allow the vendor's tools, such as web search.")
+    ] = None,
+    available: Annotated[Text, _option("--available WHEN", 'When others get it: "Mon-Fri 19:00-07:00".')] = None,
+    move_to: Annotated[Texts, _option("--move-to SWARM", "A swarm that its work may move to. Repeatable.")] = None,
+    mode: Annotated[Text, _option("--mode MODE", "How COMMAND takes tasks: once (default), lines or acp.")] = None,
+    runs_code: Annotated[bool, _option("--runs-code", "COMMAND executes what the borrower sends.")] = False,
+    open_: Annotated[Switch, _option("--open/--closed", "Give it your files and network. Default: closed.")] = None,
+    read: Annotated[Texts, _option("--read PATH", "One more path that it may read. Repeatable.")] = None,
+    env: Annotated[Texts, _option("--env NAME", "A variable of the node that it gets. Repeatable.")] = None,
+    max_duration: Annotated[
+        Text, _option("--max-duration DURATION", "The time limit of a task. Default: 2h.")
+    ] = None,
+    memory_mib: Annotated[
+        Number, _option("--memory-mib N", "Memory limit of each agent. Default if closed: 4096.")
+    ] = None,
+    disk_mib: Annotated[
+        Number, _option("--disk-mib N", "Disk limit of each agent. Default if closed: 10240.")
+    ] = None,
+    max_processes: Annotated[
+        Number, _option("--max-processes N", "Process limit of each agent. Default if closed: 512.")
+    ] = None,
+    standby: Annotated[Number, _option("--standby N", "Spare processes that start in advance (mode lines).")] = None,
+    cost: Annotated[float | None, _option("--cost N", "The price of an hour, in a unit that you agree on.")] = None,
+    tag: Annotated[Texts, _option("--tag WORD", "A tag that borrowers see. Repeatable.")] = None,
+    stop: Annotated[bool, _option("--stop", "Remove the agents of this type. Running tasks finish.")] = False,
+    home: HomeOption = None,
+    as_json: JsonOption = False,
+    usd_per_day: Annotated[
+        float | None, _option("--usd-per-day N", "Dollars for each borrower. Default: 10. 0 means no limit.")
+    ] = None,
+    price: Annotated[
+        Texts, _option("--price MODEL=IN,OUT", "A model's dollars for a million tokens. Repeatable.")
+    ] = None,
+    premium_tiers: Annotated[
+        Switch, _option("--premium-tiers/--no-premium-tiers", "Allow the vendor's faster, more expensive tiers.")
+    ] = None,
+    model_header: Annotated[
+        Texts, _option("--model-header HEADER", 'A header for the server, as "name: value". Repeatable.')
+    ] = None,
+    context_window: Annotated[
+        Number, _option("--context-window N", "The context window of your server's model, in tokens.")
+    ] = None,
+    index: Annotated[Texts, _option("--index KIND=URL", "Your own index for pypi, npm or go. Repeatable.")] = None,
+    tool: Annotated[Texts, _option("--tool NAME", "A program of your shell, such as cargo. Repeatable.")] = None,
+    keep_mib: Annotated[
+        Number, _option("--keep-mib N", "Disk for each borrower's workspaces. Default: 20480.")
+    ] = None,
+    try_: Annotated[
+        Switch, _option("--try/--no-try", "First try the model with one tiny turn. Default: ask on a terminal.")
+    ] = None,
+    install: Annotated[
+        bool, _option("--install", "Fetch the preset's tested version, and Node.js if needed.")
+    ] = False,
+    warm_s: Annotated[Number, _option("--warm-s N", "Seconds that it waits for the next turn. Default: 300.")] = None,
+    effort: Annotated[Texts, _option("--effort LEVEL", "An effort on offer. Repeatable, the default first.")] = None,
+    works_on: Annotated[
+        Text, _option("--works-on REPO", "Your git repository, which borrowers ask it to change. You review.")
+    ] = None,
+    base: Annotated[Text, _option("--base BRANCH", "With --works-on: start here, not on the default branch.")] = None,
+    about: Annotated[Text, _option("--about TEXT", "What it is for. Borrowers read this line.")] = None,
+    review_days: Annotated[Number, _option("--review-days N", "How long a change waits for you. Default: 7.")] = None,
+    notify: Annotated[Text, _option("--notify COMMAND", "Runs for each new review, with JSON on its input.")] = None,
+    index_token: Annotated[
+        Texts, _option("--index-token KIND=[URL,]FILE", "A token for reading an index. Repeatable.")
+    ] = None,
+    allow_image: Annotated[
+        Texts, _option("--allow-image NAME", "A registry or image that projects may run on. Repeatable.")
+    ] = None,
+    images_mib: Annotated[Number, _option("--images-mib N", "Disk for all images. Default: 20480.")] = None,
+) -> None:
+    """Lend a coding agent or any other program.
+
+    The command tries the program in its sandbox, writes config.toml, and updates the running node. For a TYPE that
+    exists, it changes only the options that you give. An empty value, such as --available "", removes a setting.
+    """
+    from frontends.cli.lending.lend_change import change_pool, remove_pool
+
+    fields = {
+        "preset": preset or None,
+        "command": command or None,
+        "mode": mode,
+        "count": count,
+        "lend_to": to or None,
+        "move_to": move_to or None,
+        "key_file": key_file and _absolute(key_file),
+        "key_env": key_env,
+        "model_api": model_api,
+        "model_url": model_url,
+        "models": model or None,
+        "efforts": effort or None,
+        "model_headers": model_header or None,
+        "context_window": context_window,
+        "vendor_tools": vendor_tools,
+        "tokens_per_day": tokens_per_day,
+        "usd_per_day": usd_per_day,
+        "prices": price or None,
+        "premium_tiers": premium_tiers,
+        "knows": knows and _absolute(knows),
+        "works_on": works_on and _absolute(works_on),
+        "base": base,
+        "about": about,
+        "review_days": review_days,
+        "notify": notify and _words("--notify", notify),
+        "allow_hosts": allow_host or None,
+        "indexes": index or None,
+        "index_tokens": index_token or None,
+        "tools": tool or None,
+        "images": allow_image or None,
+        "images_mib": images_mib,
+        "available": available,
+        "runs_code": runs_code or None,
+        "closed": None if open_ is None else not open_,
+        "readable": [path and _absolute(path) for path in read or ()] or None,
+        "environment": env or None,
+        "max_duration_s": max_duration and round(between("--max-duration", max_duration, "1s", "366d")),
+        "memory_mib": memory_mib,
+        "disk_mib": disk_mib,
+        "keep_mib": keep_mib,
+        "warm_s": warm_s,
+        "max_processes": max_processes,
+        "standby": standby,
+        "cost": cost,
+        "tags": tag or None,
+    }
+    given = {name: value for name, value in fields.items() if value is not None}
+    if stop and (given or try_):
+        raise UsageError("--stop removes all agents of the type, and takes no other options")
+    if install:
+        _install(home, preset)
+    if stop:
+        removed = remove_pool(home_of(home), type_)
+        hand_over(removed, as_json, lambda _: console.say(f"{type_} is no longer lent; running tasks finish"))
+    else:
+        pool, lent = change_pool(home_of(home), type_, given, with_trial=bool(try_))
+        hand_over(lent, as_json, lambda result: _show_pool(pool, result))
+        if try_ is None and not as_json and pool.model_api and _TRIED & given.keys():
+            _offer_trial(home_of(home), pool)
+
+
+def reload(home: HomeOption = None, as_json: JsonOption = False) -> None:
+    """Apply your edits of the agents in config.toml.
+
+    Running tasks go on. `notify` is applied too; the other settings of the file need a restart.
+    """
+    hand_over(ask(home, "agents/reload"), as_json, _show_reloaded)
+
+
+def _install(home: str | None, preset: str | None) -> None:
+    from bootstrap.system.agents import install_agent
+    from mesh.agents.presets import PRESETS
+
+    if preset is None or preset not in PRESETS:
+        raise UsageError(f"--install needs --preset {'|'.join(PRESETS)}")
+    home_of(home)  # report a wrong home before the download starts
+    install_agent(PRESETS[preset], warn)
+
+
+def _offer_trial(home: Home, pool: Pool) -> None:
+    from frontends.cli.lending.model_trial import try_model
+
+    if not (sys.stdin.isatty() and console.on_terminal()):
+        return
+    print("Try the model with one tiny turn? It may cost a few cents. [y/N] ", end="", flush=True)
+    if sys.stdin.readline().strip().lower() in ("y", "yes"):
+        tried = try_model(home, home.config(), pool.type)
+        if tried.problem:
+            raise UsageError(f"{pool.type} is lent, but {tried}")
+        console.say(tried)
+
+
+def _words(option: str, command: str) -> list[str]:
+    try:
+        return shlex.split(command)
+    except ValueError as error:
+        raise UsageError(f"{option}: {error}") from None
+
+
+def _absolute(path: str) -> str:
+    return os.path.abspath(os.path.expanduser(path))
+
+
+def _show_pool(pool: Pool, result: Result) -> None:
+    from frontends.cli.lending.lend_quota import quota_text
+    from mesh.agents.sandbox.sandbox import wants_closed
+
+    borrowers = "every member" if "*" in pool.lend_to else ", ".join(pool.lend_to)
+    network = "only " + ", ".join(pool.allow_hosts) if pool.allow_hosts else "no network"
+    limits = {"MiB of memory": pool.memory_mib, "MiB of disk": pool.disk_mib, "processes": pool.max_processes}
+    console.facts(
+        {
+            "type": f"{pool.type}, {counted(pool.count, 'agent')}",
+            "program": pool.preset or shlex.join(pool.command),
+            "about": pool.about or None,
+            "works on": f"{pool.works_on}, branch {pool.base or 'main'}" if pool.works_on else None,
+            "reviews": f"wait {pool.review_days} days in `zenmesh review`" if pool.works_on else None,
+            "notifies": shlex.join(pool.notify) or None,
+            "lent to": borrowers or "only your own swarm; add others with --to SWARM",
+            "terms": _TERMS if pool.lend_to and (pool.key_file or pool.key_env) else None,
+            "available": pool.available or None,
+            "model": f"{', '.join(pool.models) or 'any'} at {pool.model_url}" if pool.model_api else None,
+            "efforts": ", ".join(pool.efforts) or None,
+            "context": f"{pool.context_window:,} tokens" if pool.context_window else None,
+            "headers": ", ".join(header.partition(":")[0] for header in pool.model_headers) or None,
+            "key": (pool.key_file or pool.key_env or "none") if pool.model_api else None,
+            "prices": pool.prices or None,
+            "quota": quota_text(pool) if pool.model_api else None,
+            "sandbox": f"closed, {network}" if wants_closed(pool) else "open",
+            "limits": ", ".join(f"{most:,} {what}" for what, most in limits.items() if most) or "none",
+            "indexes": pool.indexes or None,
+            "tokens": [one.replace(",", " from ", 1) for one in pool.index_tokens] or None,
+            "tools": pool.tools or None,
+            "images": f"{', '.join(pool.images)}, within {pool.images_mib:,} MiB" if pool.images else None,
+            "can read": pool.readable or None,
+            "trial": result.get("trial"),
+            "node": "updated" if result["running"] else "not running; start it with `zenmesh up`",
+        }
+    )
+    sys.stdout.flush()
+    for warning in result["warnings"]:
+        warn(warning)
+
+
+def _show_reloaded(result: Result) -> None:
+    if changes := {name: ", ".join(result[name]) for name in ("added", "changed", "removed") if result[name]}:
+        console.facts(changes)
+    else:
+        console.say("no agents have changed")

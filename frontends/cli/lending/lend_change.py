@@ -1,0 +1,239 @@
+"""The steps of `zenmesh lend`: change a pool, check and try it, save it, and tell the running node."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import Any, TypedDict
+
+from bootstrap.daemon.pools import BUILT_IN, pools_of, sandbox_of
+from bootstrap.home.config import ANY_SWARM, Config
+from bootstrap.home.config_edit import ConfigFile, editing
+from bootstrap.home.home import Home
+from frontends.cli.asking import ask
+from frontends.cli.lending.lend_indexes import index_hints, token_entry
+from frontends.cli.lending.lend_program import find_command, find_preset
+from frontends.cli.lending.lend_project import project_fields, project_warnings
+from frontends.cli.lending.lend_quota import price_warnings, with_quota
+from frontends.cli.lending.lend_tools import find_tools, read_warnings, try_tools
+from frontends.cli.lending.lend_trial import try_pool
+from frontends.cli.lending.model_trial import try_model
+from mesh.agents.gateway.apis import APIS
+from mesh.agents.gateway.control import key_problem
+from mesh.agents.gateway.hosts import is_loopback
+from mesh.agents.gateway.private.tokens import token_problem
+from mesh.agents.presets import PRESETS
+from mesh.agents.sandbox.images.pulling import INSTALL, missing_programs
+from mesh.agents.sandbox.launch import FIRST_FREE_PORT, GATEWAY_PORT, is_bridged
+from mesh.agents.sandbox.sandbox import Sandbox, wants_closed
+from mesh.agents.workspaces.knows import known_files
+from mesh.protocol.agent_io import Engine, Pool
+from mesh.protocol.work.check_io import CHECKER
+from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
+from zenmesh.files import DirectoryError
+from zenmesh.images.registry import has_login
+
+LIMITS = {"memory_mib": 4096, "disk_mib": 10240, "max_processes": 512}  # defaults for new closed pools
+_PROGRAM = ("preset", "command", "mode", "readable", "efforts")
+_KEY = ("key_file", "key_env")
+_MODEL = ("model_api", "model_url", "models", "model_headers", "context_window", "prices")
+_OPTIONS = {  # config field to option, where their names differ
+    "type": "TYPE",
+    "command": "COMMAND",
+    "lend_to": "--to",
+    "models": "--model",
+    "efforts": "--effort",
+    "model_headers": "--model-header",
+    "prices": "--price",
+    "allow_hosts": "--allow-host",
+    "indexes": "--index",
+    "index_tokens": "--index-token",
+    "tools": "--tool",
+    "images": "--allow-image",
+    "readable": "--read",
+    "environment": "--env",
+    "closed": "--open",
+    "tags": "--tag",
+    "max_duration_s": "--max-duration",
+}
+
+
+class Lent(TypedDict):
+    """The result of `lend`. `pool` is the saved table, null after --stop. `running`: a node applied the change."""
+
+    type: str
+    pool: dict[str, Any] | None
+    running: bool
+    warnings: list[str]
+    trial: str | None  # the outcome of --try
+
+
+def change_pool(home: Home, type_: str, given: Mapping[str, Any], *, with_trial: bool = False) -> tuple[Pool, Lent]:
+    """Add the pool, or change the `given` fields of it. If this raises, config.toml is as it was."""
+    if type_ == CHECKER and any(given.get("lend_to", ())):
+        raise UsageError(f"{CHECKER} runs your own checks, and cannot be lent: leave out --to")
+    with editing(home.config_file) as file:
+        new = {"type": type_, "closed": True, **(LIMITS if given.get("closed", True) else {})}
+        if type_ == CHECKER:
+            new |= {"command": list(BUILT_IN.command), "runs_code": True, "max_duration_s": BUILT_IN.max_duration_s}
+            new |= {"lend_to": []}
+        before = file.pool(type_)
+        table = with_quota(_merged(before or new, given), before, given)
+        if "tools" in given and "tools" in table:
+            table["tools"] = find_tools(filter(None, given["tools"]))
+        if "index_tokens" in given and "index_tokens" in table:
+            table["index_tokens"] = [token_entry(one, table.get("indexes", ())) for one in given["index_tokens"]]
+        table |= project_fields(table, given)
+        _, pool = _checked(file, table)
+        _check_models(pool, given.get("models", ()))
+        if "command" in given or "preset" in given or "" in given.get("readable", ()):
+            if "command" in given or not pool.preset:
+                found = find_command(pool.command, scripts=None if pool.runs_code else home.agents)
+            else:
+                found = find_preset(PRESETS[pool.preset])
+            table["command"] = found.command
+            if found.readable:
+                table["readable"] = list(dict.fromkeys([*found.readable, *pool.readable]))
+        config, pool = _checked(file, table)
+        if pool.key_file and (problem := key_problem(pool)):
+            raise UsageError(problem)
+        if problem := token_problem(pool.index_tokens):
+            raise UsageError(problem)
+        if any(given.get("images", ())) and (problem := missing_programs()):
+            raise UsageError(f"--allow-image: {problem} ({INSTALL})")
+        for path in filter(None, given.get("readable", ())):
+            if not os.path.exists(path):
+                raise UsageError(f"--read {path}: there is no such file or directory")
+        sandbox = sandbox_of(home, config)
+        pools_of(home, config, sandbox)  # raises if the node could not start with this configuration
+        warnings = [*_warnings(pool, sandbox), *(try_pool(home, config, pool) if pool.engine is Engine.LOCAL else ())]
+        warnings += read_warnings(table.get("readable", ()) if "readable" in given else ())
+        if "tools" in given and pool.engine is Engine.LOCAL:
+            warnings += try_tools(home, config, pool)
+        trial = _trial(home, config, pool) if with_trial else None
+        running = _save(home, file)
+    warnings += _strangers(home, pool) if running else []
+    return pool, {"type": type_, "pool": table, "running": running, "warnings": warnings, "trial": trial}
+
+
+def remove_pool(home: Home, type_: str) -> Lent:
+    """Remove the pool. Its running tasks finish."""
+    with editing(home.config_file) as file:
+        if not file.pool(type_):
+            raise UsageError(f"this swarm has no agents of type {type_}; `zenmesh agents` lists them")
+        file.set_pool(type_, {})
+        return {"type": type_, "pool": None, "running": _save(home, file), "warnings": [], "trial": None}
+
+
+def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the pool's table with the `given` fields changed.
+
+    A new model server drops the old key, headers and prices: they would leak to it, or make the quota wrong.
+    """
+    if not {"command", "preset"} & {*old, *given}:
+        raise UsageError(f"name what to lend: --preset {'|'.join(PRESETS)}, or a command after --")
+    changed = {name for name in given if given[name] != old.get(name, "")}
+    dropped = {name for name in given if given[name] in ("", [""])}
+    if "preset" in changed or ("command" in given and "preset" in old and "preset" not in given):
+        dropped |= {*_PROGRAM, *_MODEL, *_KEY} - given.keys()
+    if changed & {"model_api", "model_url", *_KEY}:
+        dropped |= {*_KEY} - given.keys()
+    if changed & {"model_api", "model_url"}:
+        dropped |= {"model_headers", "prices"} - given.keys()
+    if "works_on" in changed:
+        dropped |= {"base", *(() if given["works_on"] else ("review_days", "notify"))} - given.keys()
+    table = {name: value for name, value in {**old, **given}.items() if name not in dropped}
+    if "readable" in given:
+        kept = () if "preset" in changed or "" in given["readable"] else old.get("readable", ())
+        table["readable"] = list(dict.fromkeys(filter(None, [*kept, *given["readable"]])))
+    if any(given.get("images", ())):  # they add up, so that the advice to a borrower takes nothing from others
+        kept = () if "" in given["images"] else old.get("images", ())
+        table["images"] = list(dict.fromkeys(filter(None, [*kept, *given["images"]])))
+    table |= {name: [] for name in ("lend_to", "move_to") if given.get(name) == [""]}  # absent would mean everybody
+    if given.get("closed") is False and table.get("runs_code"):
+        raise UsageError("--open: an agent that executes what borrowers send is always closed")
+    return table
+
+
+def _checked(file: ConfigFile, table: Mapping[str, Any]) -> tuple[Config, Pool]:
+    """Set the pool and validate the file. Errors name the option, not its field."""
+    file.set_pool(table["type"], table)
+    try:
+        config = file.checked()
+    except ConfigError as error:
+        place, _, name = error.field.rpartition(".")
+        if place != f"agents[{table['type']}]" or error.rule.startswith("no such field"):
+            raise
+        raise UsageError(f"{_OPTIONS.get(name, '--' + name.replace('_', '-'))}: {error.rule}") from None
+    return config, next(pool for pool in config.agents if pool.type == table["type"])
+
+
+def _check_models(pool: Pool, names: Iterable[str]) -> None:
+    """Refuse a preset's model aliases if the pool uses the vendor's server. Other servers may have such models."""
+    if pool.preset and APIS[pool.model_api].is_vendor(pool.model_url):
+        for name in names:
+            if name in PRESETS[pool.preset].aliases or (pool.preset == "opencode" and "/" in name):
+                raise UsageError(
+                    f"--model {name}: only {pool.preset} knows this name; use the vendor's id of the model"
+                )
+
+
+def _trial(home: Home, config: Config, pool: Pool) -> str:
+    if not pool.model_api:
+        raise UsageError(f"--try: agents of type {pool.type} have no model")
+    tried = try_model(home, config, pool.type)
+    if tried.problem:
+        raise UsageError(f"nothing was changed, because {tried}")
+    return str(tried)
+
+
+def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
+    if not wants_closed(pool):
+        yield "an open agent can use the network, and read and write all your files outside of the node's home"
+    if sandbox.problem:
+        yield f"without a sandbox it can read the node's keys, too ({sandbox.problem}): {sandbox.remedy}"
+    if pool.knows:
+        try:
+            count = len(known_files(Path(pool.knows).expanduser(), sandbox.hidden))
+        except DirectoryError as error:
+            raise UsageError(f"--knows: {error}") from None
+        yield f"borrowers can read every file in {pool.knows} that git does not ignore (now {count:,})"
+    if pool.works_on:
+        yield from project_warnings(pool, sandbox)
+    elif private := [rule for rule in pool.images if "@" not in rule and has_login(rule)]:
+        yield f"with your registry login, borrowers can read your private images in {', '.join(private)}"
+    if pool.index_tokens and pool.lend_to:
+        yield "borrowers can download every package that your tokens can read"
+    if pool.key_env:
+        unset = "; it is not set in this shell" if key_problem(pool) else ""
+        yield f"the node must have been started with {pool.key_env} in its environment{unset}"
+    for host in filter(is_loopback, pool.allow_hosts):
+        if not is_bridged(host):
+            yield f"agents cannot reach {host}: it needs a port from {FIRST_FREE_PORT} on, but not {GATEWAY_PORT}"
+    yield from price_warnings(pool)
+    yield from index_hints(pool)
+    if pool.vendor_tools:
+        yield "the vendor's tools can reach the internet, and their fees are not counted"
+
+
+def _save(home: Home, file: ConfigFile) -> bool:
+    """Save the file and tell the node to reload it. Return False if no node runs. Undo the save if that fails."""
+    file.save()
+    try:
+        ask(str(home.path), "agents/reload")
+    except NotRunning:
+        return False
+    except ZenmeshError:
+        file.restore()
+        raise
+    return True
+
+
+def _strangers(home: Home, pool: Pool) -> list[str]:
+    """Warn of each name that means no member. A typo would lend to nobody, or to whoever takes that name."""
+    status = ask(str(home.path), "status")
+    members = {row[field] for row in status.get("members", ()) for field in ("swarm", "swarm_id")}
+    unknown = {*pool.lend_to, *(pool.move_to or ())} - {ANY_SWARM, *members}
+    reused = [line for line in status.get("warnings", ()) if line.startswith(f"the pool {pool.type} names ")]
+    return [*(f"no member of the federation is called {name} yet" for name in sorted(unknown)), *reused]

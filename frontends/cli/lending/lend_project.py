@@ -1,0 +1,59 @@
+"""`lend --works-on`: checks the repository, and says what borrowers will get of it."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from frontends.cli.node.notify import notify_command
+from mesh.agents.sandbox.sandbox import Sandbox
+from mesh.agents.workspaces.works_on import project_in
+from mesh.protocol.agent_io import Pool
+from wire.errors import UsageError
+from zenmesh._manifest import Kind, shown
+from zenmesh._project import FILE
+from zenmesh.files import DirectoryError
+from zenmesh.files.project.commit_packing import file_of, rows_of
+from zenmesh.files.project.own_repository import OwnRepository
+from zenmesh.files.trees.errors import some
+
+
+def project_fields(table: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the pool's derived `base` and `notify` fields. The base is saved, so that it never changes unseen."""
+    fields: dict[str, Any] = {}
+    if table.get("works_on") and not table.get("base"):
+        try:
+            fields["base"] = OwnRepository(Path(table["works_on"]).expanduser()).default_branch()
+        except DirectoryError as error:
+            raise UsageError(f"--works-on: {error}") from None
+    if words := given.get("notify"):
+        fields["notify"] = notify_command("--notify", shlex.join(words))
+    return fields
+
+
+def project_warnings(pool: Pool, sandbox: Sandbox) -> list[str]:
+    """Return the warnings for a pool with `works_on`. Raises UsageError if its repository cannot be used."""
+    warnings: list[str] = []
+    try:
+        repository = OwnRepository(Path(pool.works_on).expanduser())
+        commit = repository.tip(branch := pool.base or repository.default_branch())
+        rows, withheld = rows_of(repository, commit, sandbox.hidden)
+        project = project_in(file_of(repository, commit, FILE), warnings.append)
+    except (DirectoryError, UsageError) as error:
+        raise UsageError(f"--works-on: {error}") from None
+    count = sum(row.kind is not Kind.DIRECTORY for row in rows)
+    warnings.append(
+        f"borrowers can read every file that is committed on {branch} in {pool.works_on} (now {count:,}), "
+        "but no history, other branch or uncommitted file"
+    )
+    if withheld:
+        warnings.append(f"agents get no submodules and no files with keys: {some(list(map(shown, withheld)))}")
+    if not project.check:
+        warnings.append(
+            f'changes will come unchecked: commit a {FILE} on {branch}, with a line such as check = "make test"'
+        )
+    if not pool.about:
+        warnings.append('tell borrowers what the project is: --about "TEXT"')
+    return warnings

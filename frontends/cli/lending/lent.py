@@ -1,0 +1,113 @@
+"""`lent …`: what ran on this node's agents, and stopping one task."""
+
+from __future__ import annotations
+
+import time
+from typing import Annotated
+
+import typer
+
+from frontends.cli.asking import Result, hand_over, node_of, warn
+from frontends.cli.console import facts, say, table
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.work.usage import cost_text, usd_cell
+from wire.errors import UsageError
+from wire.text import shortened
+
+BRIEF = 40  # characters of an input in the list
+
+TaskArgument = Annotated[str, typer.Argument(metavar="ID", help="The task, or the beginning of its id.")]
+SwarmOption = Annotated[str | None, typer.Option("--swarm", metavar="SWARM", help="Only this borrower's tasks.")]
+
+
+def list_(
+    swarm: SwarmOption = None,
+    type_: Annotated[str | None, typer.Option("--type", metavar="TYPE", help="Only tasks of this type.")] = None,
+    limit: Annotated[int, typer.Option("--limit", metavar="N", min=1, max=1000, help="Only the newest N.")] = 50,
+    before: Annotated[
+        int | None, typer.Option("--before", metavar="N", help="Show older tasks. The previous page prints N.")
+    ] = None,
+    home: NodeOption = None,
+    as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
+) -> None:
+    """List who ran what on your agents, and at what cost."""
+    fields = {"swarm": swarm, "type": type_, "limit": limit, "before": before}
+    hand_over(node_of(home, credentials).call("lent/list", fields), as_json, _show_list)
+
+
+def show(
+    task: TaskArgument, home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None
+) -> None:
+    """Show a task's runs on your agents, with models and hosts."""
+    result = node_of(home, credentials).call("lent/list", {"task": task})
+    if not result["runs"]:
+        raise UsageError(f"no task {task} is recorded here: see `zenmesh lent list`")
+    hand_over(result, as_json, _show_runs)
+
+
+def stop(
+    task: TaskArgument,
+    reason: Annotated[
+        str, typer.Option("--reason", metavar="TEXT", help="The reason, which its borrower reads.")
+    ] = "",
+    swarm: SwarmOption = None,
+    home: NodeOption = None,
+    as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
+) -> None:
+    """Stop a task that works on your agents. Its borrower is told."""
+    stopped = node_of(home, credentials).call("lent/stop", {"task": task, "reason": reason, "swarm": swarm})
+    hand_over(stopped, as_json, lambda run: say(f"task {run['task'][:8]} stops, and {run['borrower']} is told"))
+
+
+def _show_list(result: Result) -> None:
+    if not result["runs"]:
+        say("nothing to list; the node records the tasks of agents that have a model or allowed hosts")
+        return
+    columns = ["task", "began", "borrower", "type", "state", "models", "est. cost", "hosts", "input"]
+    table(columns, map(_row, result["runs"]))
+    if result["next"] is not None:
+        warn(f"there are older tasks: add --before {result['next']}")
+
+
+def _row(run: Result) -> list[object]:
+    return [
+        run["task"][:8],
+        _time(run["started_ms"])[5:-3],
+        run["borrower"],
+        run["type"],
+        run["state"],
+        ", ".join(run["models"]) or None,
+        usd_cell(run["cost"]),
+        len(run["hosts"]) or None,
+        shortened(" ".join(run["summary"].split()), BRIEF),
+    ]
+
+
+def _show_runs(result: Result) -> None:
+    from frontends.cli.work.task_text import tokens
+
+    for number, run in enumerate(result["runs"]):
+        if number:
+            say("")
+        facts(
+            {
+                "task": run["task"],
+                "borrower": run["borrower"],
+                "agent": run["agent"],
+                "input": " ".join(run["summary"].split()) or None,
+                "began": _time(run["started_ms"]),
+                "ended": run["ended_ms"] and _time(run["ended_ms"]),
+                "state": run["state"],
+                "error": run["error"],
+                "models": run["models"] or None,
+                "tokens": tokens(run),
+                "cost": cost_text(run["cost"]),
+                "hosts": run["hosts"] or None,
+            }
+        )
+
+
+def _time(wall_ms: int) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(wall_ms / 1000))

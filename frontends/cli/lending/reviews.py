@@ -1,0 +1,175 @@
+"""`review …`: decide on the changes that others have asked for in your project."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from frontends.cli.asking import Result, hand_over, home_of, node_of, print_json, typed_text, warn
+from frontends.cli.console import say
+from frontends.cli.lending import review_text
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.work import pull_requests as pulls
+from frontends.cli.work.task_changes import show_patch
+from zenmesh import UsageError
+from zenmesh._session import given
+from zenmesh._target import is_home
+
+if TYPE_CHECKING:
+    from zenmesh.files.project.proposal import Proposal
+
+ReviewArgument = Annotated[str, typer.Argument(metavar="ID", help="The review, or the beginning of its id.")]
+CommentOption = Annotated[
+    str | None, typer.Option("--comment", "-m", metavar="TEXT", help="For the borrower; - reads standard input.")
+]
+
+
+def list_(
+    all_: Annotated[bool, typer.Option("--all", help="Also those that are decided.")] = False,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """List the changes that wait for you. `zenmesh review` alone does the same."""
+    hand_over(node_of(home, credentials).call("review/list", {"all": all_}), as_json, review_text.show_reviews)
+
+
+def show(
+    review: ReviewArgument,
+    patch: Annotated[bool, typer.Option("--patch", help="Print only the diff, for `git apply`.")] = False,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+    commits: Annotated[
+        bool, typer.Option("--commits", help="Print each of the agent's commits with its own diff.")
+    ] = False,
+) -> None:
+    """Show the request, check, cost, commits and diff."""
+    from zenmesh.files.project.proposal import Proposal
+
+    if commits and (patch or as_json):
+        raise UsageError("--commits goes with neither --patch nor --json")
+    node, notes = node_of(home, credentials), list[str]()
+    row = node.call("review/show", {"review": review})
+    proposal = Proposal.of_review(row, node._session.chunks(), notes.append)
+    notes += proposal.unreadable() if proposal else []
+    row["warnings"] = list(dict.fromkeys([*row.get("warnings", ()), *notes]))  # an older node has stored none
+    row["commits"] = [commit.message for commit in proposal.commits] if proposal else []
+    if commits:
+        _show_commits(row, proposal)
+        return
+    diff, is_cut = (proposal.diff(), False) if proposal else ((row["diff"] or "").encode(), row["diff_cut"])
+    if patch and (is_cut or not diff):
+        raise UsageError(f"review {row['id'][:8]} is {review_text.state_text(row)}, and its diff is no longer kept")
+    if as_json:
+        print_json({**row, "diff": diff.decode(errors="surrogateescape") or None, "diff_cut": is_cut})
+    elif patch:
+        show_patch(diff)
+        for warning in row["warnings"]:
+            warn(f"warning: {warning}")
+    else:
+        review_text.show_review(row)
+        if diff:
+            show_patch(diff, exact=False)
+        sys.stdout.flush()
+        for line in review_text.last_words(row, is_cut):
+            warn(line)
+
+
+def accept(
+    review: ReviewArgument,
+    branch: Annotated[
+        str | None, typer.Option("--branch", metavar="NAME", help="The new branch. Default: zenmesh/SWARM-ID.")
+    ] = None,
+    comment: CommentOption = None,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+    pr: pulls.PrOption = False,
+    pr_base: pulls.BaseOption = None,
+    pr_allow: pulls.AllowOption = None,
+) -> None:
+    """Make a new branch of the change. Your files and your other branches stay as they are."""
+    if branch == "":
+        raise UsageError("--branch: the name is empty")
+    fields = given(review=review, branch=branch, comment=comment and typed_text(comment))
+    node = node_of(home, credentials)
+    if not (publisher := pulls.Publisher.of(pr, branch, pr_base, pr_allow)):
+        hand_over(node.call("review/accept", fields), as_json, _show_accepted)
+        return
+    if credentials or not is_home(home):
+        raise UsageError("--pr pushes from the project's repository: run it on the machine of the node")
+    row = node.call("review/show", {"review": review})
+    base = next((pool.base for pool in home_of(home).config().agents if pool.type == row["type"]), "")
+    publisher.check_review(row, base)
+    if row["state"] == "accepted":  # then --branch names only the branch on the forge
+        fields.pop("branch", None)
+    try:
+        row = node.call("review/accept", {**fields, "inert": True})
+    except UsageError as error:
+        if "has no field 'inert'" not in str(error):
+            raise
+        row = node.call("review/accept", fields)  # an older node keeps the messages, and the push asks about them
+    hand_over({**row, "pull_request": publisher.review(row, base)}, as_json, _show_accepted)
+
+
+def reject(
+    review: ReviewArgument,
+    comment: CommentOption = None,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Refuse the change. Tasks that need it do not start."""
+    row = node_of(home, credentials).call(
+        "review/reject", given(review=review, comment=comment and typed_text(comment))
+    )
+    hand_over(row, as_json, lambda row: say(f"review {row['id'][:8]} of {row['swarm']} is rejected"))
+
+
+def send_back(
+    review: ReviewArgument,
+    comment: CommentOption = None,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Have the agent work on it again. Your comment is its next turn."""
+    if not (comment and comment.strip()):
+        raise UsageError('say what must change: --comment "TEXT"')
+    row = node_of(home, credentials).call("review/send-back", {"review": review, "comment": typed_text(comment)})
+    hand_over(row, as_json, _show_sent_back)
+
+
+def _show_commits(row: Result, proposal: Proposal | None) -> None:
+    if proposal is None:
+        raise UsageError(
+            f"review {row['id'][:8]} is {review_text.state_text(row)}, and its commits are no longer kept"
+        )
+    if not proposal.commits:
+        say("the branch gets none of the agent's commits, only one with the diff")
+    for number, (message, diff) in enumerate(proposal.commit_diffs(), 1):
+        review_text.show_commit(number, message)
+        if diff:
+            show_patch(diff, exact=False)
+
+
+def _show_accepted(row: Result) -> None:
+    say(f"review {row['id'][:8]} of {row['swarm']} is accepted")
+    say(f"{row['repo']} has the new branch {row['branch']} ({row['commit'][:8]})")
+    for one in row.get("builds_on", ()):
+        say(f"it includes {one['branch']} ({one['commit'][:8]}), which you accepted before")
+    for warning in review_text.warnings_of(row):
+        warn(f"warning: {warning}")
+    if "pull_request" in row:
+        pulls.show_pull_request(row["pull_request"])
+    else:
+        say("nothing is merged or pushed: run your tests on the branch, then merge it")
+
+
+def _show_sent_back(row: Result) -> None:
+    say(f"review {row['id'][:8]} of {row['swarm']} is sent back to the agent. Its work comes as a new review")
+    if row.get("note"):
+        warn(row["note"])

@@ -1,0 +1,276 @@
+"""The command `zenmesh`: the table of commands, and the one place where a failure becomes an exit code.
+
+A command is a function; adding one is a row of `COMMANDS`. Only the command that was asked for is imported and built;
+what it needs it imports when it runs, and only the node itself imports libp2p, so that the command line answers at
+once.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from importlib import import_module
+
+import typer
+from typer.exceptions import TyperException
+from typer.main import get_command
+
+from bootstrap.streams import keep_open, write_out
+from frontends.cli import failures
+from frontends.cli.helping import Command, Group
+from frontends.cli.misuse import misuse_of
+from wire.errors import FailureKind
+
+NAME = "zenmesh"
+COMPLETE = "_ZENMESH_COMPLETE"  # set by shells that ask for completions
+INTERRUPTED = 130  # as shells count it: 128 + SIGINT
+
+
+class _Commands(Mapping[str, Callable[..., int | None]]):
+    """Maps a command, such as "task submit", to its function. The function is imported on lookup."""
+
+    def __init__(self, places: Mapping[str, str]) -> None:
+        self._places = places
+
+    def __getitem__(self, path: str) -> Callable[..., int | None]:
+        module, _, name = self._places[path].rpartition(".")
+        function: Callable[..., int | None] = getattr(import_module(f"frontends.cli.{module}"), name)
+        return function
+
+    def __contains__(self, path: object) -> bool:
+        return path in self._places
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._places)
+
+    def __len__(self) -> int:
+        return len(self._places)
+
+
+COMMANDS = _Commands(
+    {
+        "up": "first_steps.up.up",
+        "chat": "first_steps.chat.chat",
+        "web": "first_steps.web.web",
+        "init": "maintenance.homes.init",
+        "run": "node.nodes.run",
+        "status": "node.nodes.status",
+        "notify": "node.notify.notify",
+        "peers": "node.nodes.peers",
+        "invite": "node.federations.invite",
+        "join": "node.federations.join",
+        "relay": "node.relay.relay",
+        "discover": "node.federations.discover",
+        "federation create": "node.federations.create",
+        "federation admit": "node.federations.admit",
+        "federation drop-relay": "node.relay.drop_relay",
+        "federation genesis": "node.federations.genesis",
+        "memory put": "work.memories.put",
+        "memory add": "work.memories.add",
+        "memory discard": "work.memories.discard",
+        "memory incr": "work.memories.incr",
+        "memory get": "work.memories.get",
+        "memory ls": "work.memories.ls",
+        "memory rm": "work.memories.rm",
+        "task submit": "work.tasks.submit",
+        "task list": "work.tasks.list_",
+        "task show": "work.tasks.show",
+        "task wait": "work.tasks.wait",
+        "task logs": "work.tasks.logs",
+        "task say": "work.task_talk.say",
+        "task answer": "work.task_talk.answer",
+        "task cancel": "work.tasks.cancel",
+        "task check": "work.tasks.check",
+        "task diff": "work.task_changes.diff",
+        "task apply": "work.task_changes.apply",
+        "task map": "work.task_batches.map_",
+        "task rm": "work.tasks.rm",
+        "conversation list": "work.conversations.list_",
+        "conversation show": "work.conversations.show",
+        "conversation export": "work.conversations.export",
+        "conversation rm": "work.conversations.rm",
+        "plan run": "work.plans.run",
+        "plan status": "work.plans.status",
+        "plan list": "work.plans.list_",
+        "plan cancel": "work.plans.cancel",
+        "plan draft": "work.plans.draft",
+        "project init": "project.commands.init",
+        "project check": "project.commands.check",
+        "agents": "work.agents.agents",
+        "lend": "lending.lend.lend",
+        "lent list": "lending.lent.list_",
+        "lent show": "lending.lent.show",
+        "lent stop": "lending.lent.stop",
+        "review list": "lending.reviews.list_",
+        "review show": "lending.reviews.show",
+        "review accept": "lending.reviews.accept",
+        "review reject": "lending.reviews.reject",
+        "review send-back": "lending.reviews.send_back",
+        "reload": "lending.lend.reload",
+        "leases": "work.agents.leases",
+        "request": "work.agents.request",
+        "release": "work.agents.release",
+        "migrate": "lending.migrations.migrate",
+        "migration list": "lending.migrations.list_",
+        "migration show": "lending.migrations.show",
+        "migration cancel": "lending.migrations.cancel",
+        "migration reclaim": "lending.migrations.reclaim",
+        "drain": "lending.migrations.drain",
+        "usage": "work.usage.usage",
+        "members": "governance.members.members",
+        "propose": "governance.governing.propose",
+        "proposals": "governance.governing.proposals",
+        "vote": "governance.governing.vote",
+        "decisions": "governance.governing.decisions",
+        "verify": "governance.governing.verify",
+        "expel": "governance.members.expel",
+        "reinstate": "governance.members.reinstate",
+        "leave": "governance.members.leave",
+        "renew": "maintenance.certificates.renew",
+        "backup add": "maintenance.backups.add",
+        "backup list": "maintenance.backups.list_",
+        "backup remove": "maintenance.backups.remove",
+        "takeover request": "maintenance.takeovers.request",
+        "takeover sign": "maintenance.takeovers.sign",
+        "takeover submit": "maintenance.takeovers.submit",
+        "home export": "maintenance.homes.export",
+        "home restore": "maintenance.homes.restore",
+        "recover": "maintenance.homes.recover",
+        "access grant": "programs.access.grant",
+        "access list": "programs.access.list_",
+        "access revoke": "programs.access.revoke",
+        "service install": "maintenance.service.install",
+        "service status": "maintenance.service.status",
+        "service logs": "maintenance.service.logs",
+        "service uninstall": "maintenance.service.uninstall",
+        "doctor": "maintenance.doctor.doctor",
+        "chaos list": "chaos.scenarios.list_",
+        "chaos run": "chaos.scenarios.run",
+        "chaos fuzz": "chaos.hunts.fuzz",
+        "chaos replay": "chaos.scenarios.replay",
+        "chaos minimize": "chaos.scenarios.minimize",
+        "chaos canaries": "chaos.hunts.canaries",
+        "chaos twins": "chaos.twins.twins",
+        "chaos live": "chaos.live.live",
+        "hive attach": "programs.hive.attach",
+        "mcp": "programs.mcp_server.mcp",
+        "acp": "programs.acp_server.acp",
+        "demo": "first_steps.demo.demo",
+        "version": "maintenance.homes.version",
+    }
+)
+
+GROUPS = {
+    "access": "Let programs on other hosts use this node.",
+    "hive": "Connect a Hive Mind of claude-flow or ruflo.",
+    "lent": "See what runs on your agents, and stop a task.",
+    "review": "Decide on changes that others ask for in your project.",
+    "migration": "List, show and cancel moves of agents.",
+    "task": "Submit tasks, follow them, and get their results.",
+    "conversation": "List, read, export and delete your conversations.",
+    "plan": "Run steps that need each other, across projects.",
+    "project": "Propose a project's set-up and check, and try them.",
+    "federation": "Found a federation, admit swarms, drop a relay.",
+    "backup": "Manage the nodes that take over if this one fails.",
+    "service": "Keep the node running without a terminal.",
+    "takeover": "Replace the lost creator of an old federation.",
+    "memory": "Read and write the memory that the swarms share.",
+    "home": "Export this node's files, or restore them.",
+    "chaos": "Test a federation under faults, and replay the failures. It runs simulated or live.",
+}
+
+_HELP = "Let your teams' AI agents work for each other across projects, without a server."
+_HELP_OPTIONS = {"help_option_names": ["--help", "-h"]}
+_NEGATIVE_NUMBERS = {"ignore_unknown_options": True}  # in `memory put KEY -5`, -5 is a value
+_TAKE_NUMBERS = ("memory put", "memory add", "memory discard", "memory incr")
+
+
+def build(paths: Iterable[str] = COMMANDS) -> typer.Typer:
+    """Build the command line, with only the commands of `paths`."""
+    root = _typer(_HELP, add_completion=paths is COMMANDS)
+    root.callback()(_no_command)  # without a callback, Typer would treat a single command as the program
+    groups: dict[str, typer.Typer] = {}
+    for path in paths:
+        group, _, name = path.rpartition(" ")
+        if group and group not in groups:
+            groups[group] = _typer(GROUPS[group])
+            groups[group].callback()(_no_command)
+        settings = _NEGATIVE_NUMBERS if path in _TAKE_NUMBERS else None
+        parent = groups[group] if group else root
+        parent.command(name, cls=Command, context_settings=settings)(COMMANDS[path])
+    for name in GROUPS:
+        if name in groups:
+            root.add_typer(groups[name], name=name)
+    return root
+
+
+def _no_command() -> None:
+    """Do nothing: there are no options before the command's name."""
+
+
+def _asked(given: Sequence[str]) -> str | None:
+    """Return the command that the arguments name, or None if the parser needs all commands, as for help."""
+    if COMPLETE in os.environ:
+        return None
+    return next((path for path in (" ".join(given[:2]), *given[:1]) if path in COMMANDS), None)
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run one command, and return the exit code. Reports every error, and never raises."""
+    keep_open()
+    refused: OSError | None = None
+    try:
+        code = _run(list(sys.argv[1:] if arguments is None else arguments))
+    except OSError as error:  # not even the failure could be written
+        code, refused = int(FailureKind.FAILED), error
+    refused = write_out() or refused
+    if refused is None:
+        return code
+    if not isinstance(refused, BrokenPipeError):  # a closed pipe, as after `head`, is no error
+        sys.stderr.write(f"zenmesh: standard output: {refused.strerror}\n")
+    return code or int(FailureKind.FAILED)
+
+
+def _run(given: list[str]) -> int:
+    while given[:1] == ["help"]:  # also `help help`
+        given = [*given[1:], "--help"]
+    if given[:1] == ["--version"]:  # people try this spelling first
+        given[0] = "version"
+    if given[:1] == ["review"] and _asked(given) is None and {*given}.isdisjoint(_HELP_OPTIONS["help_option_names"]):
+        given[1:1] = _short_review(given[1:])
+    try:
+        code = _parser(_asked(given))(given or ["--help"], prog_name=NAME, standalone_mode=False)
+    except (KeyboardInterrupt, typer.Abort):
+        return INTERRUPTED
+    except SystemExit as ended:  # shell completion has answered, or the output pipe is closed
+        return ended.code if isinstance(ended.code, int) else 1
+    except TyperException as error:
+        return failures.tell(misuse_of(error), as_json="--json" in given)
+    except Exception as error:
+        return failures.tell(failures.complaint_of(error), as_json="--json" in given)
+    return code if isinstance(code, int) else 0
+
+
+def _short_review(words: Sequence[str]) -> list[str]:
+    """Return the implied subcommand: `list` for a bare `review`, and `show` for `review ID`."""
+    if not words or words[0].startswith("-"):
+        return ["list"]
+    return [] if words[0].strip("0123456789abcdef") else ["show"]
+
+
+@functools.cache
+def _parser(path: str | None) -> Callable[..., object]:
+    return get_command(build() if path is None else build([path])).main
+
+
+def _typer(text: str, add_completion: bool = False) -> typer.Typer:
+    return typer.Typer(
+        cls=Group,
+        help=text,
+        add_completion=add_completion,
+        pretty_exceptions_enable=False,
+        rich_markup_mode=None,
+        context_settings=_HELP_OPTIONS,
+    )

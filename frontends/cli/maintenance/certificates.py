@@ -1,0 +1,81 @@
+"""`renew`, and the code that has the root key sign a new certificate for this swarm."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from frontends.cli.asking import Result, ask, hand_over, home_of, node_of
+from frontends.cli.console import say
+from frontends.cli.options import HomeOption, JsonOption, between
+from wire.errors import UsageError
+
+if TYPE_CHECKING:
+    from consensus.certificates import Backup
+
+RootOption = Annotated[
+    Path | None,
+    typer.Option(
+        "--root-key", metavar="FILE", resolve_path=True, help="The file of the root key, if it is not in the home."
+    ),
+]
+
+
+def renew(
+    root_key: RootOption = None,
+    expires: Annotated[
+        str, typer.Option("--expires", metavar="DURATION", help="How long it is valid, 365d at most.")
+    ] = "365d",
+    home: HomeOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Replace this swarm's certificate by one that ends later. This works after it has ended, too. Backups stay."""
+    from bootstrap.identity.backups import backups_of
+    from mesh.runtime import clock
+
+    until_ms = clock.wall_ms() + int(between("--expires", expires, "1m", "365d") * 1000)
+    row = reissue(home, root_key, lambda row, _: backups_of(row), until_ms)
+    result = {name: row[name] for name in ("swarm", "term", "state", "expires_ms", "height")}
+    hand_over(result, as_json, lambda result: _show(result, until_ms))
+
+
+def reissue(
+    home: str | None,
+    root_file: Path | None,
+    backups: Callable[[Result, str], list[Backup]],
+    until_ms: int | None = None,
+) -> Result:
+    """Sign and submit a certificate with these backups, and return this swarm's new row. Without `until_ms` it is
+    valid for a year. It never expires before the one that it replaces.
+    """
+    from bootstrap.identity.backups import certified, root_key
+    from mesh.runtime import clock
+
+    opened = home_of(home)
+    row, federation = own_row(str(opened.path))
+    named = backups(row, federation)
+    root = root_key(opened, root_file)
+    certificate = certified(row, federation, root, named, clock.wall_ms(), until_ms)
+    ordered = ask(home, "renew", {"certificate": certificate.hex()})
+    return {**row, **ordered}
+
+
+def own_row(home: str | None, credentials: str | None = None) -> tuple[Result, str]:
+    """Return this swarm's row from the operation `members`, and the federation's id."""
+    node = node_of(home, credentials)
+    status, federation = node.call("status"), node.call("members")
+    for row in federation["members"]:
+        if row["swarm_id"] == status["swarm_id"]:
+            return row, str(federation["federation_id"])
+    raise UsageError(f"{status['swarm']} is not a member of the federation yet: see `zenmesh status`")
+
+
+def _show(result: Result, until_ms: int) -> None:
+    until = time.strftime("%Y-%m-%d", time.gmtime(result["expires_ms"] / 1000))
+    say(f"The certificate of {result['swarm']} in term {result['term']} holds until {until}.")
+    if result["expires_ms"] > until_ms:
+        say("That is later than --expires asks: no certificate ends before the one that it replaces.")

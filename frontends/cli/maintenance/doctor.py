@@ -1,0 +1,33 @@
+"""`zenmesh doctor`: look at everything that can be wrong with a node, and say what to do about it."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from frontends.cli.asking import Result, hand_over
+from frontends.cli.console import say
+from frontends.cli.options import HomeOption, JsonOption
+from wire.errors import FailureKind
+
+_MARKS = {"ok": "ok  ", "warning": "note", "failed": "FAIL"}
+_ModelsOption = Annotated[bool, typer.Option("--models", help="Also try each lent model. That costs a few tokens.")]
+
+
+def doctor(home: HomeOption = None, as_json: JsonOption = False, models: _ModelsOption = False) -> int:
+    """Check config, keys, clock, ports, mDNS and disk. Exit 1 if something must be fixed."""
+    from bootstrap.home.home import Home
+    from frontends.cli.maintenance.doctor_checks import examine
+
+    checks = [check.as_dict() for check in examine(Home.locate(home).expanduser().resolve(), models=models)]
+    hand_over({"checks": checks}, as_json, _show)
+    failed = any(check["state"] == "failed" for check in checks)
+    return int(FailureKind.FAILED) if failed else 0
+
+
+def _show(result: Result) -> None:
+    for check in result["checks"]:
+        say(f"{_MARKS[check['state']]} {check['name']}: {check['found']}")
+        if check["advice"]:
+            say(f"     {check['advice']}")

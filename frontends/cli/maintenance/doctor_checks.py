@@ -1,0 +1,379 @@
+"""The checks of `zenmesh doctor`: each is one function that looks at one thing and never changes it.
+
+A check that raises an error is reported as failed. If the node runs, the checks read its status for what only it
+knows (clock offsets to peers, read-only, addresses); if it does not run, they try to bind its ports.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shlex
+import shutil
+import socket
+from collections.abc import Callable, Iterator
+from dataclasses import asdict, dataclass
+from datetime import timedelta
+from enum import StrEnum
+from pathlib import Path
+from typing import Any
+
+from bootstrap.daemon.hooks import find_program
+from bootstrap.daemon.pools import images_of, pools_of, sandbox_of, status_of
+from bootstrap.daemon.port_mapping.mapper import NOT_MAPPED
+from bootstrap.home.home import Home
+from bootstrap.home.keyfiles import ROOT, has_key
+from bootstrap.home.ownership import out_of_reach
+from bootstrap.identity.identity import Outsider, load_membership
+from frontends.cli.asking import client_of
+from frontends.cli.lending.model_trial import try_model
+from frontends.cli.maintenance.doctor_machine import Finding, platform_findings, service_findings
+from frontends.cli.maintenance.doctor_reach import reach_finding, relay_findings
+from mesh.agents.gateway.control import key_problem
+from mesh.agents.gateway.private.tokens import token_problem
+from mesh.agents.pool import RETIRED
+from mesh.agents.ray.cluster import ray_problem
+from mesh.agents.sandbox.images.pulling import missing_programs
+from mesh.agents.sandbox.images.store import DIRECTORY as IMAGES
+from mesh.agents.sandbox.images.store import stored_in
+from mesh.agents.sandbox.processes import obstacle
+from mesh.protocol.agent_io import WAITS, Engine, Pool
+from mesh.runtime.interfaces import Scope, interface_addresses
+from wire.errors import ConfigError, NotRunning, ZenmeshError
+from zenmesh.images.names import allows
+
+FREE_BYTES = 256 * 1024 * 1024
+CLOCK_MS = 1_000
+_ISOLATIONS = {
+    "closed": "closed. Its agents see the system's programs and their own directories, and have no network",
+    "open": "open. Its agents do not see this home, but can read and write all your other files",
+    "none": "none. Agents can read the keys of this node, and closed pools are not lent",
+}
+
+
+class State(StrEnum):
+    """The outcome of a check."""
+
+    OK = "ok"
+    WARNING = "warning"
+    FAILED = "failed"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Check:
+    """The result of one check: its name, its state, what it found, and how to fix that."""
+
+    name: str
+    state: State
+    found: str
+    advice: str = ""
+
+    def as_dict(self) -> dict[str, str]:
+        return {name: str(value) for name, value in asdict(self).items()}
+
+
+@dataclass(frozen=True, slots=True)
+class _Subject:
+    home: Home
+    status: dict[str, Any] | None  # of the running node
+    silence: str = ""  # the error if the node runs but does not answer
+
+
+def examine(path: Path, *, models: bool = False) -> list[Check]:
+    """Run all checks on the home at `path`. With `models`, also run those that cost tokens."""
+    home = Home(path)
+    try:
+        home.check_format()
+    except ConfigError as error:
+        return [Check(name="home", state=State.FAILED, found=str(error))]
+    try:
+        subject = _Subject(home, _status(home))
+    except ZenmeshError as error:
+        subject = _Subject(home, None, str(error))
+    checks: dict[str, Check] = {}
+    for examination in (*EXAMINATIONS, *([_models] if models else [])):
+        for check in _carefully(examination, subject):
+            checks.setdefault(check.found, check)  # report a cause once, also if it fails several checks
+    return list(checks.values())
+
+
+def _carefully(examination: Callable[[_Subject], Iterator[Check]], subject: _Subject) -> Iterator[Check]:
+    name = examination.__name__.removeprefix("_")
+    try:
+        yield from examination(subject)
+    except ZenmeshError as error:
+        yield Check(name=name, state=State.FAILED, found=str(error))
+    except OSError as error:
+        yield Check(name=name, state=State.FAILED, found=error.strerror or str(error))
+
+
+def _status(home: Home) -> dict[str, Any] | None:
+    with contextlib.suppress(NotRunning, ConfigError):
+        return _ask(home, "status")
+    return None
+
+
+def _ask(home: Home, operation: str) -> dict[str, Any]:
+    return client_of(home, timeout_s=5.0).call(operation)
+
+
+def _config(subject: _Subject) -> Iterator[Check]:
+    config = subject.home.config()
+    yield Check(name="config", state=State.OK, found=f"swarm {config.swarm}, profile {config.profile}")
+    if config.hook.program:
+        yield Check(name="hook", state=State.OK, found=f"{find_program(config)} is asked how to vote")
+
+
+def _keys(subject: _Subject) -> Iterator[Check]:
+    membership = load_membership(subject.home, lambda: 0)
+    if isinstance(membership, Outsider):
+        yield Check(
+            name="federation",
+            state=State.WARNING,
+            found="this home belongs to no federation yet",
+            advice="it asks to join one: see `zenmesh status`. `zenmesh join -` replaces its ticket"
+            if subject.home.pending_join()
+            else "`zenmesh up` founds one, and `zenmesh up --join -` joins one with a ticket",
+        )
+        return
+    identity = membership.identity
+    yield Check(name="keys", state=State.OK, found=f"term {identity.term}, federation {membership.genesis.name}")
+    if has_key(subject.home.keys, ROOT):
+        yield Check(
+            name="root key",
+            state=State.WARNING,
+            found=f"{subject.home.keys / ROOT.file} is still here",
+            advice="move it to a safe place offline: anyone who has it owns the swarm, and the node runs without it",
+        )
+
+
+def _files(subject: _Subject) -> Iterator[Check]:
+    path = next(out_of_reach(subject.home.path), None)
+    if path is not None:
+        user = f"the user of this node (number {os.geteuid()})"
+        yield Check(
+            name="files",
+            state=State.FAILED,
+            found=f"{path} cannot be read and written by {user}",
+            advice=f"give the home to that user: sudo chown -R {os.geteuid()} {shlex.quote(str(subject.home.path))}",
+        )
+
+
+def _disk(subject: _Subject) -> Iterator[Check]:
+    if os.statvfs(subject.home.path).f_flag & os.ST_RDONLY:
+        advice = (
+            "the system does that when a disk fails (see `dmesg`): `zenmesh home export` saves the home elsewhere"
+        )
+        yield Check(name="disk", state=State.FAILED, found="it is read-only", advice=advice)
+        return
+    free = shutil.disk_usage(subject.home.path).free
+    enough = free >= FREE_BYTES
+    yield Check(
+        name="disk",
+        state=State.OK if enough else State.FAILED,
+        found=f"{free // (1024 * 1024)} MiB are free",
+        advice="" if enough else "free some space: a node stops when it cannot write",
+    )
+
+
+def _node(subject: _Subject) -> Iterator[Check]:
+    status = subject.status
+    if subject.silence:
+        yield Check(name="node", state=State.FAILED, found=subject.silence)
+        return
+    if status is None:
+        yield Check(name="node", state=State.WARNING, found="it does not run", advice="start it with `zenmesh up`")
+        return
+    state = State.OK if status["lifecycle"] == "OPERATIONAL" else State.WARNING
+    yield Check(name="node", state=state, found=f"{status['lifecycle']}: {status['lifecycle_reason']}")
+    if status["read_only"]:
+        yield Check(name="signing", state=State.WARNING, found=str(status["read_only"]))
+
+
+def _agents(subject: _Subject) -> Iterator[Check]:
+    config = subject.home.config()
+    if not config.agents:
+        return
+    sandbox = sandbox_of(subject.home, config)
+    pools = pools_of(subject.home, config, sandbox)
+    for pool in pools:
+        missing = ray_problem() if pool.engine is Engine.RAY else obstacle(*pool.command)
+        missing = missing or (key_problem(pool) if pool.key_file else "")  # only the node sees key_env
+        missing = missing or token_problem(pool.index_tokens)
+        if missing:
+            advice = "fix that, or name another in config.toml"
+            yield Check(name="agents", state=State.FAILED, found=missing, advice=advice)
+        else:
+            yield _pool(subject, pool)
+    for warning in (subject.status or {}).get("warnings", ()):  # the node has its own proxy and certificates
+        if warning.startswith("agents of type "):
+            yield Check(name="agents", state=State.WARNING, found=warning.removeprefix("agents "))
+    running = (subject.status or {}).get("pools")  # a service may have fewer rights than this shell
+    for row in running or [status_of(pool, sandbox) for pool in pools]:
+        found = f"{row['type']}: {_ISOLATIONS[row['isolation']]}"
+        if row["problem"]:
+            yield Check(
+                name="sandbox", state=State.WARNING, found=f"{found}: {row['problem']}", advice=row["remedy"] or ""
+            )
+        else:
+            yield Check(name="sandbox", state=State.OK, found=found)
+
+
+def _pool(subject: _Subject, pool: Pool) -> Check:
+    """Check a pool. Only the running node knows whether its agents start, and whether a cluster has room."""
+    found, on_ray = f"{pool.count} of type {pool.type}", pool.engine is Engine.RAY
+    rows = _ask(subject.home, "agents")["agents"] if subject.status else []
+    rows = [row for row in rows if row["type"] == pool.type]
+    if on_ray and pool.count and not rows:
+        found += f"; the Ray cluster at {pool.address} is not checked until the node runs this pool"
+        return Check(name="agents", state=State.WARNING, found=found)
+    problems = [row["problem"] for row in rows if row.get("problem")]
+    if not problems:
+        return Check(name="agents", state=State.OK, found=found)
+    failures = [problem for problem in problems if not problem.startswith((WAITS, RETIRED))]
+    return Check(
+        name="agents",
+        state=State.FAILED if failures and len(problems) == len(rows) else State.WARNING,
+        found=f"{found}, {len(problems)} not ready: {(failures or problems)[0]}",
+        advice="`zenmesh agents` shows each agent" + ", and `ray status` the cluster" * on_ray,
+    )
+
+
+def _images(subject: _Subject) -> Iterator[Check]:
+    """Check the pools that allow images. A node that runs knows best whether it finds the programs for them."""
+    running = {row["type"]: row["images"] for row in (subject.status or {}).get("pools", ()) if "images" in row}
+    stored = stored_in(subject.home.agents / ".private" / IMAGES).values()
+    for pool in (pool for pool in subject.home.config().agents if pool.images):
+        own = [one for one in stored if allows(pool.images, one.name)]
+        row = running.get(pool.type) or images_of(pool, own, offered=not missing_programs())
+        found = f"{pool.type} allows {', '.join(row['allowed'])}"
+        if row["problem"]:
+            yield Check(name="images", state=State.FAILED, found=f"{found}, but offers none", advice=row["problem"])
+        else:
+            size = f"{sum(row['stored'].values()):,} of {row['limit_mib']:,} MiB"
+            yield Check(name="images", state=State.OK, found=f"{found}; {len(row['stored'])} on this disk, in {size}")
+
+
+def _models(subject: _Subject) -> Iterator[Check]:
+    config = subject.home.config()
+    pools = [pool for pool in config.agents if pool.model_api]
+    if not pools:
+        yield Check(name="model", state=State.OK, found="no agent has one")
+    for pool in pools:
+        tried = try_model(subject.home, config, pool.type)
+        found = f"{pool.type}: {tried.problem or 'it answers'}. The trial cost {tried.cost}"
+        yield Check(name="model", state=State.FAILED if tried.problem else State.OK, found=found, advice=tried.remedy)
+
+
+def _clock(subject: _Subject) -> Iterator[Check]:
+    peers = subject.status["peers"] if subject.status else []
+    offsets = {peer["swarm"]: peer["clock_offset_ms"] for peer in peers if peer["clock_offset_ms"] is not None}
+    if not offsets:
+        yield Check(name="clock", state=State.WARNING, found="no linked peer to compare it with")
+        return
+    swarm, worst = max(offsets.items(), key=lambda item: abs(item[1]))
+    fine = abs(worst) <= CLOCK_MS
+    yield Check(
+        name="clock",
+        state=State.OK if fine else State.FAILED,
+        found=f"differs from {swarm}'s by {_offset_text(abs(worst))} at most",
+        advice="" if fine else "set up NTP on both machines: others delay the writes of a node whose clock is ahead",
+    )
+
+
+def _offset_text(offset_ms: int) -> str:
+    return f"{offset_ms} ms" if offset_ms < 10_000 else str(timedelta(seconds=offset_ms // 1000))
+
+
+def _ports(subject: _Subject) -> Iterator[Check]:
+    if subject.status is not None:
+        addresses = ", ".join(subject.status["addresses"])
+        peers = subject.status["peers"]
+        carried = {name for peer in peers if (name := peer["carried_by"]) and not name.startswith("relay ")}
+        if not addresses:
+            yield Check(name="ports", state=State.FAILED, found="not listening on any address that others can dial")
+        elif carried and not any(peer["inbound"] and not peer["carried_by"] for peer in peers):
+            yield Check(
+                name="ports",
+                state=State.WARNING,
+                found=f"listening at {addresses}, but no member has connected there; {carried.pop()} carries links",
+                advice="if others are to dial this node, open its port in the firewall, or forward it in the router",
+            )
+        else:
+            yield Check(name="ports", state=State.OK, found=f"listening at {addresses}")
+    if subject.status is not None or subject.silence:  # the running node holds the ports itself
+        return
+    for address in subject.home.config().listen:
+        _, family, host, _, port = address.split("/")[:5]
+        kind = socket.AF_INET6 if family == "ip6" else socket.AF_INET
+        try:
+            with socket.socket(kind, socket.SOCK_STREAM) as probe:
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                probe.bind((host, int(port)))
+            yield Check(name="ports", state=State.OK, found=f"{address} is free")
+        except OSError as error:
+            advice = "stop what uses it, or name another address in config.toml or with --listen"
+            yield Check(name="ports", state=State.FAILED, found=f"{address}: {error.strerror}", advice=advice)
+
+
+def _reach(subject: _Subject) -> Iterator[Check]:
+    status = subject.status
+    if status is None or "relays" not in status:  # an older node has no dial-back test
+        return
+    yield from (_check_of("relay", one) for one in relay_findings(status))
+    answers = client_of(subject.home, timeout_s=30.0).call("reach")["answers"]
+    yield _check_of("reach", reach_finding(status, answers))
+
+
+def _mdns(subject: _Subject) -> Iterator[Check]:
+    if not subject.home.config().mdns:
+        yield Check(name="mdns", state=State.OK, found="switched off in config.toml")
+        return
+    problems = subject.status.get("mdns_problems", []) if subject.status else []
+    usable = [entry for entry in interface_addresses() if entry.scope is not Scope.LOOPBACK]
+    if problems:
+        yield Check(name="mdns", state=State.WARNING, found="; ".join(map(str, problems)))
+    elif not usable:
+        advice = "connect this machine to a LAN, or name members with --bootstrap"
+        yield Check(name="mdns", state=State.WARNING, found="no network interface but loopback", advice=advice)
+    else:
+        interfaces = ", ".join(sorted({entry.interface for entry in usable}))
+        yield Check(name="mdns", state=State.OK, found=f"switched on in config.toml, for {interfaces}")
+
+
+def _mapping(subject: _Subject) -> Iterator[Check]:
+    for warning in (subject.status or {}).get("warnings", ()):
+        if warning.startswith(NOT_MAPPED):
+            advice = "forward the port by hand and write the outside address into `announce`, or use a relay"
+            yield Check(name="router", state=State.WARNING, found=warning, advice=advice)
+
+
+def _platform(subject: _Subject) -> Iterator[Check]:
+    return (_check_of("platform", one) for one in platform_findings(subject.home.path))
+
+
+def _service(subject: _Subject) -> Iterator[Check]:
+    return (_check_of("service", one) for one in service_findings(subject.home.path, subject.home.config()))
+
+
+def _check_of(name: str, finding: Finding) -> Check:
+    state = State.FAILED if finding.failed else State.WARNING if finding.advice else State.OK
+    return Check(name=name, state=state, found=finding.found, advice=finding.advice)
+
+
+EXAMINATIONS: tuple[Callable[[_Subject], Iterator[Check]], ...] = (
+    _config,
+    _keys,
+    _files,
+    _disk,
+    _node,
+    _agents,
+    _images,
+    _clock,
+    _ports,
+    _reach,
+    _mdns,
+    _mapping,
+    _platform,
+    _service,
+)

@@ -1,0 +1,209 @@
+"""`zenmesh service`: keep a node running without a terminal."""
+
+from __future__ import annotations
+
+import shlex
+import subprocess
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import asdict
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from frontends.cli.asking import Result, client_of, hand_over, home_of, warn
+from frontends.cli.console import facts, harmless, say, show_text
+from frontends.cli.options import HomeOption, JsonOption
+from wire.errors import Busy, NotRunning, Rejected, UsageError, ZenmeshError
+
+if TYPE_CHECKING:
+    from bootstrap.home.home import Home
+    from bootstrap.system.service import Service
+
+START_S = 90.0
+_LOOK_AGAIN_S = 0.2
+_LINGERING = {
+    True: "It starts with the machine, and goes on when you log out.",
+    False: "It starts when you log in, and stops when you log out. To keep it running, run `loginctl enable-linger`.",
+    None: "It runs while you are logged in. Services on macOS are not tested, and may lack the permission for the "
+    "local network: see `zenmesh doctor`.",
+}
+_UNREADABLE = (
+    "the log is empty, or this user may not read it: `sudo mkdir /var/log/journal` gives each user a journal"
+)
+
+
+def install(home: HomeOption = None, as_json: JsonOption = False) -> None:
+    """Start the node as a service, now and from now on.
+
+    Run it again to restart the node with your edits of config.toml, and with the PATH and keys of this shell.
+    """
+    found = home_of(home)
+    service = service_of(found.path)
+    _start(service, found)
+    hand_over(_described(service), as_json, _show_started)
+
+
+def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
+    """Show whether the service is installed and runs."""
+    hand_over(_described(service_of(_located(home))), as_json, _show_status)
+
+
+def logs(
+    lines: Annotated[int, typer.Option("--lines", "-n", metavar="N", help="How many of the last lines.")] = 100,
+    follow: Annotated[bool, typer.Option("--follow", "-f", help="Print new lines until Ctrl-C.")] = False,
+    home: HomeOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Show the log of the service."""
+    if not 0 <= lines <= 1_000_000:
+        raise UsageError(f"--lines {lines}: give a number from 0 to 1000000")
+    if follow and as_json:
+        raise UsageError("--json prints one object, so it cannot --follow")
+    service = service_of(_located(home))
+    last = service.log(max(1, lines))
+    if not last and not service.file.exists():
+        raise UsageError(f"{service.home} has no service: `zenmesh service install` makes one")
+    if not last:
+        warn(_UNREADABLE)
+    if not follow:
+        hand_over({"lines": last if lines else []}, as_json, lambda result: show_text("\n".join(result["lines"])))
+        return
+    command = service.log_command(lines, follow=True)
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, errors="replace") as reader:
+        try:
+            for line in reader.stdout or ():
+                print(harmless(line.rstrip("\n")), flush=True)
+        finally:
+            reader.terminate()
+
+
+def uninstall(home: HomeOption = None, as_json: JsonOption = False) -> None:
+    """Stop the node and remove its service. The home stays."""
+    service = service_of(_located(home))
+    service.check_own()
+    if removed := service.file.exists():
+        service.remove()
+    told = "The service is removed. `zenmesh up` runs the node in a terminal." if removed else "There is no service."
+    hand_over({"home": str(service.home), "removed": removed}, as_json, lambda _: say(told))
+
+
+def service_of(home: Path) -> Service:
+    from bootstrap.system.managers import service_class
+
+    return service_class()(home.resolve())
+
+
+def check_possible(option: str | None) -> None:
+    """Raise UsageError if no service is possible. `up` calls this before it makes a home or uses a ticket."""
+    service_of(_located(option)).check_manager()
+
+
+def up_as_service(home: Home, options: Mapping[str, object], as_json: bool) -> None:
+    """Finish `up --service`: save the given options, start the service, and wait for the federation."""
+    from frontends.cli.node.start_screen import READY, follow, refusal
+
+    service = service_of(home.path)
+    changed = _save(home, {name: value for name, value in options.items() if value is not None})
+    if changed or not service.file.exists() or service.state().state != "running":
+        _start(service, home)
+    node = follow(lambda: _node_status(service, home), (lambda _: None) if as_json else say, until_ready=True)
+    if (reason := refusal(node)) is not None:
+        raise Rejected(f"the federation refused: {reason}")
+    if node["lifecycle"] != READY:
+        warn("the node is not ready yet, and goes on trying: see `zenmesh status` and `zenmesh doctor`")
+    result = {name: node[name] for name in ("pid", "swarm", "peer_id", "addresses", "lifecycle")}
+    hand_over({"home": str(home.path), **result}, as_json, lambda _: _show_started(_described(service)))
+
+
+def _located(option: str | None) -> Path:
+    """Return the home's path without opening it, because a service can outlive its home."""
+    from bootstrap.home.format import locate
+
+    return locate(option)
+
+
+def _save(home: Home, settings: Mapping[str, object]) -> bool:
+    """Write `settings` into config.toml. Return True if that changed the configuration."""
+    from bootstrap.home.config_edit import editing
+
+    with editing(home.config_file) as file:
+        before = file.checked()
+        for name, value in settings.items():
+            file.set_field(name, value)
+        if changed := file.checked() != before:
+            file.save()
+    return changed
+
+
+def _start(service: Service, home: Home) -> None:
+    """Install and start the service. Remove a new service that fails to start, or it would restart for ever."""
+    from bootstrap.home.format import holder_of
+    from bootstrap.system.service_variables import FILE, named_by_pools, save_variables, saved_names
+
+    config, is_new = home.config(), not service.file.exists()
+    service.check_manager()
+    service.check_own()
+    if (holder := holder_of(home.path)) not in (None, service.state().pid):
+        raise Busy(f"the node runs already, as process {holder}: stop it with Ctrl-C, then run this again")
+    save_variables(home.path, config)
+    for name in named_by_pools(config):
+        saved = name in saved_names(home.path)
+        warn(f"{name} is saved in {home.path / FILE}" if saved else f"{name} is not set, so the service lacks it")
+    service.write()
+    try:
+        service.start()
+        _node_status(service, home)
+    except ZenmeshError as error:
+        said = [line.removeprefix("zenmesh: ") for line in service.log(10) if line.startswith("zenmesh: ")]
+        if is_new:
+            service.remove()
+        raise ZenmeshError(f"the service did not start: {said[-1] if said else error}") from None
+
+
+def _node_status(service: Service, home: Home) -> dict[str, Any]:
+    """Poll until the node returns its status. Raises ZenmeshError if the service stops or START_S has passed."""
+    deadline = time.monotonic() + START_S
+    while True:
+        with suppress(NotRunning):
+            return client_of(home).call("status")
+        if service.state().state not in ("running", "starting") or time.monotonic() > deadline:
+            raise ZenmeshError("the node does not answer: see `zenmesh service logs`")
+        time.sleep(_LOOK_AGAIN_S)
+
+
+def _described(service: Service) -> dict[str, object]:
+
+    from bootstrap.system.service import ServiceState
+
+    state = ServiceState("not installed")
+    if service.file.exists():
+        service.check_manager()
+        state = service.state()
+    names = {"home": str(service.home), "name": service.name, "file": str(service.file)}
+    return {**names, **asdict(state), "lingering": service.lingers()}
+
+
+def _command(name: str, result: Result) -> str:
+    """Return the command line for this service. Only the default home needs no --home."""
+    home = "" if result["name"] == "zenmesh" else f" --home {shlex.quote(result['home'])}"
+    return f"`zenmesh service {name}{home}`"
+
+
+def _show_started(result: Result) -> None:
+    say(f"The node runs as the service {result['name']}. {_command('logs', result)} shows its log.")
+    say(_LINGERING[result["lingering"]])
+
+
+def _show_status(result: Result) -> None:
+    if result["state"] == "not installed":
+        say(f"{result['home']} has no service: {_command('install', result)} makes one")
+        return
+    process = f", as process {result['pid']}" if result["pid"] else ""
+    ended = f", after exit code {result['exit_code']}" if result["exit_code"] and not result["pid"] else ""
+    facts({"service": result["name"], "state": result["state"] + process + ended, "file": result["file"]})
+    if not result["pid"]:
+        say(f"{_command('logs', result)} says why, and {_command('install', result)} starts it again.")
+    say(_LINGERING[result["lingering"]])

@@ -1,0 +1,234 @@
+"""Commands about the node: `run` starts it, `status` and `peers` show it."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from bootstrap.run_options import LogFormat, RunOptions
+from bootstrap.system import git_variables
+from frontends.cli.asking import Result, hand_over, home_of, node_of, warn
+from frontends.cli.console import facts, on_terminal, say, table
+from frontends.cli.node.health_text import duration_text, health_text, quorum_facts
+from frontends.cli.node.status_text import Activity, activity_of, attention, summary
+from frontends.cli.options import CredentialsOption, HomeOption, JsonOption, MapPortOption, NodeOption
+from wire.errors import ZenmeshError
+
+if TYPE_CHECKING:
+    from bootstrap.home.home import Home
+
+_ANSWERS_S = 3
+_SILENT = {
+    "asking": "no answer yet",
+    "unreachable": "unreachable",
+    "unsupported": "old version",
+    "refused": "refused",
+}
+
+
+def run(
+    listen: Annotated[
+        list[str] | None, typer.Option("--listen", metavar="MULTIADDR", help="Listen on this address. Repeatable.")
+    ] = None,
+    bootstrap: Annotated[
+        list[str] | None, typer.Option("--bootstrap", metavar="MULTIADDR", help="Dial this member. Repeatable.")
+    ] = None,
+    mdns: Annotated[bool | None, typer.Option("--mdns/--no-mdns", help="Find others on this LAN.")] = None,
+    metrics: Annotated[
+        str | None,
+        typer.Option("--metrics", metavar="HOST:PORT", help="Also serve Prometheus metrics on this address."),
+    ] = None,
+    log_format: Annotated[
+        LogFormat | None, typer.Option("--log-format", help="The format of the log on standard error.")
+    ] = None,
+    trace: Annotated[
+        Path | None, typer.Option("--trace", metavar="FILE", help="Append every trace record to this file.")
+    ] = None,
+    home: HomeOption = None,
+    as_json: JsonOption = False,
+    map_port: MapPortOption = None,
+) -> None:
+    """Run the node in the foreground. SIGTERM or Ctrl-C ends it."""
+    from frontends.cli.node_process import Order, become_node
+
+    options = RunOptions(
+        listen=tuple(listen or ()),
+        bootstrap=tuple(bootstrap or ()),
+        mdns=mdns,
+        metrics=metrics,
+        log_format=log_format or LogFormat.TEXT,
+        trace=trace,
+        map_port=map_port,
+    )
+    found = home_of(home)
+    git_variables.save(path := found.path, from_shell=False)
+    if bootstrap and not found.genesis_file.exists() and found.pending_join() is None:
+        _join_by_address(found, bootstrap)
+    become_node(Order(home=str(path), options=options, log_format=log_format, as_json=as_json))
+
+
+def _join_by_address(home: Home, addresses: list[str]) -> None:
+    """Do what `join --peer` does. A pairing would delay the node, to which a script may want to give a ticket."""
+    from bootstrap.home.config import override
+    from bootstrap.identity.founding import keep_join
+    from mesh.protocol.commands import Join
+
+    checked = override(home.config(), bootstrap=tuple(addresses)).bootstrap
+    for member in (one for one in checked if not one.startswith("/dnsaddr/")):
+        try:
+            keep_join(home, Join(peer=member), int(time.time() * 1000))
+        except ZenmeshError as error:  # a list that all machines share has this node's own address too
+            warn(f"this node does not ask {member} to join: {error}")
+            continue
+        warn(f"this node asks to join. If it needs a ticket, run this in another terminal: zenmesh join {member}")
+        return
+
+
+def status(
+    everyone: Annotated[
+        bool, typer.Option("--all", help="Ask all members for their load, agents, tasks and tokens.")
+    ] = False,
+    home: NodeOption = None,
+    as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
+    verbose: Annotated[
+        bool, typer.Option("--verbose", "-v", help="Also show addresses, the chain, the quorum and the state root.")
+    ] = False,
+) -> None:
+    """Show members, agents, work, and what needs attention."""
+    node = node_of(home, credentials)
+    result = node.call("status")
+    if everyone:
+        result["federation"] = node.call("federation/status", {"wait_s": _ANSWERS_S})
+        hand_over(result, as_json, show_federation)
+    else:
+        hand_over(result, as_json, lambda result: show_status(result, activity_of(node), verbose))
+
+
+def peers(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:
+    """Show connections to other nodes, and why some fail."""
+    hand_over(node_of(home, credentials).call("peers"), as_json, lambda result: show_peers(result["peers"]))
+
+
+def show_status(status: Result, activity: Activity | None = None, verbose: bool = False) -> None:
+    activity = activity or Activity()
+    facts(summary(status, activity) | (_details(status) if verbose else {}))
+    if verbose:
+        _show_members(status)
+    if lines := attention(status, activity):
+        say("")
+        say("Needs attention:")
+        for line in lines:
+            say(f"- {line}")
+
+
+def _show_members(status: Result) -> None:
+    if status["members"]:
+        say("")
+        table(
+            ["swarm", "state", "weight", "term", "records", "linked", "health", "project"],
+            [
+                [
+                    row["swarm"],
+                    row["state"],
+                    row["weight"],
+                    row["term"],
+                    row["seq"],
+                    _yes(row["connected"]),
+                    health_text(row["health"], time.time() * 1000),
+                    row["project"],
+                ]
+                for row in sorted(status["members"], key=lambda row: str(row["swarm"]))
+            ],
+        )
+
+
+def show_federation(status: Result) -> None:
+    members, totals = status["federation"]["members"], status["federation"]["totals"]
+    columns = ["swarm", "state", "busy", "free", "queued", "running", "done", "failed", "tokens used", "lent", "age"]
+    table(columns, [(cells + [None] * len(columns))[: len(columns)] for cells in map(_report_cells, members)])
+    tasks = ", ".join(f"{totals[f'tasks_{state}']} {state}" for state in ("queued", "running", "done", "failed"))
+    say("")
+    say(f"{totals['agents_busy']} of {totals['agents']} agents busy; tasks: {tasks}; {totals['tokens']:,} tokens")
+    if any(row["answer"] == "refused" for row in members):
+        say("The federation's policy does not let this swarm read the status of others: see `zenmesh decisions`.")
+
+
+def _report_cells(row: dict[str, Any]) -> list[object]:
+    parts = status, offered, metrics = row["status"], row["availability"], row["metrics"]
+    if None in parts:
+        return [row["swarm"], _SILENT.get(row["answer"])]
+    return [
+        row["swarm"],
+        status["lifecycle"] + (", draining" if status["draining"] else ""),
+        f"{status['agents_busy']}/{status['agents']}",
+        ", ".join(f"{pool['free']} {pool['type']}" for pool in offered["pools"]) or None,
+        status["tasks_queued"],
+        status["tasks_running"],
+        metrics["tasks_done"],
+        metrics["tasks_failed"],
+        f"{metrics['tokens_borrowed']:,}",
+        f"{metrics['tokens_lent']:,}",
+        duration_text(round(max(part["age_s"] for part in parts))),
+    ]
+
+
+def _details(status: Result) -> dict[str, object]:
+    quorum = status["quorum"]
+    term = f" in term {status['term']}" if status["term"] else ""  # a node that was never queen has none
+    return {
+        "role": f"{status['role']}{term}",
+        "peer id": status["peer_id"],
+        "addresses": status["addresses"],
+        "lifecycle": f"{status['lifecycle']}: {status['lifecycle_reason']}",
+        "federation": status["federation_id"],
+        "chain": f"height {status['height']}, epoch {status['epoch']}",
+        **({} if quorum is None else quorum_facts(quorum, status["consensus"]["governed_by"])),
+        "governed": _government(status),
+        "state root": status["state_root"],
+        "memory": f"{status['rss_bytes'] / 2**20:.0f} MiB",
+    }
+
+
+def _government(status: Result) -> str | None:
+    """Describe who governs, and the state of consensus if the queens do."""
+    consensus = status.get("consensus")
+    if consensus is None:
+        return None
+    if consensus["governed_by"] == "creator":
+        handover = consensus["handover"]
+        return f"by its creator alone; {handover['reason']}: {handover['remedy']}"
+    voter = "this queen" if status["role"] == "queen" else "this node"
+    voting = f"{voter} {'votes' if consensus['voting'] else 'does not vote'}"
+    count = consensus["open_proposals"]
+    found = f"{count} open: `zenmesh proposals`" if count else "nothing is open"
+    return f"by its queens, led by {consensus['leader']} in view {consensus['view']}; {voting}; {found}"
+
+
+def show_peers(rows: list[dict[str, Any]]) -> None:
+    if not rows:
+        say("no peers: this node has no links and knows no addresses")
+        return
+    table(
+        ["swarm", "state", "rtt", "clock", "score", "peer", "address", "last error"],
+        [
+            [
+                row["swarm"],
+                row["state"],
+                None if row["rtt_ms"] is None else f"{row['rtt_ms']:.1f} ms",
+                None if row["clock_offset_ms"] is None else f"{row['clock_offset_ms']:+d} ms",
+                row["score"],
+                f"…{row['peer_id'][-8:]}" if on_terminal() else row["peer_id"],
+                f"through {row['carried_by']}" if row.get("carried_by") else row["address"],
+                row["error"],
+            ]
+            for row in rows
+        ],
+    )
+
+
+def _yes(value: object) -> str:
+    return "yes" if value else "no"

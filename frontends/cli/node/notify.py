@@ -1,0 +1,114 @@
+"""`notify`: the command that this node runs when something has ended or waits for you."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import subprocess
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from frontends.cli.asking import Result, client_of, hand_over, home_of
+from frontends.cli.console import say
+from frontends.cli.options import HomeOption, JsonOption
+from wire.errors import NotRunning, UsageError, ZenmeshError
+
+if TYPE_CHECKING:
+    from bootstrap.home.home import Home
+
+_EXAMPLE = 'zenmesh notify "notify-send {title} {message}"'
+
+
+def notify(
+    command: Annotated[
+        str | None,
+        typer.Argument(metavar="COMMAND", help="In quotes. The words {title} and {message} are filled in."),
+    ] = None,
+    try_: Annotated[bool, typer.Option("--try", help="Run it once now, with a test message.")] = False,
+    off: Annotated[bool, typer.Option("--off", help="Remove the command.")] = False,
+    home: HomeOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Run a command when a turn ends, or waits for you.
+
+    The node runs it, also for an ended plan and for a new review. Without COMMAND, this shows the present one.
+    """
+    if off and (command is not None or try_):
+        raise UsageError("--off removes the command, and takes neither a COMMAND nor --try")
+    if command is not None and not command.strip():
+        raise UsageError("the command is empty: --off removes it")
+    found = home_of(home)
+    words = [] if off else list(found.config().notify) if command is None else notify_command("COMMAND", command)
+    if try_:
+        _try(found, words)
+    if off or command is not None:
+        _save(found, words)
+    hand_over({"command": words}, as_json, _show)
+
+
+def notify_command(name: str, typed: str) -> list[str]:
+    """Split a notify command, and find its program. `name` is its option or argument. Raises UsageError."""
+    from mesh.protocol.work.notify_io import PLACEHOLDERS
+
+    try:
+        words = shlex.split(typed)
+    except ValueError as error:
+        raise UsageError(f"{name}: {error}") from None
+    if not words:
+        return []
+    if (found := shutil.which(os.path.expanduser(words[0]))) is None:
+        raise UsageError(f"{name}: {words[0]} is not a program that you can run")
+    for placeholder in PLACEHOLDERS:
+        if any(word != placeholder and placeholder in word.replace(f"${placeholder}", "") for word in words):
+            script = f"sh -c '… \"$1\"' sh {placeholder}"
+            raise UsageError(f"{name}: {placeholder} must be a word of its own. A shell gets it as in: {script}")
+    return [os.path.abspath(found), *words[1:]]  # a service has another PATH
+
+
+def _try(home: Home, words: Sequence[str]) -> None:
+    """Run the command as the node does, but show its errors."""
+    from bootstrap.daemon.notifier import TIMEOUT_S
+    from mesh.protocol.work.notify_io import notification
+    from zenmesh import OperationFailed
+
+    if not words:
+        raise UsageError(f"there is no command to try. Set one: {_EXAMPLE}")
+    test = notification("test", "a test", "Your notify command works.", {})
+    try:
+        ran = subprocess.run(
+            test.arguments(words), input=test.document, stdout=subprocess.DEVNULL, cwd=home.path, timeout=TIMEOUT_S
+        )
+    except subprocess.TimeoutExpired:
+        raise OperationFailed(f"the command took over {TIMEOUT_S:g} s; nothing was changed") from None
+    except OSError as error:
+        raise OperationFailed(f"the command cannot be started: {error.strerror}; nothing was changed") from None
+    if ran.returncode:
+        raise OperationFailed(f"the command ended with {ran.returncode}; nothing was changed")
+
+
+def _save(home: Home, words: Sequence[str]) -> None:
+    """Write the command into config.toml. A running node uses it at once."""
+    from bootstrap.home.config_edit import editing
+
+    with editing(home.config_file) as file:
+        file.set_field("notify", list(words) or None)
+        file.checked()
+        file.save()
+        try:
+            client_of(home).call("agents/reload")
+        except NotRunning:
+            pass
+        except ZenmeshError as error:
+            file.restore()
+            hint = "If you have upgraded zenmesh, restart the node"
+            raise UsageError(f"nothing was changed, since the node refuses its file: {error}. {hint}") from None
+
+
+def _show(result: Result) -> None:
+    if result["command"]:
+        say(f"This node notifies you with: {shlex.join(result['command'])}")
+    else:
+        say(f"This node has no notify command. To set one: {_EXAMPLE}")

@@ -1,0 +1,208 @@
+"""The commands `zenmesh relay` and `zenmesh federation drop-relay`, and the option `--relay` of `zenmesh up`."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from contextlib import suppress
+from ipaddress import ip_address
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from frontends.cli.asking import Result, ask, client_of, hand_over, home_of, warn
+from frontends.cli.console import say
+from frontends.cli.options import HomeOption, JsonOption
+from wire.errors import NotRunning, UsageError
+from wire.types import GIB, MIB
+
+if TYPE_CHECKING:
+    from bootstrap.home.home import Home
+    from mesh.protocol.peers.relay_address import RelayAddress
+    from mesh.runtime.relay_server.server import RelayServer
+
+PORT = 4151
+_LISTEN = (f"/ip4/0.0.0.0/tcp/{PORT}", f"/ip6/::/tcp/{PORT}")
+_MAX_LINE = 1024
+
+
+def relay(
+    announce: Annotated[
+        list[str] | None,
+        typer.Option("--announce", metavar="HOST", help="This host's public name or address. Repeatable."),
+    ] = None,
+    listen: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--listen", metavar="MULTIADDR", help=f"Listen on this address. Repeatable. Default: port {PORT}."
+        ),
+    ] = None,
+    directory: Annotated[
+        Path, typer.Option("--dir", metavar="DIR", help="Where it keeps its key, token and address.")
+    ] = Path("~/.zenmesh-relay"),
+    max_nodes: Annotated[
+        int, typer.Option("--max-nodes", metavar="N", min=2, max=4096, help="The most nodes that it serves at once.")
+    ] = 256,
+    max_links: Annotated[
+        int, typer.Option("--max-links", metavar="N", min=1, max=65536, help="The most links that it relays at once.")
+    ] = 1024,
+    per_second: Annotated[
+        int, typer.Option("--mib-per-second", metavar="N", min=1, max=10**6, help="The total bandwidth limit.")
+    ] = 100,
+    per_day: Annotated[
+        int,
+        typer.Option("--gib-per-day", metavar="N", min=1, max=10**6, help="Above this amount, it slows all links."),
+    ] = 100,
+    metrics: Annotated[
+        str | None, typer.Option("--metrics", metavar="HOST:PORT", help="Serve Prometheus metrics on this address.")
+    ] = None,
+    as_json: JsonOption = False,
+    federation: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--federation", metavar="ID", help="Serve this federation. Repeatable. Default: the first that connects."
+        ),
+    ] = None,
+) -> None:
+    """Relay the links of teammates who cannot dial each other. A relay cannot read the traffic."""
+    from mesh.runtime.stubs import import_libp2p_lean
+
+    import_libp2p_lean()
+    from bootstrap.daemon.relay import run_relay
+    from bootstrap.home.config import check_field
+    from bootstrap.home.relay_directory import RelayDirectory
+    from mesh.protocol.peers.reach import widest
+    from mesh.protocol.peers.relay_address import RelayAddress
+    from mesh.runtime.relay_server.server import RelayConfig
+
+    listening = check_field("listen", listen or _LISTEN)
+    check_field("metrics", metrics or "")
+    _announced(announce or [], str(PORT))
+    named = tuple(map(_federation_id, federation or ()))
+    files = RelayDirectory(directory.expanduser().absolute())
+    config = RelayConfig(
+        listen=listening,
+        token=files.token(),
+        max_nodes=max_nodes,
+        max_links=max_links,
+        bytes_per_second=per_second * MIB,
+        bytes_per_day=per_day * GIB,
+        federations=named,
+        known=files.federations(),
+        save=files.save_federation,
+    )
+
+    def started(server: RelayServer, scraped: list[str]) -> None:
+        own = server.addresses()
+        addresses = _announced(announce or [], (own or listening)[0].split("/")[4]) or own
+        ordered = sorted(addresses, key=lambda address: widest([address]) != widest(addresses))
+        relays = [RelayAddress(address, server.peer_id, config.token) for address in ordered]
+        files.write_addresses(relays)
+        result = {"pid": os.getpid(), "peer_id": server.peer_id, "addresses": ordered, "metrics": scraped}
+        hand_over({**result, "address_file": str(files.address_file)}, as_json, lambda shown: _show(shown, relays))
+        sys.stdout.flush()
+
+    run_relay(config, files.seed(), metrics or None, started)
+
+
+def _federation_id(text: str) -> bytes:
+    if not re.fullmatch("[0-9a-fA-F]{64}", text):
+        raise UsageError("--federation takes an id of 64 hex digits: `federation_id` in `zenmesh status --json`")
+    return bytes.fromhex(text)
+
+
+def _announced(hosts: list[str], port: str) -> tuple[str, ...]:
+    """Convert the values of --announce to multiaddrs. A value may be a bare host. Raises ConfigError."""
+    from bootstrap.home.config import check_field
+
+    def spelled(host: str) -> str:
+        with suppress(ValueError):
+            return f"/ip{ip_address(host).version}/{host}/tcp/{port}"
+        name, _, other_port = host.partition(":")
+        if host.startswith("/") or not other_port:
+            return host if host.startswith("/") else f"/dns/{host}/tcp/{port}"
+        return _announced([name], other_port)[0]
+
+    checked: tuple[str, ...] = check_field("announce", [spelled(host) for host in hosts])
+    return checked
+
+
+def _show(result: Result, relays: list[RelayAddress]) -> None:
+    """Print the relay's address. Only a terminal gets the token, because other output ends up in logs."""
+    from mesh.protocol.peers.reach import Reach, widest
+
+    say(f"The relay runs at {', '.join(relay.name for relay in relays) or 'no address'}.")
+    for address in result["metrics"]:
+        say(f"Metrics: http://{address}/metrics")
+    if widest(result["addresses"]) in (Reach.MACHINE, Reach.PRIVATE):
+        say("That is not a public address. If this host has one, name it with --announce HOST.")
+    say(f"Its secret address is in {result['address_file']}. One member gives it to `zenmesh up --relay -`.")
+    for relay in relays[:1] if sys.stdout.isatty() else ():
+        print(relay.text)
+
+
+def typed_relays(texts: list[str]) -> list[RelayAddress]:
+    """Parse the values of --relay; `-` reads one from standard input. Raises UsageError."""
+    from bootstrap.home.config import check_field
+    from mesh.protocol.peers.relay_address import parse_relay
+
+    def read() -> str:
+        if sys.stdin.isatty():
+            sys.stderr.write("Paste the address of the relay, and press Enter:\n")
+        return sys.stdin.buffer.readline(_MAX_LINE).decode(errors="replace")
+
+    try:
+        relays = [parse_relay(read() if text == "-" else text) for text in texts]
+    except ValueError as error:
+        raise UsageError(f"--relay takes the address of a relay: {error}") from None
+    check_field("relays", [relay.text for relay in relays])
+    return relays
+
+
+def drop_relay(
+    name: Annotated[str, typer.Argument(metavar="RELAY", help="Its HOST:PORT, as `status` shows it, or peer id.")],
+    home: HomeOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Stop using a relay. All nodes stop once more than half of the members with a vote have dropped it."""
+    from bootstrap.home.config_edit import editing
+    from mesh.protocol.peers.relay_address import parse_relays
+
+    dropped = ask(home, "relays/drop", {"relay": name})
+    with editing(home_of(home).config_file) as file:
+        before = parse_relays(file.checked().relays)
+        kept = [relay.text for relay in before if relay.peer != dropped["peer_id"]]
+        if len(kept) < len(before):
+            file.set_field("relays", kept)
+            file.save()
+    hand_over(dropped, as_json, _show_drop)
+
+
+def _show_drop(result: Result) -> None:
+    say(f"This node stops using the relay {result['name']}. Dropped by: {', '.join(result['dropped_by'])}.")
+    if missing := result["missing"]:
+        more = "1 more member with a vote runs" if missing == 1 else f"{missing} more members with a vote run"
+        say(f"All nodes stop once {more} `zenmesh federation drop-relay {result['name']}`.")
+    else:
+        say("That is a majority: all nodes stop, except those that have it in their own config.toml.")
+
+
+def keep_relays(home: Home, relays: list[RelayAddress]) -> None:
+    """Add relays to config.toml, in place of their earlier addresses. A running node uses them at once."""
+    from bootstrap.home.config_edit import editing
+    from mesh.protocol.peers.relay_address import parse_relays
+
+    with editing(home.config_file) as file:
+        peers, addresses = {relay.peer for relay in relays}, {relay.address for relay in relays}
+        before = parse_relays(file.checked().relays)
+        kept = [relay for relay in before if relay.peer not in peers and relay.address not in addresses]
+        file.set_field("relays", [relay.text for relay in dict.fromkeys((*kept, *relays))])
+        file.checked()
+        file.save()
+    with suppress(NotRunning):
+        if "relays" in client_of(home).call("status"):
+            client_of(home).call("relays/reload")
+        else:
+            warn("the running node is of an older version, which knows no relays: restart it")

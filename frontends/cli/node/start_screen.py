@@ -1,0 +1,269 @@
+"""The start screen of `zenmesh run`: the node's name, addresses and peers, and the progress of its first sync.
+
+The screen is a client of the node's own control socket, like any other: a thread asks for the status and prints the
+changes. So the node knows nothing of screens, and no screen can hold it up.
+
+| where | what is shown |
+|---|---|
+| a terminal | all changes while the node runs, and a progress bar during its start; of the log only warnings |
+| anything else | the changes as plain lines until the node is OPERATIONAL; the log tells the rest |
+| `--log-format` given | nothing: the log is what was asked for |
+| `--json` | one object once the node listens |
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from abc import abstractmethod
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Protocol
+
+from frontends.cli.asking import Result, client_of, print_json
+from frontends.cli.console import clean, on_terminal, rich_console
+from frontends.cli.node.status_text import pairing_text
+from mesh.protocol.peers.reach import Reach, reach_of
+from wire.errors import ZenmeshError
+
+if TYPE_CHECKING:
+    from rich.console import Console
+
+    from bootstrap.home.home import Home
+    from bootstrap.run_options import LogFormat
+
+READY = "OPERATIONAL"
+_STARTING_S = 0.25  # between two polls while the node starts
+_RUNNING_S = 1.0
+_PER_MEMBER_S = 0.05
+_GOODBYE_S = 1.0
+_FOLLOW_S = 30.0
+_BEST_FIRST = Reach.PUBLIC, Reach.PRIVATE, Reach.IPV6, Reach.MACHINE  # most routers let no IPv6 connection in
+
+
+class View(Protocol):
+    """Displays the statuses that the start screen polls from the node."""
+
+    @abstractmethod
+    def tell(self, status: Result) -> float | None:
+        """Show the changes. Return the seconds until the next status is wanted, or None for never."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Restore the terminal."""
+
+
+@dataclass(slots=True)
+class Story:
+    """Compares each status with the one before, and yields one line for each change."""
+
+    _who: bool = False
+    _addresses: list[str] = field(default_factory=list)
+    _federation: str | None = None
+    _linked: dict[str, str] = field(default_factory=dict)  # peer id to swarm
+    _relays: list[str] = field(default_factory=list)
+    _open: int = 0
+    _pairings: list[str] = field(default_factory=list)
+    _state: tuple[str, str] = ("", "")
+    _percent: int = -1
+    _join_address: str = ""
+
+    def news(self, status: Result) -> Iterator[str]:
+        if not self._who:
+            self._who = True
+            yield f"swarm {status['swarm']} (project {status['project']}), node {status['peer_id']}"
+        yield from self._new_addresses(status["addresses"])
+        if status["federation_name"] and status["federation_id"] != self._federation:
+            self._federation = status["federation_id"]
+            names = ", ".join(row["swarm"] for row in status["members"])
+            yield f"federation {status['federation_name']} ({str(self._federation)[:16]}…), members: {names}"
+        yield from self._new_join_line(status)
+        yield from self._new_relays(status)
+        yield from self._new_links(status["peers"])
+        yield from self._new_state(status)
+        yield from self._new_proposals(status)
+        yield from self._new_pairings(status)
+
+    def _new_addresses(self, addresses: list[str]) -> Iterator[str]:
+        for address in addresses:
+            if address not in self._addresses:
+                yield f"listening at {address}"
+        self._addresses = addresses
+
+    def _new_join_line(self, status: Result) -> Iterator[str]:
+        best = min(status["addresses"], key=lambda one: _BEST_FIRST.index(reach_of(one)), default="")
+        if best not in ("", self._join_address) and status.get("role") == "queen":
+            self._join_address = best
+            yield f"a teammate asks to join with: zenmesh up --bootstrap {best}"
+
+    def _new_relays(self, status: Result) -> Iterator[str]:
+        lines = [f"the relay {row['name']} is connected" for row in status.get("relays", ()) if row["connected"]]
+        lines += relay_failures(status)
+        yield from (line for line in lines if line not in self._relays)
+        self._relays = lines
+
+    def _new_links(self, rows: list[dict[str, Any]]) -> Iterator[str]:
+        linked = {row["peer_id"]: row["swarm"] for row in rows if row["state"] == "established" and row["swarm"]}
+        yield from (f"linked to {swarm}" for peer, swarm in linked.items() if peer not in self._linked)
+        yield from (f"lost {swarm}: trying to reach it" for peer, swarm in self._linked.items() if peer not in linked)
+        self._linked = linked
+
+    def _new_proposals(self, status: Result) -> Iterator[str]:
+        count = (status.get("consensus") or {}).get("open_proposals", 0)
+        if count > self._open:
+            yield f"open for votes: {count} proposal(s), see `zenmesh proposals`"
+        self._open = count
+
+    def _new_pairings(self, status: Result) -> Iterator[str]:
+        lines = [pairing_text(request) for request in status.get("pairings", ())]
+        yield from (line for line in lines if line not in self._pairings)
+        self._pairings = lines
+
+    def _new_state(self, status: Result) -> Iterator[str]:
+        state = status["lifecycle"], status["lifecycle_reason"]
+        percent = progress_percent(status)
+        if state != self._state or (percent // 25 > self._percent // 25 and percent > 0):
+            done = f" ({percent} %)" if percent > 0 and status["lifecycle"] != READY else ""
+            yield f"{state[0]}: {state[1]}{done}"
+        self._state, self._percent = state, percent
+
+
+def relay_failures(status: Result) -> list[str]:
+    failed = (row for row in status.get("relays", ()) if row["error"])
+    return [f"the relay {row['name']} cannot be used: {row['error']}" for row in failed]
+
+
+def refusal(status: Result) -> str | None:
+    """Return the reason why the federation refused this node's join, or None."""
+    join = status["pending_join"]
+    return str(join["reason"]) if join and join["state"] == "rejected" else None
+
+
+def follow(look: Callable[[], Result], tell: Callable[[str], None], *, until_ready: bool) -> Result:
+    """Print the start-up of another process's node until it has tried its relays, and return its last status.
+
+    With `until_ready`, also wait until it is ready or its join is refused. The wait has a limit.
+    """
+    story, deadline = Story(), time.monotonic() + _FOLLOW_S
+    while True:
+        status = look()
+        for line in story.news(status):
+            tell(line)
+        tried = all(row["connected"] or row["error"] for row in status.get("relays", ()))
+        decided = not until_ready or status["lifecycle"] == READY or refusal(status) is not None
+        if (tried and decided) or time.monotonic() > deadline:
+            return status
+        time.sleep(_STARTING_S)
+
+
+def progress_percent(status: Result) -> int:
+    """Return the progress of the first sync in per cent; 0 while it is unknown."""
+    sync = status["sync"]
+    return min(100, 100 * sync["received"] // sync["expected"]) if sync["expected"] else 0
+
+
+class Lines:
+    """The view for output that is not a terminal. It prints plain lines until the node is OPERATIONAL."""
+
+    def __init__(self) -> None:
+        self._story = Story()
+
+    def tell(self, status: Result) -> float | None:
+        for line in self._story.news(status):
+            print(clean(line), flush=True)
+        return None if status["lifecycle"] == READY else _STARTING_S
+
+    def close(self) -> None:
+        return
+
+
+class Live:
+    """The view for a terminal, with a spinner and a progress bar during the start. It runs as long as the node."""
+
+    def __init__(self, console: Console) -> None:
+        from rich.progress import BarColumn, Progress, SpinnerColumn, TextColumn
+
+        self._story = Story()
+        self._waiting = (SpinnerColumn(), TextColumn("{task.description}", markup=False))
+        self._syncing = (*self._waiting, BarColumn())
+        self._progress = Progress(*self._waiting, console=console, transient=True)
+        self._task = self._progress.add_task("starting", total=None)
+        self._progress.start()
+
+    def tell(self, status: Result) -> float | None:
+        for line in self._story.news(status):
+            self._progress.console.print(clean(line), soft_wrap=True)
+        if status["lifecycle"] == READY:
+            self._progress.stop()
+            return _RUNNING_S
+        percent = progress_percent(status)
+        self._progress.columns = self._syncing if percent else self._waiting
+        what = clean(f"{status['lifecycle']}: {status['lifecycle_reason']}")
+        self._progress.update(self._task, description=what, total=100, completed=percent)
+        return _STARTING_S
+
+    def close(self) -> None:
+        self._progress.stop()
+
+
+class OneObject:
+    """The view for programs: one object with the node's addresses, once it listens."""
+
+    def __init__(self, home: Home) -> None:
+        self._home = home
+
+    def tell(self, status: Result) -> float | None:
+        if not status["addresses"]:
+            return _STARTING_S
+        known = {name: status[name] for name in ("swarm", "peer_id", "addresses", "lifecycle")}
+        print_json({"home": str(self._home.path), "pid": os.getpid(), **known})
+        return None
+
+    def close(self) -> None:
+        return
+
+
+class StartScreen:
+    """Shows a node's start-up to its user, for the length of a `with` block."""
+
+    def __init__(self, home: Home, view: View | None, *, replaces_log: bool = False) -> None:
+        self._home = home
+        self._view = view
+        self.replaces_log = replaces_log
+        self._ended = threading.Event()
+        self._thread = threading.Thread(target=self._watch, name="start screen", daemon=True)
+
+    @classmethod
+    def fitting(cls, home: Home, *, as_json: bool, log_format: LogFormat | None) -> StartScreen:
+        """Return the screen that fits the options and the output stream."""
+        if as_json:
+            return cls(home, OneObject(home))
+        if log_format is not None:
+            return cls(home, None)
+        return cls(home, Live(rich_console()), replaces_log=True) if on_terminal() else cls(home, Lines())
+
+    def __enter__(self) -> StartScreen:
+        if self._view is not None:
+            self._thread.start()
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self._ended.set()
+        if self._view is not None:
+            self._thread.join(_GOODBYE_S)
+            self._view.close()
+
+    def _watch(self) -> None:
+        assert self._view is not None, "somebody watches"
+        pause: float | None = _STARTING_S
+        while pause is not None and not self._ended.wait(pause):
+            try:
+                status = client_of(self._home).call("status")
+                pause = self._view.tell(status)
+                if pause is not None:  # a status costs the node more with each member
+                    pause = max(pause, len(status["members"]) * _PER_MEMBER_S)
+            except ZenmeshError:
+                continue  # not up yet, or going down
+            except OSError:
+                return  # the reader has closed the pipe

@@ -1,0 +1,199 @@
+"""`zenmesh status` in plain words: members, agents, work, and what needs attention."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from frontends.cli.asking import Result
+from frontends.cli.node.health_text import POWERS, duration_text
+from wire.text import counted, shortened
+from zenmesh.errors import UsageError
+
+if TYPE_CHECKING:  # the node imports this module too, and needs no client
+    from zenmesh import Client
+
+MAX_TASKS = 200  # running tasks that are searched for a question
+MAX_NAMED = 12  # the most online members, and the most offers, that are listed
+MAX_WAITING = 3  # queued tasks whose reason is shown
+BRIEF = 100  # characters of a question
+
+_DOING = {
+    "INIT": "in no federation",
+    "DISCOVERING": "looking for members",
+    "CONNECTING": "connecting",
+    "SYNCING": "catching up",
+    "OPERATIONAL": "ready",
+    "RECOVERING": "reconnecting",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Activity:
+    """The agents and the open tasks of a node. The operation `status` only counts them."""
+
+    agents: Sequence[Result] = ()
+    offers: Sequence[Result] = ()
+    running: Sequence[Result] = ()
+    queued: Sequence[Result] = ()
+
+
+def activity_of(node: Client) -> Activity:
+    """Fetch the node's activity. A node outside a federation has none, and an old node cannot list it."""
+
+    def tasks(state: str, limit: int) -> list[Result]:
+        return list(node.call("task/list", {"state": state, "limit": limit, "results": False})["tasks"])
+
+    try:
+        pools = node.call("agents")
+    except UsageError:
+        return Activity()
+    try:
+        return Activity(pools["agents"], pools["offers"], tasks("RUNNING", MAX_TASKS), tasks("QUEUED", MAX_WAITING))
+    except UsageError:
+        return Activity(pools["agents"], pools["offers"])
+
+
+def summary(status: Result, activity: Activity) -> dict[str, object]:
+    """Return the first part of `zenmesh status`, as rows for `facts`."""
+    role = "" if status["role"] in ("queen", "applicant") else f", {status['role']}"
+    federation = f", in the federation {status['federation_name']}" if status["federation_name"] else ""
+    member = bool(status["members"])
+    doing = f"{_DOING[status['lifecycle']]} ({status['lifecycle']})"  # scripts wait for the word OPERATIONAL
+    return {
+        "swarm": f"{status['swarm']} (project {status['project']}){role}{federation}",
+        "node": f"{doing}, running for {duration_text(status['uptime_s'])}",
+        "members": _members(status) if member else None,
+        "relays": ", ".join(relay["name"] for relay in status.get("relays", ()) if relay["connected"]) or None,
+        "agents": _agents(activity) if member else None,
+        "sandbox": ", ".join(f"{pool['type']}: {pool['isolation']}" for pool in status.get("pools", ())) or None,
+        "work": _work(status["work"]) if member and "work" in status else None,
+    }
+
+
+def attention(status: Result, activity: Activity) -> list[str]:
+    """Return one line for each problem or pending decision of the user. Those that block work come first."""
+    problems = Counter((row["type"], row["problem"]) for row in activity.agents if row.get("problem"))
+    return [
+        *(_question(task) for task in activity.running if task.get("question")),
+        *_reviews(status),
+        *_limits(status),
+        *(f"{counted(count, f'{type_} agent')} cannot work: {why}" for (type_, why), count in problems.items()),
+        *(f"task {task['id'][:8]} waits: {task['reason']}" for task in activity.queued if task["reason"]),
+        *_decisions(status),
+        *status["warnings"],
+        *(f"mDNS: {problem}" for problem in status["mdns_problems"]),
+    ]
+
+
+def without_vote_text(member: dict[str, str], *, own: bool) -> str:
+    """Say that a member has no vote, why, and how it gets one."""
+    name = member["swarm"]
+    where = "on the nodes of the voting members gives it one" if own else "casts this queen's approval"
+    return f"{name} takes part without a vote: {member['reason']}. `zenmesh federation admit {name}` {where}"
+
+
+def code_text(code: str) -> str:
+    """Group the digits of a pairing's code, so that people can read it out."""
+    return f"{code[:3]} {code[3:]}"
+
+
+def admit_command(swarm: str, code: str) -> str:
+    return f"zenmesh federation admit {swarm} --code {code}"
+
+
+def pairing_text(request: Result) -> str:
+    """Say that a newcomer asks for a ticket, and how to admit it."""
+    name, code = request["swarm"], request["code"]
+    return (
+        f"{name} asks to join, with the code {code_text(code)}. Talk to {name}, and admit only if you both see this"
+        f" code: `{admit_command(name, code)}`"
+    )
+
+
+def _members(status: Result) -> list[str]:
+    """Return one line with the members that are online, then one line for each offline or inactive member."""
+    rows = sorted(status["members"], key=lambda row: (row["swarm_id"] != status["swarm_id"], row["swarm"]))
+    online, others = [], []
+    for row in rows:
+        own = row["swarm_id"] == status["swarm_id"]
+        name, health = row["swarm"] + (" (you)" if own else ""), row["health"]
+        if row["state"] not in ("ACTIVE", "LEARNER"):
+            others.append(f"{name} is {row['state'].lower().replace('_', ' ')}{_since(health)}")
+        elif own or (row["connected"] and (health is None or health["state"] == "active")):
+            online.append(name)
+        else:
+            others.append(f"{name} is offline{_since(health)}")
+    more = f" and {len(online) - MAX_NAMED} more" if len(online) > MAX_NAMED else ""
+    alone = "; `zenmesh invite` makes a ticket for a teammate" if len(rows) == 1 else ""
+    pair = "; a decision takes both voters" if (status["quorum"] or {}).get("total") == 2 else ""
+    return [*([f"online: {', '.join(online[:MAX_NAMED])}{more}{alone}{pair}"] if online else []), *others]
+
+
+def _since(health: Result | None) -> str:
+    if health is None or health["since_ms"] is None:
+        return ""
+    return f" (for {duration_text(max(0.0, time.time() - health['since_ms'] / 1000))})"
+
+
+def _agents(activity: Activity) -> list[str]:
+    total = Counter(row["type"] for row in activity.agents)
+    busy = Counter(row["type"] for row in activity.agents if row["state"] == "busy")
+    lines = [f"yours: {type_}, {busy[type_]} of {count} busy" for type_, count in total.items()]
+    lines += [f"from {row['swarm']}: {row['type']}, {_free(row)}" for row in activity.offers[:MAX_NAMED]]
+    if len(activity.offers) > MAX_NAMED:
+        lines.append(f"and {counted(len(activity.offers) - MAX_NAMED, 'more offer')}: `zenmesh agents`")
+    return lines or ["none, and nobody lends you any; `zenmesh lend` adds your own"]
+
+
+def _free(offer: Result) -> str:
+    if offer.get("paused"):
+        return f"paused ({offer['paused']})"
+    return f"{offer['free']} of {offer['total']} free" if offer["total"] else "takes no new work"
+
+
+def _work(work: Result) -> str:
+    counts = [(work[f"tasks_{state}"], state) for state in ("running", "queued", "done", "failed")]
+    parts = [f"{count:,} {state}" for count, state in counts if count]
+    return f"your tasks: {', '.join(parts)}" if parts else "no tasks of yours"
+
+
+def _question(task: Result) -> str:
+    short, question = task["id"][:8], task["question"]
+    if question["kind"] == "plan":
+        return f"task {short} has a plan that waits for your approval: `zenmesh task show {short}`"
+    brief = shortened(" ".join(question["text"].split()), BRIEF)
+    return f'task {short} asks "{brief}": `zenmesh task answer {short}`'
+
+
+def _reviews(status: Result) -> Iterator[str]:
+    if count := status.get("reviews"):
+        yield f"{counted(count, 'change')} wait{'s' * (count == 1)} for your review: `zenmesh review`"
+
+
+def _limits(status: Result) -> Iterator[str]:
+    quorum, consensus = status["quorum"], status.get("consensus")
+    if status["lifecycle"] != "OPERATIONAL":
+        yield status["lifecycle_reason"]
+    if status["read_only"] and status["role"] != "applicant":
+        yield f"this node is read-only, and cannot write or vote: {status['read_only'].removeprefix('read-only: ')}"
+    if consensus and consensus["governed_by"] == "creator":
+        handover = consensus["handover"]
+        yield f"the federation is governed by its creator alone; {handover['reason']}: {handover['remedy']}"
+    elif quorum and "decide" not in quorum["can"]:
+        yield f"the federation cannot {POWERS['decide']}: {quorum['reason']}. To fix it, {quorum['remedy']}"
+    if status.get("work", {}).get("draining"):
+        yield "this node takes no new work: `zenmesh drain --undo` ends that"
+
+
+def _decisions(status: Result) -> Iterator[str]:
+    yield from map(pairing_text, status.get("pairings", ()))
+    for request in status["pending_joins"]:
+        yield f"{request['swarm']} asks to be admitted: `zenmesh federation admit {request['swarm']}`"
+    for member in status.get("without_vote", ()):  # an older node lacks this field
+        yield without_vote_text(member, own=member["swarm"] == status["swarm"])
+    if count := (status.get("consensus") or {}).get("open_proposals"):
+        yield f"{counted(count, 'proposal')} open: `zenmesh proposals`"

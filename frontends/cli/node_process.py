@@ -1,0 +1,93 @@
+"""The node's process: `zenmesh run` execs it after parsing its options.
+
+Parsing a command line loads 10 MB of modules that a node never uses. So `run` replaces itself by a fresh interpreter
+that imports only what a node needs. For the shell, a service manager and `kill` it is one process, with the same id,
+streams and exit code.
+"""
+
+from __future__ import annotations
+
+import faulthandler
+import json
+import os
+import sys
+import traceback
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import NoReturn
+
+import msgspec
+
+from bootstrap.run_options import LogFormat, RunOptions
+from bootstrap.streams import keep_open, write_out
+from frontends.cli import failures
+from frontends.cli.node.start_screen import StartScreen
+from wire.errors import FailureKind, ZenmeshError
+from zenmesh import _launch
+
+INTERRUPTED = 130  # as shells count it: 128 + SIGINT
+CRASH = "crash.txt"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Order:
+    """The options of the node's process. With `log_format` None, standard output is left to the start screen."""
+
+    home: str
+    options: RunOptions
+    log_format: LogFormat | None
+    as_json: bool
+
+
+def become_node(order: Order) -> NoReturn:
+    """Replace this process by the node."""
+    order_text = json.dumps(msgspec.to_builtins(order, enc_hook=str))  # msgspec's JSON refuses non-UTF-8 paths
+    sys.stdout.flush()
+    os.execv(sys.executable, _launch.command("frontends.cli.start", "node_process", order_text))
+
+
+def main(order_text: str) -> int:
+    """Run the node, and return the exit code."""
+    keep_open()
+    faulthandler.enable(2)  # a crash in compiled code would leave nothing in the log
+    order = msgspec.convert(json.loads(order_text), Order, dec_hook=lambda kind, text: kind(text))
+    os.umask(0o077)  # only the node's user may read its files
+    try:
+        _run(order)
+    except KeyboardInterrupt:
+        return INTERRUPTED
+    except Exception as error:
+        complaint = failures.complaint_of(error) if failures.is_foreseen(error) else _crashed(error, Path(order.home))
+        return failures.tell(complaint, order.as_json)
+    finally:
+        write_out()  # the reader may have closed the pipe long ago
+    return 0
+
+
+def _crashed(error: Exception, home: Path) -> failures.Complaint:
+    """Save the traceback of an internal error, since it may be hard to reproduce."""
+    file = home / CRASH
+    happened = "".join(traceback.format_exception(error))
+    try:
+        file.write_text(happened, errors="backslashreplace")
+        where = f"the traceback is in {file}: keep that file"
+    except OSError as refused:  # a full disk may be the original cause
+        sys.stderr.write(happened)
+        where = f"the traceback is above ({file} cannot be written: {refused.strerror}): keep it"
+    return failures.Complaint(kind=FailureKind.FAILED, message=failures.unforeseen(error, where))
+
+
+def _run(order: Order) -> None:
+    from mesh.runtime.stubs import import_libp2p_lean
+
+    import_libp2p_lean()  # before anything imports the real modules that are stubbed for libp2p
+    from bootstrap.daemon.daemon import run_daemon
+    from bootstrap.home.home import Home
+    from mesh.runtime.loop import Halted
+
+    home = Home.open(Path(order.home))
+    with StartScreen.fitting(home, as_json=order.as_json, log_format=order.log_format) as screen:
+        try:
+            run_daemon(home, replace(order.options, quiet=screen.replaces_log))
+        except Halted as error:
+            raise ZenmeshError(f"the node stopped itself: {error}") from error

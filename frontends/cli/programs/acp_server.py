@@ -1,0 +1,47 @@
+"""`acp`: let an editor talk to a lent coding agent."""
+
+from __future__ import annotations
+
+import os
+import stat
+from functools import partial
+from typing import Annotated
+
+import typer
+
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.work.task_options import MaxUsdOption
+from frontends.cli.work.user_settings import NoSettingsOption, run_by_agent
+from wire.errors import UsageError
+from zenmesh import Client
+
+
+def acp(
+    type_: Annotated[
+        str | None, typer.Option("--type", metavar="TYPE", help="The agent of a new session, if there are several.")
+    ] = None,
+    to: Annotated[str | None, typer.Option(metavar="SWARM", help="The lender of a new session.")] = None,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+    max_usd: MaxUsdOption = None,
+    no_settings: NoSettingsOption = False,
+) -> None:
+    """Be the agent of an editor, such as Zed, JetBrains or Neovim.
+
+    It speaks the Agent Client Protocol on standard input and output. Each session is a conversation with a
+    teammate's coding agent about the editor's repository.
+    """
+    if not all(stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode) for mode in (os.fstat(0).st_mode, os.fstat(1).st_mode)):
+        raise UsageError(
+            "an editor starts this command, and talks to it through pipes. In a terminal, use `zenmesh chat`"
+        )
+    from mesh.agents.acp.library import import_acp_lean
+
+    import_acp_lean()
+    from frontends.acp.server import serve
+
+    lender = (type_ or "") + (f"@{to}" if to else "")
+    chosen = {"lender": lender, "max_usd": f"{max_usd:g}" if max_usd else ""}
+    given = {name: value for name, value in chosen.items() if value}
+    serve(partial(Client, home, credentials=credentials), given, no_settings or run_by_agent())

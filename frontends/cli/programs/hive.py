@@ -1,0 +1,150 @@
+"""`zenmesh hive attach`: make a Hive Mind of claude-flow or ruflo the swarm of this node."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import closing
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, TypedDict
+
+import typer
+
+import zenmesh
+from frontends.cli import console
+from frontends.cli.asking import Result, hand_over, home_of, warn
+from frontends.cli.options import HomeOption, JsonOption
+from wire.errors import UsageError
+
+if TYPE_CHECKING:
+    from bootstrap.home.config import Config
+    from bootstrap.home.home import Home
+
+Text = str | None
+Texts = list[str] | None
+
+
+class Attached(TypedDict):
+    """The result that `hive attach` prints when the bridge starts. `lent` lists the roles that this node lends."""
+
+    directory: str
+    kind: str
+    swarm: str
+    workers: int
+    shared: list[str]
+    lent: list[str]
+    votes: bool
+
+
+def attach(
+    directory: Annotated[str, typer.Argument(metavar="DIR", help="The project in which `hive-mind init` has run.")],
+    share: Annotated[
+        Texts, typer.Option(metavar="NAMESPACE", help="Let all members read this namespace. Repeatable.")
+    ] = None,
+    vote: Annotated[bool, typer.Option("--vote", help="Let the hive propose, and vote for this swarm.")] = False,
+    lend: Annotated[
+        Texts, typer.Option(metavar="ROLE", help="Lend researcher, coder, analyst or tester. Repeatable.")
+    ] = None,
+    preset: Annotated[Text, typer.Option(metavar="NAME", help="The coding agent that does the lent roles.")] = None,
+    to: Annotated[Texts, typer.Option(metavar="SWARM", help="A swarm that may borrow them. Repeatable.")] = None,
+    key_file: Annotated[Text, typer.Option(metavar="FILE", help="The file with your API key.")] = None,
+    model: Annotated[Texts, typer.Option(metavar="NAME", help="Allow only this model. Repeatable.")] = None,
+    model_url: Annotated[Text, typer.Option(metavar="URL", help="Another model server.")] = None,
+    home: HomeOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Connect a hive of claude-flow 2 or ruflo 3 to the federation.
+
+    It runs until you stop it. The hive uses its own memory commands: it stores a request in the namespace
+    federation:requests, and finds the answer in federation:results.
+    """
+    from frontends.hive.bridge import Bridge
+    from frontends.hive.hives import ROLES, open_hive
+    from frontends.hive.journal import Journal
+
+    shared, place = _namespaces(share or ()), home_of(home)
+    hive = open_hive(Path(directory).expanduser(), shared)
+    workers = hive.workers()
+    roles = list(dict.fromkeys([*ROLES, *(worker.type for worker in workers)]))
+    if unknown := [role for role in lend or () if role not in roles]:
+        raise UsageError(f"--lend {unknown[0]}: the roles of this hive are {', '.join(roles)}")
+    key_file = key_file and os.path.abspath(os.path.expanduser(key_file))
+    pool = {"preset": preset, "lend_to": to, "key_file": key_file, "models": model, "model_url": model_url}
+    with (
+        zenmesh.connect(place.path, reconnect_s=0, on_warning=warn) as node,
+        closing(Journal(place.path / "hive.db")) as journal,
+    ):
+        swarm = node.status()["swarm"]
+        _lend(place, lend or (), {name: value for name, value in pool.items() if value})
+        config = place.config()
+        if vote:
+            _warn_of_other_voters(config)
+        attached = Attached(
+            directory=str(hive.directory),
+            kind=hive.kind,
+            swarm=swarm,
+            workers=len(workers),
+            shared=shared,
+            lent=[one.type for one in config.agents if one.type in roles and one.lend_to],
+            votes=vote,
+        )
+        hand_over(attached, as_json, _show)
+        sys.stdout.flush()
+        Bridge(hive, node, journal, shared=shared, votes=vote, say=warn).run()
+
+
+def _namespaces(names: Sequence[str]) -> list[str]:
+    from frontends.hive.sharing import NAMESPACE
+    from frontends.hive.stores import FEDERATION, SWARM
+
+    for name in names:
+        if name.startswith((FEDERATION, SWARM)):
+            raise UsageError(f"--share {name}: namespaces that begin with {FEDERATION} or {SWARM} are the bridge's")
+        if not NAMESPACE.fullmatch(name):
+            raise UsageError(f"--share {name}: give one namespace, of up to 64 letters, digits and . : _ -")
+    return list(dict.fromkeys(names))
+
+
+def _lend(home: Home, roles: Sequence[str], given: Mapping[str, object]) -> None:
+    """Lend each role as an ordinary pool, which is tried before it is offered."""
+    from frontends.cli.lending.lend_change import change_pool
+
+    if given and not roles:
+        raise UsageError("--preset, --to and the options for the model need --lend ROLE")
+    pools = [pool.type for pool in home.config().agents]
+    if "preset" not in given and (idle := [role for role in roles if role not in pools]):
+        raise UsageError(f"nothing would execute the role {idle[0]}: name a coding agent, as in --preset claude")
+    for role in roles:
+        pool, lent = change_pool(home, role, given)
+        for warning in lent["warnings"]:
+            warn(warning)
+        if not pool.lend_to:
+            warn(f"only your own swarm can use {role}; add others with --to SWARM")
+
+
+def _warn_of_other_voters(config: Config) -> None:
+    from mesh.protocol.config import ROUTINE
+
+    policy = config.voting
+    actions = [
+        one for one in sorted({*ROUTINE, *policy.rules}) if policy.is_routine(one) or policy.choice(one) is not None
+    ]
+    if config.hook.program or policy.default is not None:
+        warn("voting.hook or voting.default in config.toml votes before the hive can")
+    elif actions:
+        warn(f'the node votes on {", ".join(actions)} before the hive can: set them to "ask" in voting.rules')
+
+
+def _show(result: Result) -> None:
+    console.facts(
+        {
+            "hive": f"{result['directory']} ({result['kind']})",
+            "swarm": result["swarm"],
+            "workers": str(result["workers"]),
+            "shares": ", ".join(result["shared"]) or "nothing; add --share NAMESPACE",
+            "lends": ", ".join(result["lent"]) or "nothing; add --lend ROLE",
+            "votes": "yes" if result["votes"] else "no",
+        }
+    )
+    console.say("The hive is attached. It can store requests in federation:requests. Ctrl-C stops the bridge.")

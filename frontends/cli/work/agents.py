@@ -1,0 +1,221 @@
+"""Commands about agents: list them, and hold or book some for longer work."""
+
+from __future__ import annotations
+
+import time
+from typing import Annotated, Any
+
+import typer
+
+from frontends.cli.asking import Result, hand_over, node_of
+from frontends.cli.console import say, table
+from frontends.cli.node.health_text import duration_text
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, between
+from frontends.cli.work.all_agents import show_all_agents, show_policy
+from frontends.cli.work.bookings import give_back, show_bookings, show_negotiation
+from mesh.protocol.agent_io import WAITS
+from zenmesh._checker import CHECKER
+
+_ABILITIES = {"steer": "take words in a turn", "questions": "ask", "plan": "plan", "images": "see images"}
+
+
+def agents(
+    home: NodeOption = None,
+    as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
+    everyone: Annotated[
+        bool, typer.Option("--all", help="Show every member's agents and who holds them, offline members too.")
+    ] = False,
+) -> None:
+    """Show the agents of this swarm, and those that others lend."""
+    node = node_of(home, credentials)
+    result = node.call("agents")
+    if everyone:
+        result["federation"] = {"members": node.all_agents()}
+    hand_over(result, as_json, show_all_agents if everyone else _show_agents)
+
+
+def leases(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:
+    """Show what you hold, have booked, or have lent."""
+    hand_over(node_of(home, credentials).call("leases"), as_json, _show_leases)
+
+
+def request(
+    type_: Annotated[str, typer.Argument(metavar="TYPE", help="What kind of agent: see `zenmesh agents`.")],
+    count: Annotated[int, typer.Option("--count", min=1, max=1000, metavar="N", help="How many.")] = 1,
+    duration: Annotated[str, typer.Option("--for", metavar="DURATION", help="For how long.")] = "2h",
+    budget: Annotated[
+        float | None, typer.Option("--budget", metavar="N", help="The highest price of one agent for an hour.")
+    ] = None,
+    to: Annotated[str | None, typer.Option("--to", metavar="SWARM", help="Only agents of this swarm.")] = None,
+    home: NodeOption = None,
+    as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
+    at: Annotated[
+        str | None,
+        typer.Option("--at", metavar="TIME", help="Book them for this time, such as 15:00 or 'fri 9am UTC'."),
+    ] = None,
+    within: Annotated[
+        str | None,
+        typer.Option("--within", metavar="DURATION", help="Book a window that starts within this time, after --at."),
+    ] = None,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show the lenders' offers.")] = False,
+) -> None:
+    """Hold agents now, or book them for later. Your tasks of this type run on them; `release` gives them back."""
+    duration_s = round(between("--for", duration, "1s", "30d"))
+    within_s = 0 if within is None else round(between("--within", within, "0s", "30d"))
+    node = node_of(home, credentials)
+    if at is None and within is None and not dry_run:
+        held = node.lease(type_, count, duration_s=duration_s, budget=budget, to=to)
+        hand_over({"leases": held}, as_json, lambda result: _show_held(result["leases"]))
+        return
+    answers = node.book(
+        type_, count, at=at, within_s=within_s, duration_s=duration_s, budget=budget, to=to, dry_run=dry_run
+    )
+    hand_over(answers, as_json, lambda result: show_negotiation(result, count, duration_s))
+
+
+def release(
+    lease: Annotated[str, typer.Argument(metavar="LEASE", help="The lease or booking, or the beginning of its id.")],
+    home: NodeOption = None,
+    as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
+) -> None:
+    """Give an agent or a booking back before its time is over. A lender cancels a booking in the same way."""
+    node = node_of(home, credentials)
+    if not give_back(node, lease, as_json):
+        hand_over(node.call("lease/release", {"lease": lease}), as_json, _show_released)
+
+
+def _show_agents(result: Result) -> None:
+    if result["agents"]:
+        pools = result.get("pools", [])
+        isolation = {pool["type"]: pool["isolation"] for pool in pools}
+        rows = [
+            [
+                row["agent"],
+                _shown_state(row["state"], row.get("problem")),
+                row["for"],
+                None if row["task"] is None else row["task"][:8],
+                isolation.get(row["type"]),
+            ]
+            for row in result["agents"]
+        ]
+        table(["agent", "state", "for", "task", "sandbox"], rows)
+        for problem, remedy in {pool["problem"]: pool["remedy"] for pool in pools if pool["problem"]}.items():
+            say(f"there is no sandbox, because {problem}. To fix it: {remedy}")
+        for row in result["agents"]:
+            if row.get("problem"):
+                say(f"{row['agent']}: {row['problem']}")
+        for pool in pools:
+            for refused in pool.get("refused_hosts", ()):
+                say(f"{pool['type']}: a task was refused {refused['host']}. To allow it: {refused['command']}")
+        if result.get("draining"):
+            say("this node drains, and takes no new work: `zenmesh drain --undo` ends that")
+    else:
+        say("this swarm has no agents of its own: `zenmesh lend` adds some")
+    if result["offers"]:
+        say("")
+        rows = [
+            [row["swarm"], row["type"], _free(row), f"{row['cost']:g}", " ".join(row["tags"]), *_reach(row)]
+            for row in result["offers"]
+        ]
+        table(["lent by", "type", "free", "cost an hour", "tags", "hosts", "tools"], rows)
+    pools = {(row["swarm"], row["type"]): row for row in (*result["agents"], *result["offers"])}
+    if described := [row for row in pools.values() if row.get("about") or row.get("works_on")]:
+        say("")
+        table(["type", "of", "changes", "about"], map(_purpose, described))
+    if coders := [row for row in pools.values() if row.get("abilities")]:
+        say("")
+        table(["coding agent", "of", "models", "efforts", "cannot"], map(_choices, coders))
+    if allowing := [row for row in pools.values() if row.get("images") and row["type"] != CHECKER]:
+        say("")
+        table(
+            ["type", "of", "allows images of"],
+            ([one["type"], one["swarm"], " ".join(one["images"])] for one in allowing),
+        )
+    _show_images({pool["type"]: pool["images"] for pool in result.get("pools", ()) if "images" in pool})
+    show_policy(result)
+
+
+def _show_images(pools: Result) -> None:
+    """List the images on this node's disk, and say why a pool offers none."""
+    if stored := {name: mib for pool in pools.values() for name, mib in pool["stored"].items()}:
+        say("")
+        table(
+            ["image on this disk", "MiB"],
+            ([name[: name.index("@") + 20], f"{mib:,}"] for name, mib in stored.items()),
+        )
+        say(f"they take {sum(stored.values()):,} of {max(pool['limit_mib'] for pool in pools.values()):,} MiB")
+    for type_, pool in pools.items():
+        if pool["problem"]:
+            say(f"{type_} offers no images: {pool['problem']}")
+
+
+def _purpose(pool: Result) -> list[str | None]:
+    changes = f"the project of {pool['swarm']}" if pool.get("works_on") else "your files"
+    return [pool["type"], pool["swarm"], changes, pool.get("about") or None]
+
+
+def _choices(pool: Result) -> list[str | None]:
+    """Describe the choices that a coding agent offers, and the abilities that it lacks."""
+    lacks = [text for ability, text in _ABILITIES.items() if ability not in pool["abilities"]]
+    models, efforts = (
+        (" ".join(pool[f"{what}s"]) or "any") if what in pool["abilities"] else None for what in ("model", "effort")
+    )
+    return [f"{pool['type']} ({pool['coding_agent']})", pool["swarm"], models, efforts, ", ".join(lacks) or None]
+
+
+def _reach(offer: Result) -> tuple[str, str | None]:
+    hosts = offer.get("hosts")
+    shown = "unknown" if hosts is None else "all" if hosts == ["*"] else " ".join(hosts) or "none"
+    return shown, " ".join(offer.get("tools", ())) or None
+
+
+def _free(offer: Result) -> str:
+    """Describe how many agents of an offer are free. A total of 0 means that the lender drains."""
+    return f"{offer['free']} of {offer['total']}" if offer["total"] else "none: it drains"
+
+
+def _show_leases(result: Result) -> None:
+    if not any(result.get(part) for part in ("leases", "lent", "bookings", "promised")):
+        say("none: `zenmesh request TYPE` holds an agent")
+    if result["leases"]:
+        _show_held(result["leases"])
+    if result.get("bookings"):
+        if result["leases"]:
+            say("")
+        show_bookings(result["bookings"])
+    if result["lent"]:
+        say("lent to others:")
+        _show_held(result["lent"])
+    if result.get("promised"):
+        say("booked by others:")
+        show_bookings(result["promised"])
+
+
+def _show_held(rows: list[dict[str, Any]]) -> None:
+    now_ms = time.time() * 1000
+    decided = any(row.get("priority") for row in rows)
+    table(
+        ["lease", "agent", "swarm", "task", "ends in", *["priority"] * decided],
+        [
+            [
+                row["lease"][:8],
+                row["agent"],
+                row["swarm"],
+                None if row["task"] is None else row["task"][:8],
+                None if row["ends_ms"] is None else duration_text(max(0, (row["ends_ms"] - now_ms) / 1000)),
+                *[row.get("priority")] * decided,
+            ]
+            for row in rows
+        ],
+    )
+
+
+def _show_released(row: Result) -> None:
+    say(f"{row['agent']} is back with {row['swarm']}")
+
+
+def _shown_state(state: str, problem: str | None) -> str:
+    return "failed" if state == "starting" and problem and not problem.startswith(WAITS) else state

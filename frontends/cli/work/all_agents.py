@@ -1,0 +1,73 @@
+"""The text of `zenmesh agents --all`: the pools of every member, and who holds or has booked their agents."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+
+from frontends.cli.asking import Result
+from frontends.cli.console import say, table
+from frontends.cli.node.health_text import duration_text
+from zenmesh._policy import allowed_text
+from zenmesh._times import time_text
+
+_LATEST_MS = 1 << 47  # a member may report a time that no calendar has
+_NO_HOLDERS = {
+    "asking": "no answer yet",
+    "unreachable": "no answer",
+    "refused": "this swarm's policy has `read: false`",
+    "unsupported": "it needs a newer zenmesh",
+}
+
+
+def show_all_agents(result: Result) -> None:
+    members = result["federation"]["members"]
+    columns = ["swarm", "load", "free memory", "type", "free", "cost an hour"]
+    table(columns, [row for member in members for row in _pools(member)])
+    if held := [row for member in members for row in _held(member)]:
+        say("")
+        table(["agent", "of", "state", "held by", "for up to"], held)
+    if booked := [row for member in members for row in _booked(member)]:
+        say("")
+        table(["type", "of", "agents", "booked by", "from", "until"], booked)
+    lenders = [member for member in members if member["connected"] and member["pools"]]
+    for answer, why in _NO_HOLDERS.items():
+        if names := [member["swarm"] for member in lenders if member["answer"] == answer]:
+            say(f"who holds the agents of {', '.join(names)} is not known: {why}")
+    show_policy(result)
+
+
+def show_policy(result: Result) -> None:
+    """Say which types the policy allows, if it limits them."""
+    if (allowed := result.get("allowed_types")) is not None:
+        say(allowed_text(allowed))
+
+
+def _pools(member: Result) -> Iterator[list[str | None]]:
+    load = "offline" if not member["connected"] else None if member["load"] is None else f"{member['load']:.0%}"
+    memory = f"{member['memory_available'] / 2**30:.1f} GiB" if member["memory_available"] else None
+    for pool in member["pools"]:
+        yield [member["swarm"], load, memory, pool["type"], _free(member, pool), f"{pool['cost']:g}"]
+    if not member["pools"]:
+        yield [member["swarm"], load, memory, None, None, None]
+
+
+def _free(member: Result, pool: Result) -> str:
+    if not pool["allowed"]:
+        return f"{pool['total']}, forbidden by policy"
+    if not pool["total"]:
+        return "none: it drains" if member["connected"] else "none: it drained"
+    return f"{pool['total']} last offered" if pool["free"] is None else f"{pool['free']} of {pool['total']}"
+
+
+def _held(member: Result) -> Iterator[list[str]]:
+    for agent in member["agents"] or ():
+        if agent["for"]:
+            left = duration_text(max(0, agent["ends_ms"] / 1000 - time.time()))
+            yield [agent["agent"], member["swarm"], agent["state"], agent["for"], left]
+
+
+def _booked(member: Result) -> Iterator[list[str]]:
+    for one in member["bookings"] or ():
+        times = (time_text(min(one[end], _LATEST_MS)) for end in ("starts_ms", "ends_ms"))
+        yield [one["type"], member["swarm"], str(one["count"]), one["for"], *times]

@@ -1,0 +1,88 @@
+"""Warns if the borrower's own sandbox lacks what a check needs, while there is still time to add it."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from frontends.cli.asking import Result, home_of, warn
+from wire.errors import ZenmeshError
+from zenmesh._checker import CHECKER
+from zenmesh._project import project_fields
+from zenmesh._session import given
+from zenmesh._target import is_home
+from zenmesh._test_files import commands_in
+
+if TYPE_CHECKING:
+    from mesh.protocol.agent_io import Pool
+
+_PROGRAM = re.compile(r"[A-Za-z][\w.+-]*")
+_OF_THE_SHELL = re.compile(
+    "alias|break|case|cd|command|continue|done|esac|eval|exec|exit|export|fi|for|hash|local|read|return|set|shift"
+    "|source|time|trap|type|ulimit|umask|unset|wait"
+)
+_DOWNLOAD = re.compile(
+    r"\b(pip3?|uv|poetry|pdm|npm|pnpm|yarn|bun|bundle|composer|cargo|go( mod)?|dotnet) "
+    r"(install|ci|sync|fetch|download|restore)\b(?!.*--(offline|no-index))"
+)
+
+
+def warn_of_checker(home: str | None, tasks: Sequence[tuple[Path, Result]]) -> None:
+    """Warn if the local sandbox lacks what the checks of `tasks` need. A node on another machine is skipped."""
+    if not (tasks and is_home(home)):
+        return
+    with suppress(ZenmeshError):  # the tasks are submitted, so this must not fail the command
+        pool = next((pool for pool in home_of(home).config().agents if pool.type == CHECKER), None)
+        lacks: list[str] = []
+        has_image = False
+        for repo, options in tasks:
+            commands: dict[str, Any] = project_fields(repo, lambda _: None, own_check=True)
+            commands |= given(setup=options.get("setup"), check=options.get("check"))
+            if check := commands.get("check"):
+                on_image = bool(commands.get("image"))
+                found = lacks_of(pool, str(commands.get("setup", "")), str(check), commands.get("services", ()))
+                lacks += [one for one in found if not (on_image and one.startswith("--tool"))]
+                has_image |= on_image
+        if has_image:
+            _warn_of_programs()
+        if lacks:
+            command = f"zenmesh lend {CHECKER} {' '.join(dict.fromkeys(lacks))}"
+            warn(f"your own sandbox runs the check too, and seems to lack this. Add it now: {command}")
+
+
+def _warn_of_programs() -> None:
+    from mesh.agents.sandbox.images.pulling import INSTALL, missing_programs
+
+    if missing := missing_programs():
+        warn(f"your own sandbox runs the check on the image too, but {missing}. Add that now ({INSTALL})")
+
+
+def lacks_of(pool: Pool | None, setup: str, check: str, services: Sequence[Result] = ()) -> Iterator[str]:
+    """Yield the `lend` options that the checker pool lacks for these commands. `pool` None is the built-in pool."""
+    from mesh.agents.sandbox.program import PYTHON
+    from mesh.agents.sandbox.sandbox import is_below
+    from mesh.agents.sandbox.system import SYSTEM
+    from mesh.agents.sandbox.tools import needs_of
+
+    tools = [os.path.expanduser(tool) for tool in (pool.tools if pool else ())]
+    shown = [*SYSTEM, *PYTHON, *map(os.path.expanduser, pool.readable if pool else ())]
+    search = [*needs_of(tools).path, *(one for one in os.get_exec_path() if is_below(Path(one), shown))]
+    lacking = []
+    has_setup = bool(setup.strip())  # it may install the programs of all that runs after it
+    early = [one for one in services if not (has_setup and one.get("after_setup"))]
+    scripts = [*(one[key] for one in early for key in ("command", "ready")), setup if has_setup else check]
+    for program in dict.fromkeys(words[0] for script in scripts for words in commands_in(script)):
+        if not _PROGRAM.fullmatch(program) or _OF_THE_SHELL.fullmatch(program):
+            continue
+        if not shutil.which(program, path=os.pathsep.join(search)):
+            lacking.append(program)
+    for tool in (*tools, *lacking) if lacking else ():  # repeat the old tools: --tool replaces them
+        yield f"--tool {shlex.quote(tool)}"
+    if _DOWNLOAD.search(setup) and not (pool and pool.allow_hosts):
+        yield "--allow-host HOST"

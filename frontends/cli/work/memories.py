@@ -1,0 +1,205 @@
+"""`memory …`: the data that swarms share, as JSON under keys.
+
+A swarm writes its own namespace and reads everyone's; with `--shared` all of them write the same value. Sets and
+counts are always shared. What `get` prints is JSON either way; `--json` only changes how failures are told.
+"""
+
+from __future__ import annotations
+
+import json
+import shlex
+from typing import Annotated, Any, NoReturn
+
+import typer
+
+from frontends.cli.asking import Result, hand_over, node_of, print_json, typed_text, warn
+from frontends.cli.console import table
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from wire.errors import UsageError
+from wire.text import clean, escape
+from zenmesh._session import given
+
+Key = Annotated[str, typer.Argument(metavar="KEY", help="The key.")]
+SwarmOption = Annotated[
+    str | None, typer.Option("--swarm", metavar="SWARM", help="Only this swarm (its name or its id).")
+]
+ReplicatedOption = Annotated[bool, typer.Option("--replicated", help="Return once enough other members hold it too.")]
+Element = Annotated[str, typer.Argument(metavar="ELEMENT", help="The element, as JSON or plain text.")]
+
+_QUOTE = "quote a text twice, once for the shell and once for JSON: '\"hello\"'"
+PIPED = "`jq -Rs .` makes JSON of a text"
+
+
+def put(
+    key: Key,
+    value: Annotated[str, typer.Argument(metavar="JSON", help="The value, as JSON text; - reads it from stdin.")],
+    shared: Annotated[bool, typer.Option("--shared", help="Write the shared value. The last write wins.")] = False,
+    replicated: ReplicatedOption = False,
+    home: NodeOption = None,
+    as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
+) -> None:
+    """Write a value into this swarm's memory. Returns once it is durable here."""
+    text = typed_text(value)
+    found = parsed(text) if value != "-" else parsed(text, "standard input", PIPED)
+    operation = "shared/put" if shared else "memory/put"
+    result = node_of(home, credentials).call(operation, {"key": key, "value": found, "replicated": replicated})
+    hand_over(result, as_json, _show_written)
+
+
+def add(
+    key: Key,
+    element: Element,
+    replicated: ReplicatedOption = False,
+    home: NodeOption = None,
+    as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
+) -> None:
+    """Put an element into a set that all swarms share."""
+    fields = {"key": key, "element": _element(element), "replicated": replicated}
+    hand_over(node_of(home, credentials).call("shared/add", fields), as_json, _show_written)
+
+
+def discard(
+    key: Key,
+    element: Element,
+    replicated: ReplicatedOption = False,
+    home: NodeOption = None,
+    as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
+) -> None:
+    """Take an element out of a set that all swarms share."""
+    fields = {"key": key, "element": _element(element), "replicated": replicated}
+    hand_over(node_of(home, credentials).call("shared/discard", fields), as_json, _show_written)
+
+
+def incr(
+    key: Key,
+    by: Annotated[int, typer.Argument(metavar="N", help="How much to add. A negative number subtracts.")] = 1,
+    once: Annotated[
+        str | None, typer.Option("--once", metavar="ID", help="A repeated command with the same ID counts only once.")
+    ] = None,
+    replicated: ReplicatedOption = False,
+    home: NodeOption = None,
+    as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
+) -> None:
+    """Add to a count that all swarms share, and print it."""
+    fields: dict[str, object] = {"key": key, "by": by, "replicated": replicated}
+    if once is not None:
+        fields["id"] = once
+    hand_over(node_of(home, credentials).call("shared/increment", fields), as_json, _show_counted)
+
+
+def get(
+    key: Key,
+    swarm: SwarmOption = None,
+    shared: Annotated[bool, typer.Option("--shared", help="The value, set or count that all swarms share.")] = False,
+    home: NodeOption = None,
+    as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
+) -> None:
+    """Print the values of a key, as {swarm: value}. With --swarm or --shared the value alone."""
+    _either(shared, swarm)
+    if shared:
+        print_json(node_of(home, credentials).call("shared/get", {"key": key})["value"])
+    elif swarm is None:
+        print_json(_by_name(node_of(home, credentials).call("memory/get", {"key": key})["values"]))
+    else:
+        print_json(node_of(home, credentials).call("memory/get", {"key": key, "swarm": swarm})["value"])
+
+
+def ls(
+    prefix: Annotated[str, typer.Argument(metavar="PREFIX", help="Only keys with this prefix.")] = "",
+    swarm: SwarmOption = None,
+    shared: Annotated[bool, typer.Option("--shared", help="The keys that all swarms share, by kind.")] = False,
+    home: NodeOption = None,
+    as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
+    limit: Annotated[int | None, typer.Option("--limit", metavar="N", min=1, help="Only the first N keys.")] = None,
+    after: Annotated[str | None, typer.Option("--after", metavar="KEY", help="Only keys after this one.")] = None,
+) -> None:
+    """List the keys of every swarm."""
+    _either(shared, swarm)
+    fields = given(prefix=prefix, swarm=swarm, limit=limit, after=after)
+    result = node_of(home, credentials).call("shared/list" if shared else "memory/list", fields)
+    if shared:
+        hand_over(result, as_json, _show_shared)
+    else:
+        hand_over({**result, "keys": _by_name(result["keys"])}, as_json, _show_keys)
+    if "next" in result and not as_json:
+        warn(f"there are more keys: add --after {shlex.quote(result['next'])}")
+
+
+def rm(
+    key: Key,
+    shared: Annotated[bool, typer.Option("--shared", help="Remove the shared value, set or count.")] = False,
+    replicated: ReplicatedOption = False,
+    home: NodeOption = None,
+    as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
+) -> None:
+    """Remove a key of this swarm's own memory."""
+    operation = "shared/remove" if shared else "memory/remove"
+    hand_over(
+        node_of(home, credentials).call(operation, {"key": key, "replicated": replicated}), as_json, _show_removed
+    )
+
+
+def _either(shared: bool, swarm: str | None) -> None:
+    if shared and swarm is not None:
+        raise UsageError("--shared and --swarm exclude each other: what is shared belongs to no swarm")
+
+
+def _element(text: str) -> object:
+    """Parse `text` as JSON if possible, else return it. Raises UsageError if it looks like an option."""
+    try:
+        return parsed(text)
+    except UsageError:
+        if text.startswith("--"):
+            raise UsageError(
+                f"no such option: {text}; give a text that begins with a dash as JSON: '\"{text}\"'"
+            ) from None
+        return text
+
+
+def _by_name(rows: dict[str, Any]) -> dict[str, Any]:
+    return dict(sorted(rows.items()))
+
+
+def parsed(text: str, what: str = "the value", hint: str = _QUOTE) -> object:
+    try:
+        value: object = json.loads(text, parse_constant=_refuse)
+        json.dumps(value, ensure_ascii=False, allow_nan=False).encode()  # 1e999 is read as infinity
+    except UnicodeEncodeError as error:
+        half = escape(error.object[error.start])
+        raise UsageError(f"{what} holds an unpaired surrogate ({half}): the text was probably cut") from None
+    except (ValueError, RecursionError) as error:
+        raise UsageError(f"{what} is not JSON ({error}); {hint}") from None
+    return value
+
+
+def _refuse(constant: str) -> NoReturn:
+    raise ValueError(f"{constant} is not a JSON number")
+
+
+def _show_written(result: Result) -> None:
+    held = "held by enough other members" if result["replicated"] else "durable here"
+    print(clean(f"{result['key']}: {held} (record {result['seq']} of {result['swarm']}, term {result['term']})"))
+
+
+def _show_counted(result: Result) -> None:
+    print(result["value"])
+
+
+def _show_removed(result: Result) -> None:
+    print("removed ", end="")
+    _show_written(result)
+
+
+def _show_keys(result: Result) -> None:
+    table(["swarm", "key"], [[swarm, key] for swarm, keys in result["keys"].items() for key in keys])
+
+
+def _show_shared(result: Result) -> None:
+    table(["kind", "key"], [[kind, key] for kind, keys in result["keys"].items() for key in keys])

@@ -1,0 +1,320 @@
+"""The `plan` commands: run a file of steps, follow it, cancel it, and have one drafted."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from itertools import islice
+from operator import itemgetter
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+import zenmesh
+from bootstrap.client.offers import coding_offers
+from frontends.cli.asking import Result, hand_over, node_of, print_json, typed_text, warn
+from frontends.cli.console import clean, say, table
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.work import pull_requests as pulls
+from frontends.cli.work.checker import warn_of_checker
+from frontends.cli.work.conversations import ago
+from frontends.cli.work.task_branches import branch_row, show_branch
+from frontends.cli.work.task_options import ToOption
+from frontends.cli.work.task_progress import Bar
+from frontends.cli.work.usage import usd_text
+from wire.errors import FailureKind, UsageError
+from zenmesh import NotRunning, Plan
+from zenmesh._plan_file import PlanFile
+from zenmesh._plan_steps import works_on
+from zenmesh._submission import several
+from zenmesh.files.trees.errors import some
+
+if TYPE_CHECKING:
+    from zenmesh.results import Agents
+
+MAX_TOLD = 10  # causes for which steps run again
+SAME_INPUTS = "text, agent, files, rules, set-up, check and earlier steps"
+
+PlanArgument = Annotated[str, typer.Argument(metavar="NAME", help="The plan: see `zenmesh plan list`.")]
+
+
+def run(
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="A TOML file of steps.")],
+    wait: Annotated[
+        bool, typer.Option("--wait", help="Wait, then make the branches. Exit 0 if all steps are done, else 6.")
+    ] = False,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Only check it, and show the order and the most that it can cost.")
+    ] = False,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+    keep_base: Annotated[
+        bool, typer.Option("--keep-base", help="Go on with the files of the last run, though you have changed yours.")
+    ] = False,
+    pr: Annotated[
+        bool, typer.Option("--pr", help="Wait, then push the branches, and open or update their pull requests.")
+    ] = False,
+    pr_base: pulls.BaseOption = None,
+    pr_allow: pulls.AllowOption = None,
+) -> int:
+    """Run the steps of a plan. A second run does only what is missing or has changed."""
+    publisher = pulls.Publisher.of(pr, None, pr_base, pr_allow)
+    with _each_fault_on_a_line(as_json), Bar() as bar:
+        read = PlanFile(file)
+        if publisher:
+            publisher.check_plan(read)
+        node = node_of(home, credentials, bar.transfer)
+        plan = node.run_plan(read, dry_run=dry_run, keep_base=keep_base)
+    warn_of_checker(home, _checked_here(read, plan.info))
+    if dry_run:
+        result = {**plan.info, "most_usd": _most_usd(read, plan.info)}
+        hand_over(result, as_json, partial(_show_order, read, node.agents()))
+        return 0
+    if not as_json:
+        _tell_reuse(plan.info)
+    if wait or pr:
+        return _follow(plan, read, as_json, publisher)
+    hand_over(plan.info, as_json, partial(_show_with_advice, file=str(file)))
+    return 0
+
+
+def status(
+    name: PlanArgument, home: NodeOption = None, credentials: CredentialsOption = None, as_json: JsonOption = False
+) -> None:
+    """Show the steps of a plan."""
+    hand_over(node_of(home, credentials).plan(_name_of(name)).info, as_json, _show_with_advice)
+
+
+def list_(home: NodeOption = None, credentials: CredentialsOption = None, as_json: JsonOption = False) -> None:
+    """List your plans, the newest first."""
+    hand_over({"plans": node_of(home, credentials).plans()}, as_json, _show_list)
+
+
+def cancel(
+    name: PlanArgument, home: NodeOption = None, credentials: CredentialsOption = None, as_json: JsonOption = False
+) -> None:
+    """Cancel the steps of a plan that have not ended."""
+    hand_over(node_of(home, credentials).plan(_name_of(name)).cancel(), as_json, _show_with_advice)
+
+
+def draft(
+    goal: Annotated[str, typer.Argument(metavar="GOAL", help="What the plan must reach; - reads standard input.")],
+    out: Annotated[Path, typer.Option("--out", metavar="FILE", help="The new file.")] = Path("plan.toml"),
+    type_: Annotated[
+        str | None, typer.Option("--type", metavar="TYPE", help="The agent that writes it. Default: a coding agent.")
+    ] = None,
+    to: ToOption = None,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Have a borrowed agent write a plan for the agents on offer. You read it, and run it."""
+    from zenmesh._plan_draft import draft as written
+
+    if out.exists() or not out.parent.is_dir():
+        raise UsageError(f"{out} exists, or its directory does not: name another file with --out")
+    node = node_of(home, credentials)
+    type_ = type_ or coding_offers(node, to=to or ())[0].type
+    with _each_fault_on_a_line(as_json), Bar() as bar:
+        bar.show("an agent writes the plan", 0, None)
+        text = written(node, typed_text(goal), type_, out, tuple(to or ()))
+    with out.open("x", encoding="utf-8") as file:
+        file.write(text)
+    hand_over({"file": str(out), "text": text}, as_json, lambda _: print(text, end=""))
+    warn(f"an agent wrote {out}. Read it, then: zenmesh plan run {out} --dry-run")
+
+
+@contextmanager
+def _each_fault_on_a_line(as_json: bool) -> Iterator[None]:
+    try:
+        yield
+    except (zenmesh.UsageError, zenmesh.OperationFailed) as error:
+        *first, last = [str(error)] if as_json else str(error).split("\n")
+        for line in first:
+            warn(line)
+        error.args = (last,)
+        raise
+
+
+def _checked_here(file: PlanFile, plan: Result) -> list[tuple[Path, Result]]:
+    """Return the repository and the fields of each step whose check is still to run in this node's sandbox."""
+    open_ = [step for step in plan["steps"] if step["state"] != "DONE"]
+    names = {step["name"] for step in open_}
+    merged = {need for step in open_ if step["merge"] for need in step["needs"]}
+    return [
+        (step.repo, step.fields)
+        for step in file.steps
+        if step.repo and (step.name in merged or (step.name in names and step.fields.get("best_of", 1) > 1))
+    ]
+
+
+def _tell_reuse(plan: Result) -> None:
+    """Name the steps that are kept from the last run, and say why each other one runs again."""
+    new, causes = set(plan["new"]), dict[str, list[str]]()
+    if kept := [step["name"] for step in plan["steps"] if step["name"] not in new]:
+        count = f"{len(kept):,} of {len(plan['steps']):,}"
+        warn(f"steps that are kept from the last run: {count} ({some(kept)}). They have the same {SAME_INPUTS}")
+    for name, why in plan.get("again", {}).items():
+        causes.setdefault(why, []).append(name)
+    for why, names in islice(causes.items(), MAX_TOLD):
+        warn(f"run again: {some(names)} ({why})")
+    if len(causes) > MAX_TOLD:
+        warn(f"run again: {sum(map(len, islice(causes.values(), MAX_TOLD, None))):,} more steps")
+
+
+def _tell_warnings(plan: Result) -> None:
+    """Print the warnings of the steps, each once, and then those of the whole plan."""
+    sys.stdout.flush()
+    steps: dict[str, list[str]] = {}
+    for step in plan["steps"]:
+        for warning in step.get("warnings", ()):
+            steps.setdefault(warning, []).append(step["name"])
+    for warning in (*(f"{some(names)}: {text}" for text, names in steps.items()), *plan.get("warnings", ())):
+        warn(warning)
+
+
+def _name_of(given: str) -> str:
+    """Return the name of a plan. `given` is that name, or the path of the plan's file."""
+    return PlanFile(Path(given)).name if given.endswith(".toml") and Path(given).is_file() else given
+
+
+def _follow(plan: Plan, file: PlanFile, as_json: bool, publisher: pulls.Publisher | None) -> int:
+    told: dict[str, str] = {}
+
+    def show(info: Result) -> None:
+        lines = [(step["name"], _news(step)) for step in info["steps"] if step["state"] != "QUEUED"]
+        news = [f"{name}: {line}" for name, line in lines if told.get(name) != line]
+        told.update(lines)
+        if news and not as_json:
+            bar.hide()
+            print("\n".join(map(clean, news)), file=sys.stderr)
+        waits = next((f" · {one['name']}: {one['reason']}" for one in info["steps"] if _is_open(one)), "")
+        bar.show(f"{_counts(info)}{waits}", info["counts"].get("DONE", 0), len(info["steps"]))
+
+    try:
+        with Bar() as bar:
+            show(plan.info)
+            plan.wait(on_change=show)
+    except (KeyboardInterrupt, NotRunning):
+        warn(f"the plan goes on: `zenmesh plan status {plan.name}`, or `zenmesh plan cancel {plan.name}`")
+        raise
+    by_place = plan.branches(file.branch, inert=bool(publisher))
+    branches = [{"directory": place, **branch_row(made)} for place, made in by_place.items()]
+    if publisher and plan.info["state"] == "DONE":
+        saved = publisher.plan(plan, file, by_place)
+        branches = [{**made, "pull_request": saved.get(made["directory"])} for made in branches]
+    elif publisher:
+        warn("nothing is pushed until all steps are done")
+    if as_json:
+        print_json({**plan.info, "branches": branches})
+    else:
+        _show_plan(plan.info)
+        for made in branches:
+            say(f"in {made['directory']}:")
+            show_branch({"branch": made})
+            pulls.show_pull_request(made.get("pull_request"))
+        if plan.info["state"] != "DONE":
+            _advise(plan.info, str(file.path))
+    return 0 if plan.info["state"] == "DONE" else int(FailureKind.REJECTED)
+
+
+def _is_open(step: Result) -> bool:
+    return step["state"] == "QUEUED" and bool(step["reason"]) and not step["reason"].startswith("it waits for '")
+
+
+def _news(step: Result) -> str:
+    where = f" at {step['swarm']}" if step["swarm"] else ""
+    why = f": {step['reason']}" if step["reason"] and (step["state"] != "RUNNING" or step.get("review")) else ""
+    return f"{step['state'].lower()}{where}{why}"
+
+
+def _counts(plan: Result) -> str:
+    return ", ".join(f"{count} {state.lower()}" for state, count in plan["counts"].items())
+
+
+def _cost(plan: Result) -> str:
+    limit = "" if plan["max_usd"] is None else f" of {usd_text(plan['max_usd'])}"
+    return f"{usd_text(plan['usd'])}{limit}"
+
+
+def _show_plan(plan: Result) -> None:
+    rows = [
+        [one["name"], one["state"].lower(), one["swarm"], one["task"][:8], usd_text(one["usd"]), one["reason"] or ""]
+        for one in plan["steps"]
+    ]
+    table(["step", "state", "swarm", "task", "cost", "why"], rows)
+    say(f"plan {plan['name']}: {_counts(plan)}; about {_cost(plan)}")
+    _tell_warnings(plan)
+
+
+def _show_with_advice(plan: Result, file: str = "FILE") -> None:
+    _show_plan(plan)
+    _advise(plan, file)
+
+
+def _advise(plan: Result, file: str) -> None:
+    """Say what to do next. The command that makes the branches also repeats the steps that have failed."""
+    sys.stdout.flush()
+    has_files, counts = any(step["origin"] for step in plan["steps"]), plan["counts"]
+    command = f"`zenmesh plan run {shlex.quote(file)} --wait{' --keep-base' * has_files}`"
+    if counts.get("FAILED") or counts.get("CANCELLED"):
+        warn(f"`zenmesh task show TASK` says more. {command} runs the failed and cancelled steps again")
+    elif plan["state"] != "DONE":
+        warn(f"{command} follows the plan, and makes its branches")
+    elif has_files:
+        warn(f"{command} makes the branches, if you do not have them yet")
+
+
+def _show_list(result: Result) -> None:
+    if not result["plans"]:
+        say("no plans: `zenmesh plan run FILE` runs one")
+        return
+    rows = [
+        [plan["name"], plan["state"].lower(), ago(plan["started_ms"]), _counts(plan), _cost(plan)]
+        for plan in result["plans"]
+    ]
+    table(["plan", "state", "run", "steps", "cost"], rows)
+
+
+def _most_usd(file: PlanFile, plan: Result) -> float | None:
+    """Return the most dollars that this run can spend, or None if only the lenders' quotas limit it."""
+    limits = {step.name: step.fields.get("max_usd") for step in file.steps}
+    dearest = None if None in limits.values() else max(filter(None, limits.values()))  # assumed for merge steps
+    open_ = [limits.get(step["name"], dearest) for step in plan["steps"] if step["state"] != "DONE"]
+    left = None if plan["max_usd"] is None else max(0.0, plan["max_usd"] - plan["usd"])
+    steps = None if None in open_ else float(sum(filter(None, open_)))
+    return min((one for one in (left, steps) if one is not None), default=None)
+
+
+def _show_order(file: PlanFile, agents: Agents, plan: Result) -> None:
+    written = {step.name: step for step in file.steps}
+    stages: dict[str, int] = {}
+    rows: list[tuple[int, str, str, str | None, str]] = []
+    for step in plan["steps"]:
+        stages[step["name"]] = stage = 1 + max((stages[need] for need in step["needs"]), default=0)
+        own = written.get(step["name"])  # a merge is not in the file
+        types = several(own.fields.get("type") if own else None) or [step["type"]]
+        if step["name"] not in plan["new"]:
+            what = step["reason"] if step.get("review") == "waiting" else f"{step['state'].lower()} already"
+        elif own is None:
+            what = "runs if there is a conflict or its check fails"
+        elif works_on(own, types, agents):
+            what = "runs, then waits for the owner's review"
+        else:
+            what = f"runs {count} attempts" if (count := own.fields.get("best_of", 1)) > 1 else "runs"
+        if why := plan.get("again", {}).get(step["name"]):
+            what += f" ({why})"
+        rows.append((stage, step["name"], ", ".join(types), ", ".join(step["needs"]) or None, what))
+    table(["order", "step", "type", "needs", "what happens"], sorted(rows, key=itemgetter(0)))
+    most = plan["most_usd"]
+    say(
+        "only the lenders' quotas limit its cost: set max_usd"
+        if most is None
+        else f"it can cost {usd_text(most)} at most"
+    )
+    _tell_warnings(plan)

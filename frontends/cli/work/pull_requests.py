@@ -1,0 +1,184 @@
+"""`--pr`: its options, the question before a push, and the result. `bootstrap/pulls` does the work."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, cast
+
+import typer
+
+from frontends.cli.asking import Result, warn
+from frontends.cli.console import say
+from frontends.cli.work.task_branches import branch_row
+from zenmesh import OperationFailed, Task, UsageError, ZenmeshError
+from zenmesh._target import StrPath
+from zenmesh._task import _path
+
+if TYPE_CHECKING:
+    from bootstrap.pulls.destination import Wishes
+    from bootstrap.pulls.pull import Pull, PullRequest
+    from zenmesh import Plan
+    from zenmesh._plan_file import PlanFile
+    from zenmesh.files import Branch
+    from zenmesh.results import Review
+
+KINDS = ("ci", "uncommitted", "unpushed", "messages", "hook")
+
+PrOption = Annotated[bool, typer.Option("--pr", help="Push the branch, and open or update its pull request.")]
+BaseOption = Annotated[
+    str | None, typer.Option("--pr-base", metavar="BRANCH", help="With --pr: its base, such as dev or upstream/main.")
+]
+AllowOption = Annotated[
+    list[str] | None,
+    typer.Option("--pr-allow", metavar="KIND", help=f"With --pr: do not ask about {', '.join(KINDS)}."),
+]
+
+
+@dataclass(frozen=True, slots=True)
+class Publisher:
+    """Opens the pull requests of one command. Each `check_…` raises before the work if that could not be done."""
+
+    wishes: Wishes
+    allowed: frozenset[str]
+
+    @classmethod
+    def of(cls, pr: bool, branch: str | None, base: str | None, allow: Sequence[str] | None) -> Publisher | None:
+        """Check the options. Return None without `--pr`."""
+        if not pr:
+            if base is not None or allow:
+                raise UsageError("--pr-base and --pr-allow need --pr")
+            return None
+        from bootstrap.pulls.destination import Wishes
+
+        allowed = frozenset(kind.strip() for one in allow or () for kind in one.split(","))
+        if unknown := sorted(allowed.difference(KINDS)):
+            raise UsageError(f"--pr-allow {unknown[0]}: there are {', '.join(KINDS)}")
+        return cls(Wishes(branch, base, prompts=_has_user()), allowed)
+
+    def check_task(self, turn: Task | None, repo: StrPath | None, *, may_exist: bool = False) -> None:
+        """With `may_exist`, the task and its branch may be there already, so the branch's name is not judged."""
+        from bootstrap.pulls import sources
+        from bootstrap.pulls.destination import Wishes
+
+        if repo is None and turn is None:
+            raise UsageError("--pr needs a repository: add --repo DIR")
+        wishes = Wishes(None, self.wishes.base, self.wishes.prompts) if may_exist else self.wishes
+        with _explained():
+            to = sources.task_destination(turn, _path(repo), wishes)
+            sources.local_name(to)
+        if not may_exist:
+            warn(f"the pull request will go {to}")
+
+    def task(
+        self, task: Task, repo: StrPath | None, source: str | None = None, include: Sequence[str] = ()
+    ) -> Result:
+        """Make the branch and its pull request, and return both as JSON fields."""
+        from bootstrap.pulls import sources
+        from bootstrap.pulls.pull import Pull
+
+        with _explained(f"`zenmesh task apply {task.id[:8]} --pr`"):
+            to = sources.task_destination(task, _path(repo), self.wishes)
+            branch, work = sources.task_work(task, to, _path(repo), source, include)
+            saved = self._publish([Pull(to, work)] if work.tip else [])
+        return {"branch": branch_row(branch), "pull_request": saved[0] if saved else None}
+
+    def check_plan(self, file: PlanFile) -> None:
+        from bootstrap.pulls import sources
+        from bootstrap.pulls.destination import Ended
+
+        if not (places := dict.fromkeys(step.repo for step in file.steps if step.repo)):
+            raise UsageError("--pr needs a step with a repo. The owner of a project opens her own pull request")
+        ended = []
+        for place in places:
+            with _explained(place=place):
+                try:
+                    warn(f"a pull request will go {sources.plan_destination(file, place, None, self.wishes)}")
+                except Ended as error:
+                    ended.append(error)
+        if len(ended) == len(places):
+            raise UsageError(f'{ended[0]}, as branch = "NAME" at the top of {file.path}')
+
+    def plan(self, plan: Plan, file: PlanFile, branches: dict[str, Branch]) -> dict[str, PullRequest]:
+        """Return the pull requests by directory. None is pushed before all are allowed."""
+        from bootstrap.pulls import sources
+        from bootstrap.pulls.destination import Ended
+        from bootstrap.pulls.pull import Pull
+
+        pulls, links = dict[str, Pull](), list[str]()
+        with _explained(f"`zenmesh plan run {file.path} --keep-base --pr`"):
+            for one in sources.plan_works(plan, file, branches, self.wishes):
+                if isinstance(one, Ended):
+                    warn(str(one))
+                    links.append(one.url)
+                else:
+                    place, to, work = one
+                    pulls[place] = Pull(to, work)
+            return dict(zip(pulls, self._publish(list(pulls.values()), links), strict=True))
+
+    def check_review(self, review: Result, base: str) -> None:
+        from bootstrap.pulls import sources
+
+        with _explained():
+            sources.review_destination(cast("Review", review), base, self.wishes)
+
+    def review(self, review: Result, base: str) -> PullRequest:
+        from bootstrap.pulls import sources
+        from bootstrap.pulls.pull import Pull
+
+        with _explained(f"The review stays accepted. `zenmesh review accept {review['id'][:8]} --pr`"):
+            to = sources.review_destination(cast("Review", review), base, self.wishes)
+            return self._publish([Pull(to, sources.review_work(cast("Review", review), to))])[0]
+
+    def _publish(self, pulls: list[Pull], links: Sequence[str] = ()) -> list[PullRequest]:
+        from bootstrap.pulls.pull import publish
+
+        sys.stdout.flush()
+        for pull in pulls:
+            for text in (*(f"before the push: {one.text}" for one in pull.concerns), *pull.news()):
+                warn(f"{pull.to.target.path}: {text}" if len(pulls) > 1 else text)
+            if any(one.kind not in self.allowed for one in pull.concerns):
+                warn(f"to read the branch: {pull.log_command}")
+        kinds = [kind for kind in KINDS if any(one.kind == kind for pull in pulls for one in pull.concerns)]
+        if not (self.allowed.issuperset(kinds) or _agrees()):
+            raise OperationFailed(
+                f"nothing was pushed. Read the branch, then allow that: --pr-allow {','.join(kinds)}"
+            )
+        return publish(pulls, links)
+
+
+def show_pull_request(pull: Result | None) -> None:
+    if pull:
+        say(f"{'opened' if pull['opened'] else 'updated'} the pull request into {pull['base']}: {pull['url']}")
+
+
+def _has_user() -> bool:
+    return sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty()
+
+
+def _agrees() -> bool:
+    if not _has_user():
+        return False
+    import termios
+
+    termios.tcflush(sys.stdin, termios.TCIFLUSH)  # what was typed while the agent worked is no answer
+    print("Push it? [y/N] ", end="", file=sys.stderr, flush=True)
+    return sys.stdin.readline().strip().lower() in ("y", "yes")
+
+
+@contextmanager
+def _explained(again: str = "", place: Path | None = None) -> Iterator[None]:
+    """Add the repository to an error, or the command that goes on without new work."""
+    from bootstrap.pulls.destination import Ended
+
+    try:
+        yield
+    except ZenmeshError as error:
+        kind = UsageError if isinstance(error, UsageError) else OperationFailed
+        if error.retry_after_s is not None:
+            raise
+        advice = ", with --branch NAME" * isinstance(error, Ended) + f". {again} tries again" * bool(again)
+        raise kind(f"{f'{place}: ' if place else ''}{str(error).rstrip('.')}{advice}") from error

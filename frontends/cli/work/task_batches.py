@@ -1,0 +1,112 @@
+"""`task map`: one task for each line of a file.
+
+A batch has a random key, which stays in the user's state directory until the batch has ended. So the same command
+resumes an interrupted batch, but runs a finished batch again from the start.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from hashlib import sha256
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from frontends.cli.asking import node_of, print_json, warn
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.work import task_options as shared
+from frontends.cli.work.memories import parsed
+from frontends.cli.work.task_progress import Bar
+from wire.errors import FailureKind
+from wire.text import saved_text
+from zenmesh import TaskFailed, TaskOptions, UsageError
+
+
+@shared.with_task_options
+def map_(
+    type_: Annotated[str, typer.Option("--type", metavar="TYPE", help="What kind of agent: see `zenmesh agents`.")],
+    file: Annotated[str, typer.Argument(metavar="FILE", help="One input on each line; - is standard input.")] = "-",
+    text: Annotated[bool, typer.Option("--text", help="Each line is a text, not JSON.")] = False,
+    key: Annotated[
+        str | None, typer.Option("--key", metavar="K", help="Name the batch. A rerun skips its finished lines.")
+    ] = None,
+    *,
+    options: TaskOptions,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> int:
+    """Run one task for each line of a file. The results are JSON lines, in order.
+
+    A failed task prints null, and the exit code is 6. After Ctrl-C, the same command goes on where it was.
+    """
+    node, inputs = node_of(home, credentials), _read_inputs(file, text)
+    places = [os.path.abspath(place) for place in (options["repo"], options["dir"]) if place]
+    rows, failed = [], 0
+    with _batch_key(key, [home, type_, text, inputs, places, options]) as (key, resumed), Bar() as bar:
+        bar.show(f"0 of {len(inputs):,}", 0, len(inputs))
+        tasks = node.map_tasks(type_, inputs.values(), as_json=not text, key=key, **options)
+        for done, (line, task) in enumerate(zip(inputs, tasks, strict=True), 1):
+            if resumed and done == 1:
+                warn(f"resuming batch {key}: finished tasks are not done again")
+            try:
+                result = task.result()
+            except TaskFailed as error:
+                result, failed = None, failed + 1
+                warn(f"line {line}: {error}")
+            if as_json:
+                rows.append({**task.info, "result": result})
+            else:
+                print_json(result)
+                sys.stdout.flush()
+            bar.show(f"{done:,} of {len(inputs):,}", done, len(inputs))
+    if as_json:
+        print_json({"key": key, "tasks": rows})
+    if failed:
+        warn(f"{failed:,} of {len(inputs):,} tasks failed: run it with --key {key} to try only these again")
+    return int(FailureKind.REJECTED) if failed else 0
+
+
+def _read_inputs(file: str, text: bool) -> dict[int, object]:
+    """Return the inputs by line number. A bad line is reported before any task is submitted."""
+    name = "standard input" if file == "-" else file
+    if file == "-" and sys.stdin.isatty():
+        warn("type one input on each line, then Ctrl-D")
+    try:
+        content = saved_text(sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes())
+    except UnicodeError as error:
+        raise UsageError(f"{name} is not a text in UTF-8 ({error})") from None
+    lines = enumerate(content.removesuffix("\n").split("\n") if content else (), 1)
+    if text:
+        return dict(lines)
+    hint = "add --text if the lines are texts"
+    return {number: parsed(line, f"line {number} of {name}", hint) for number, line in lines if line.strip()}
+
+
+@contextmanager
+def _batch_key(given: str | None, work: object) -> Iterator[tuple[str, bool]]:
+    """Yield the key of the batch and whether it was interrupted before. Forget the key once the batch has ended."""
+    state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
+    record = Path(state, "zenmesh", "batches", sha256(json.dumps([given, work]).encode()).hexdigest())
+    key, resumed, how = given or os.urandom(6).hex(), False, "the same command"
+    try:
+        record.parent.mkdir(parents=True, exist_ok=True)
+        record.symlink_to(key)  # creating a symlink is atomic
+    except FileExistsError:
+        key, resumed = os.readlink(record), True
+    except OSError:
+        how = f"the same command with --key {key}"
+    try:
+        yield key, resumed
+    except KeyboardInterrupt:
+        warn(f"the submitted tasks go on: {how} resumes the batch")
+        warn(f"to stop them: zenmesh task cancel --batch {shlex.quote(key)}")
+        raise
+    with suppress(OSError):
+        record.unlink()

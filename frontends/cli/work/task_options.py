@@ -1,0 +1,126 @@
+"""The arguments and options that several `task` commands share."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, cast
+
+import typer
+
+from frontends.cli.options import between
+from wire.errors import UsageError
+from zenmesh._settings import SETTINGS, Setting, offered_by
+
+if TYPE_CHECKING:
+    from zenmesh.results import Priority
+
+# The modules that define these are slow to import.
+PRIORITIES = ("low", "normal", "high", "critical")
+STATES = ("queued", "running", "done", "failed", "cancelled")
+
+_PARSED = ("priority", "deadline_s")  # the command line takes these as texts
+_DEFAULTS = {"priority": "normal", "retries": 0}
+
+
+def option(name: str) -> Any:
+    """Return the option of a setting, for typer."""
+    setting = SETTINGS[name]
+    flag, _, metavar = setting.flag.partition(" ")
+    least, most = setting.bounds if setting.bounds and name not in _PARSED else (None, None)
+    return typer.Option(flag, metavar=metavar or None, min=least, max=most, help=setting.help)
+
+
+TaskArgument = Annotated[str, typer.Argument(metavar="ID", help="The task, or the beginning of its id.")]
+ExcludeOption = Annotated[list[str] | None, option("exclude")]
+IncludeOption = Annotated[list[str] | None, option("include")]
+HistoryOption = Annotated[bool, option("history")]
+SetupOption = Annotated[str | None, option("setup")]
+CheckOption = Annotated[str | None, option("check")]
+ToOption = Annotated[list[str] | None, option("to")]
+MaxUsdOption = Annotated[float | None, option("max_usd")]
+ModelOption = Annotated[str | None, option("model")]
+EffortOption = Annotated[str | None, option("effort")]
+PlanOption = Annotated[bool, option("plan")]
+AttachOption = Annotated[list[str] | None, option("attach")]
+OutOption = Annotated[
+    Path | None, typer.Option("--out", metavar="DIR", help="Put the agent's files into this new or empty directory.")
+]
+ApplyOption = Annotated[bool, typer.Option("--apply", help="Wait, then merge the agent's changes into your files.")]
+BranchOption = Annotated[
+    str | None,
+    typer.Option(
+        "--branch", metavar="NAME", help="Put the agent's commits on this branch. Your files stay the same."
+    ),
+]
+RawOption = Annotated[bool, typer.Option("--raw", help="Wait, then print exactly the bytes that the agent printed.")]
+QuietOption = Annotated[bool, typer.Option("--quiet", "-q", help="Do not show the agent's words while it works.")]
+StateFilter = Annotated[
+    str | None, typer.Option("--state", metavar="STATE", help=f"Only tasks in this state: {', '.join(STATES)}.")
+]
+TypeFilter = Annotated[str | None, typer.Option("--type", metavar="TYPE", help="Only tasks of this type.")]
+
+
+def annotation(name: str) -> Any:
+    """Return the type of a setting's parameter, with its option."""
+    type_: Any = str if name in _PARSED else SETTINGS[name].type
+    type_ = list[str] if type_ is list else type_
+    return Annotated[type_ if type_ is bool or name in _DEFAULTS else type_ | None, option(name)]
+
+
+def with_task_options(command: Callable[..., int]) -> Callable[..., int]:
+    """Replace a command's parameter `options` with the settings that it offers, and does not declare itself.
+
+    Typer has no groups of options.
+    """
+    own = inspect.signature(command, eval_str=True).parameters
+    group = {
+        name: setting
+        for setting in offered_by(command.__name__.rstrip("_"))
+        if (name := setting.spelling("command")) not in own
+    }
+    added = [_parameter(name, setting) for name, setting in group.items()]
+    parameters = [new for old in own.values() for new in (added if old.name == "options" else [old])]
+
+    @functools.wraps(command)
+    def run(*arguments: Any, **named: Any) -> int:
+        options = {group[one.name].name: _value(group[one.name], named.pop(one.name, one.default)) for one in added}
+        return command(*arguments, options=options, **named)
+
+    vars(run)["__signature__"] = inspect.Signature(parameters)
+    run.__annotations__ = {one.name: one.annotation for one in parameters}
+    return run
+
+
+def _parameter(name: str, setting: Setting) -> inspect.Parameter:
+    default = _DEFAULTS.get(setting.name, False if setting.type is bool else None)
+    return inspect.Parameter(
+        name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=annotation(setting.name)
+    )
+
+
+def _value(setting: Setting, given: Any) -> object:
+    if setting.name in _PARSED:
+        return priority_of(given) if setting.name == "priority" else deadline_of(given)
+    return (given or ()) if setting.type is list else given
+
+
+def priority_of(text: str) -> Priority:
+    """Check `--priority`. Raises UsageError."""
+    if text not in PRIORITIES:
+        raise UsageError(f"--priority {text}: there are {', '.join(PRIORITIES)}")
+    return cast("Priority", text)
+
+
+def deadline_of(text: str | None) -> int | None:
+    """Parse `--deadline` into seconds. Raises UsageError."""
+    return None if text is None else round(between("--deadline", text, "1s", "30d"))
+
+
+def state_of(text: str | None) -> str | None:
+    """Check `--state`, and return it in upper case, as the node expects. Raises UsageError."""
+    if text is not None and text.lower() not in STATES:
+        raise UsageError(f"--state {text}: there are {', '.join(STATES)}")
+    return text and text.upper()

@@ -1,0 +1,180 @@
+"""The progress of a `task` command on standard error: a bar on a terminal, and the agent's events."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import redirect_stdout
+from typing import TYPE_CHECKING, Self
+
+from frontends.cli.asking import Result, warn
+from frontends.cli.console import clean, on_terminal, rich_console
+from frontends.cli.work.task_events import EventView, LastWords, Row, is_note, plain_row, styled_row
+from frontends.cli.work.task_questions import ask
+from zenmesh import Event, Task
+from zenmesh._times import expected_text
+
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+    from rich.progress import Progress
+
+    from zenmesh.results import TaskEvent
+
+_QUIET = ("stdout", "stderr", "thought")  # a plain program's output is its result, and comes at the end
+_BAR = 12  # columns
+
+
+class Bar:
+    """One progress bar. It appears at the first `show`, and only if standard error is a terminal."""
+
+    def __init__(self) -> None:
+        self._progress: Progress | None = None
+        self._wanted = sys.stderr.isatty()
+        self.above: list[Row] = []  # rows that are drawn and removed with the bar
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.hide()
+
+    def show(self, text: str, done: float, total: float | None) -> None:
+        """Draw the bar. Without a `total` it pulses."""
+        if self._progress is None and self._wanted:
+            self._progress = _start(lambda: self.above)
+        if self._progress is not None:
+            (task,) = self._progress.tasks
+            task.total = total  # `update` would keep the last total in place of None
+            self._progress.update(task.id, description=clean(text), completed=done)
+
+    def print(self, rows: list[Row]) -> None:
+        """Print permanent rows above the bar, on standard error."""
+        if self._progress is None:
+            with redirect_stdout(sys.stderr):
+                _print_plain(rows)
+        elif rows:
+            from rich.text import Text
+
+            self._progress.refresh()  # a print draws the bar again as it was at the last refresh
+            self._progress.console.print(Text("\n").join(map(styled_row, rows)))
+
+    def transfer(self, done: int, total: int) -> None:
+        """Draw the progress of a file transfer."""
+        self.show(f"files: {done / 1e6:,.1f} MB", done, total or None)
+
+    def close(self) -> None:
+        """Remove the bar for good."""
+        self._wanted = False
+        self.hide()
+
+    def hide(self) -> None:
+        """Remove the bar until the next `show`."""
+        if self._progress is not None:
+            self._progress.stop()
+            self._progress = None
+
+
+def _start(above: Callable[[], list[Row]]) -> Progress:
+    from rich.console import Console
+    from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeElapsedColumn
+    from rich.table import Column
+
+    class BelowRows(Progress):
+        def get_renderables(self) -> Iterator[RenderableType]:
+            yield from (styled_row(row, one_line=True) for row in above())
+            yield from super().get_renderables()
+
+    text = TextColumn("{task.description}", markup=False, table_column=Column(overflow="fold"))
+    bar = BarColumn(_BAR, table_column=Column(no_wrap=True))
+    columns = text, bar, TaskProgressColumn(), TimeElapsedColumn(Column(no_wrap=True))
+    console = Console(stderr=True, markup=False, emoji=False, highlight=False, soft_wrap=True)
+    progress = BelowRows(*columns, console=console, transient=True, redirect_stdout=sys.stdout.isatty())
+    progress.add_task("", total=None)
+    progress.start()
+    return progress
+
+
+def follow(task: Task, quiet: bool, silent_s: float, attached: bool = False) -> str:
+    """Show a task's progress until it ends, and return the agent's last answer as it was shown.
+
+    Without a terminal, a task that still waits after `silent_s` says why, each reason once. With `attached`, the
+    user is prompted for the agent's questions.
+    """
+    began, told, terminal = time.monotonic(), None, sys.stderr.isatty()
+    last_words = LastWords()
+    view = EventView(styled=terminal, live=terminal)
+
+    def changed(row: Result) -> None:
+        nonlocal told
+        runs = row["state"] == "RUNNING"
+        bar.show(" · ".join([_where(row), *view.status() * runs]), row["progress"], 1.0 if row["progress"] else None)
+        late = not terminal and time.monotonic() >= began + silent_s
+        if late and row["state"] == "QUEUED" and row["reason"] != told:
+            told = row["reason"]
+            warn(_where(row))
+
+    def show(rows: list[Row]) -> None:
+        bar.above = [*view.running(), ()] if bar.above or rows or view.running() else []
+        bar.print(rows)
+
+    with Bar() as bar:
+        changed(task.info)
+        live = has_live_output(task) and not quiet and not task.info["ended_ms"]
+        for event in task.typed_events(on_change=changed, attached=attached) if live else ():
+            if terminal or is_note(event) or event["kind"] not in _QUIET:
+                last_words.take(event)
+                show(view.take(event))
+            if attached and (asked := task.info.get("question")) and asked["seq"] == event["seq"]:
+                bar.hide()
+                ask(task)
+            if terminal:
+                changed(task.info)
+        show(view.close())
+        task.wait(on_change=changed)
+    return "\n".join(last_words.lines)
+
+
+def show_events(events: Iterable[TaskEvent]) -> bool:
+    """Print each event at once, on standard output. Return False if there was nothing to show."""
+    view, shown = EventView(styled=on_terminal()), False
+    console = rich_console() if on_terminal() else None
+
+    def batches() -> Iterator[list[Row]]:
+        yield from map(view.take, events)
+        yield view.close()
+
+    for rows in filter(None, batches()):
+        shown = True
+        if console is None:
+            _print_plain(rows)
+        else:
+            console.print(*map(styled_row, rows), sep="\n", soft_wrap=True)
+    return shown
+
+
+def _print_plain(rows: list[Row]) -> None:
+    sys.stdout.writelines(f"{plain_row(row)}\n" for row in rows)
+    sys.stdout.flush()
+
+
+def has_live_output(task: Task) -> bool:
+    """Return True if the node can stream task events. Older nodes cannot, and their task rows lack `attempts`."""
+    return "attempts" in task.info
+
+
+def show_event(event: Event) -> None:
+    """Print one line of live output at once."""
+    show_events([{"seq": event.seq, "kind": event.kind, "text": event.text}])
+
+
+def _where(task: Result) -> str:
+    if task["state"] == "QUEUED" and task.get("comparison"):
+        return str(task["reason"])
+    if task["state"] == "QUEUED":
+        why = "; ".join(filter(None, (task["reason"], expected_text(task.get("expected_ms")))))
+        return f"{task['type']}: waiting ({why or 'for an agent'})"
+    if task.get("question"):
+        return f"{task['agent']} of {task['swarm']} waits for your answer"
+    note = f": {task['note']}" if task["note"] else ""
+    return f"{task['agent']} of {task['swarm']}{note}"

@@ -1,0 +1,111 @@
+"""Shows an agent's question or plan in a terminal, and reads the answer or names the command that gives it."""
+
+from __future__ import annotations
+
+import os
+import select
+import sys
+import termios
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
+
+from frontends.cli.asking import Result, warn
+from frontends.cli.console import harmless
+from zenmesh import Rejected, Task
+
+if TYPE_CHECKING:
+    from zenmesh.results import QuestionField, TaskEvent
+
+LOOK_S = 1.0  # between two checks whether somebody else has answered
+
+
+def question_lines(question: Result) -> Iterator[tuple[str, str]]:
+    """Yield the lines of a question or plan, each with its style. The options are numbered."""
+    fields = question.get("fields", ())
+    yield from ((line, "") for line in question["text"].splitlines())
+    for field in fields:
+        if len(fields) > 1:
+            yield f"{field['name']}: {field['text']}", "bold"
+        elif field["text"] not in ("", question["text"]):
+            yield field["text"], "bold"
+        for number, option in enumerate(field["options"], 1):
+            yield f"  {number}. {option['label']}{': ' * bool(option['description'])}{option['description']}", ""
+
+
+def how_to_answer(task: Result) -> str:
+    """Name the commands that answer a task's question, or judge its plan."""
+    command, question = f"zenmesh task answer {task['id'][:8]}", task.get("question")
+    if question is None or question["kind"] == "plan":
+        return f"`{command} --approve` approves the plan, `{command} TEXT` asks for changes"
+    if len(question["fields"]) > 1:
+        return f"`{command} --field NAME=ANSWER …` answers it, with a number or any text"
+    return f"`{command} ANSWER` answers it, with a number or any text"
+
+
+def chosen(field: QuestionField, typed: str) -> list[str]:
+    """Return the labels that numbers like "1, 3" stand for. Any other text is the answer itself."""
+    labels = [option["label"] for option in field["options"]]
+    by_number = {str(number): label for number, label in enumerate(labels, 1)}
+    numbers = typed.replace(",", " ").split() if field["multiple"] else [typed.strip()]
+    if typed.strip() in labels or not numbers or any(number not in by_number for number in numbers):
+        return [typed]
+    return [by_number[number] for number in dict.fromkeys(numbers)]
+
+
+def ask(task: Task) -> None:
+    """Prompt the user for the task's open question. Return when the user or another client has answered it."""
+    if not (question := task.refresh().get("question")):
+        return
+    try:
+        if not has_keyboard():
+            raise EOFError
+        termios.tcflush(sys.stdin, termios.TCIFLUSH)  # a key that was pressed before must approve nothing
+        (_judge if question["kind"] == "plan" else _answer)(task, question)
+    except EOFError:
+        warn(f"the agent waits: {how_to_answer(task.info)}")
+    except Rejected:
+        warn("the agent no longer waits for this")
+
+
+def _judge(task: Task, plan: TaskEvent) -> None:
+    typed = _read(task, plan, "Approve this plan? y, n, or what to change: ")
+    if typed.lower() in ("y", "yes", "n", "no"):
+        task.answer(plan["id"], approve=typed.lower().startswith("y"))
+    else:
+        task.answer(plan["id"], approve=False, text=typed)
+
+
+def _answer(task: Task, question: TaskEvent) -> None:
+    fields: Sequence[QuestionField] = question["fields"]
+    if not fields:
+        task.answer(question["id"], text=_read(task, question, "Your answer: "))
+        return
+    answers = {}
+    for field in fields:
+        how = "" if not field["options"] else " (numbers or text)" if field["multiple"] else " (a number or text)"
+        name = field["name"] if len(fields) > 1 else "Your answer"
+        answers[field["name"]] = chosen(field, _read(task, question, f"{name}{how}: "))
+    task.answer(question["id"], answers=answers)
+
+
+def _read(task: Task, question: TaskEvent, prompt: str) -> str:
+    """Read a line that is not empty. Raises EOFError, and Rejected when the question has been closed."""
+    while True:
+        print(harmless(prompt), end="", file=sys.stderr, flush=True)
+        while not select.select([sys.stdin], [], [], LOOK_S)[0]:
+            if (still := task.refresh().get("question")) is None or still["id"] != question["id"]:
+                print(file=sys.stderr)
+                raise Rejected("it is closed")
+        if not (line := os.read(sys.stdin.fileno(), 1 << 16)):
+            print(file=sys.stderr)
+            raise EOFError
+        if typed := line.decode(errors="replace").strip():
+            return typed
+
+
+def has_keyboard() -> bool:
+    """Return True if this is a terminal's foreground job. A background job is stopped when it reads input."""
+    try:
+        return os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
+    except (OSError, ValueError, AttributeError):
+        return False

@@ -1,0 +1,114 @@
+"""`task say` and `task answer`: talk to the agent of a conversation."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from frontends.cli import console
+from frontends.cli.asking import hand_over, node_of, typed_text
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.work import task_options as shared
+from frontends.cli.work.task_questions import ask, chosen, has_keyboard, how_to_answer, question_lines
+from frontends.cli.work.tasks import deliver_turns
+from zenmesh import Client, Task, UsageError
+
+if TYPE_CHECKING:
+    from zenmesh.results import TaskEvent
+
+Turn = Annotated[str, typer.Argument(metavar="ID", help="A task, its conversation, or last.")]
+WaitOption = Annotated[bool, typer.Option("--wait", help="Then wait for the result, as `task wait` does.")]
+
+
+def say(
+    task: Turn,
+    text: Annotated[str, typer.Argument(metavar="TEXT", help="Your words; - reads standard input.")],
+    attach: shared.AttachOption = None,
+    wait: WaitOption = False,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> int:
+    """Tell an agent something while it works. After its turn, the words are the next turn."""
+    node = node_of(home, credentials)
+    last = _last_turn(node, task)
+    turn = last.say(typed_text(text), attach or ())
+    if wait:
+        return deliver_turns(node, turn, as_json)
+    hand_over(turn.info, as_json, lambda _: console.say(_where_words_go(node, turn, is_new=turn is not last)))
+    return 0
+
+
+def answer(
+    task: Turn,
+    text: Annotated[
+        str | None, typer.Argument(metavar="TEXT", help="An option's number, any text, or what a plan must change.")
+    ] = None,
+    field: Annotated[
+        list[str] | None, typer.Option("--field", metavar="NAME=ANSWER", help="Answer one part. Repeatable.")
+    ] = None,
+    approve: Annotated[bool, typer.Option("--approve", help="Let the agent carry out its plan.")] = False,
+    reject: Annotated[bool, typer.Option("--reject", help="Refuse its plan.")] = False,
+    wait: WaitOption = False,
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> int:
+    """Answer an agent's question, or approve or reject its plan. Without an answer, it asks you."""
+    if approve and reject:
+        raise UsageError("--approve and --reject exclude each other")
+    node = node_of(home, credentials)
+    last = _last_turn(node, task)
+    question, text = last.info.get("question"), None if text is None else typed_text(text)
+    if question and not (text or field or approve or reject):
+        if as_json or not has_keyboard():
+            raise UsageError(f"the answer is missing: {how_to_answer(last.info)}")
+        console.show_text("\n".join(line for line, _ in question_lines(question)))
+        ask(last)
+        return deliver_turns(node, last, as_json) if wait else 0
+    answers = _answers(question, field or [])
+    if question and len(fields := question.get("fields", [])) == 1 and text and not answers:
+        answers, text = {fields[0]["name"]: chosen(fields[0], text)}, None
+    verdict = approve if approve or reject else None
+    turn = last.answer(question["id"] if question else None, answers=answers or None, text=text, approve=verdict)
+    if wait:
+        return deliver_turns(node, turn, as_json)
+    short, what = turn.id[:8], "has your answer" if turn is last else "is the next turn, with your answer"
+    hand_over(turn.info, as_json, lambda _: console.say(f"task {short} {what}: `zenmesh task wait {short}`"))
+    return 0
+
+
+def _last_turn(node: Client, name: str) -> Task:
+    task = node.task(name)
+    if not task.info.get("conversation") or "question" not in task.info:
+        return task
+    return node.task(node.call("conversation/show", {"conversation": task.id, "results": False})["last_turn"]["id"])
+
+
+def _answers(question: TaskEvent | None, given: list[str]) -> dict[str, list[str]]:
+    """Parse the `--field NAME=ANSWER` options. Unknown names are passed on, and the node refuses them."""
+    fields = {field["name"]: field for field in (question.get("fields", ()) if question else ())}
+    answers: dict[str, list[str]] = {}
+    for one in given:
+        name, equals, typed = one.partition("=")
+        if not equals:
+            raise UsageError(f"--field {one}: write NAME=ANSWER")
+        answers.setdefault(name, []).extend(chosen(fields[name], typed) if name in fields else [typed])
+    return answers
+
+
+def _where_words_go(node: Client, turn: Task, *, is_new: bool) -> str:
+    info, short = turn.info, turn.id[:8]
+    if info.get("comparison"):
+        return f"the attempts of task {short} take no words: yours become the next turn of the winner"
+    if is_new or info["state"] != "RUNNING":
+        what = "is the next turn" if is_new else "begins with your words too"
+        return f"task {short} {what}: `zenmesh task wait {short}` brings its result"
+    found = node.agents()
+    pools = [one for one in found["offers"] if (one["swarm"], one["type"]) == (info["swarm"], info["type"])]
+    own = [one for one in found["agents"] if (one["swarm"], one["type"]) == (info["swarm"], info["type"])]
+    abilities = [one.get("abilities", []) for one in pools] + [one.get("abilities", []) for one in own]
+    if abilities and "steer" not in abilities[0]:
+        return f"{info['agent']} of {info['swarm']} takes no words in a turn: it gets them after its answer"
+    return f"your words are on their way to {info['agent']} of {info['swarm']}"

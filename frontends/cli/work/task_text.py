@@ -1,0 +1,185 @@
+"""Prints tasks and their results for people."""
+
+from __future__ import annotations
+
+import io
+import json
+import sys
+import time
+from contextlib import redirect_stdout, suppress
+from functools import partial
+
+from frontends.cli.asking import Result, print_json, warn
+from frontends.cli.console import facts, say, show_text, table
+from frontends.cli.work.task_comparison import show_comparison
+from frontends.cli.work.task_questions import how_to_answer, question_lines
+from frontends.cli.work.task_reviews import review_lines, review_text
+from frontends.cli.work.usage import cost_text
+from wire.text import shortened
+from zenmesh import Task
+from zenmesh._times import expected_text
+
+CHECK_LINES = 20
+BRIEF = 60  # characters in a list
+
+
+def show_result(task: Task) -> None:
+    """Print a task's result: text without control characters, or JSON. Warn if it differs from the raw output."""
+    value = task.result()
+    if isinstance(value, str):
+        with redirect_stdout(io.StringIO()) as page:
+            show_text(value)
+        sys.stdout.write(shown := page.getvalue())
+        same = shown in (value, f"{value}\n")
+    else:
+        print_json(value)
+        shown, same = "", True
+    plain_program = task.info.get("exit_status") is not None
+    if not same or (plain_program and not _says_the_same(task.output(), shown, value)):
+        warn(f"this is not exactly what the agent printed: `zenmesh task wait {task.id[:8]} --raw` gives the bytes")
+
+
+def _says_the_same(output: bytes, shown: str, value: object) -> bool:
+    """Return True if the shown result equals `output`, except for a final newline or the layout of JSON."""
+    literally = partial(json.loads, parse_float=str, object_pairs_hook=list)
+    with suppress(ValueError, RecursionError):
+        text = output.decode()
+        return shown.removesuffix("\n") == text.removesuffix("\n") or literally(text) == literally(json.dumps(value))
+    return False
+
+
+def show_failure(task: Result, with_output: bool) -> None:
+    """Say on standard error why a task has no result."""
+    short = task["id"][:8]
+    if with_output and task.get("output"):
+        with redirect_stdout(sys.stderr):
+            show_text(task["output"])
+    if (check := task.get("check")) and check["status"] == "failed" and check["output"].strip():
+        warn("the output of its check ends with:")
+        with redirect_stdout(sys.stderr):
+            show_text("\n".join(f"    {line}".rstrip() for line in _output_of(check)))
+    what = "was cancelled" if task["state"] == "CANCELLED" else f"failed: {task['error']}"
+    hint = f"; `zenmesh task logs {short}` shows its log" if task["agent"] else ""
+    warn(f"task {short} {what}{hint}")
+    if task.get("repo") and task["files"] and (task.get("conversation") or task.get("check")):
+        warn(f"its changes are kept, and not applied: see `zenmesh task diff {short}`")
+        more = " --conversation-usd N" if str(task["error"]).endswith("(--conversation-usd)") else ""
+        warn(f"to go on from them: zenmesh task submit --continue {short}{more} --text …")
+
+
+def show_submitted(task: Result) -> None:
+    """Print the id and state of a submitted task, and the command that waits for it."""
+    short = task["id"][:8]
+    say(f"task {short} is {task['state'].lower()}: `zenmesh task wait {short}` brings its result")
+
+
+def show_task(task: Result) -> None:
+    """Print the details of a task, for `task show`."""
+    state = task["state"]
+    result = json.dumps(task["result"], ensure_ascii=False) if state == "DONE" else None
+    has_progress = state == "RUNNING" and (task["progress"] or task["note"])
+    facts(
+        {
+            "task": task["id"],
+            "type": task["type"],
+            "input": _input(task),
+            "state": state,
+            "agent": f"{task['agent']} of {task['swarm']}" if task["agent"] else None,
+            "model": task.get("model"),
+            "effort": task.get("effort"),
+            "image": task.get("image"),
+            "progress": f"{task['progress']:.0%} {task['note']}".strip() if has_progress else None,
+            "waits": task["reason"] if state == "QUEUED" else None,
+            "expected": expected_text(task.get("expected_ms")) or None,
+            "begun": task["reason"] if state == "RUNNING" else None,
+            "result": f"large: see `zenmesh task wait {task['id'][:8]} --raw`"
+            if task.get("output_files")
+            else result,
+            "error": task["error"],
+            "exit": task.get("exit_status") or None,
+            "output": (task.get("output") or "").expandtabs().splitlines() or None,
+            "check": check_lines(task.get("check")),
+            "review": review_lines(task),
+            "tokens": tokens(task),
+            "cost": cost_text(task.get("cost")),
+            "follows": task.get("continues"),
+            "next turn": task.get("next_turn"),
+            "words": [_words(words) for words in task.get("words", ())] or None,
+            "parent": task.get("parent"),
+            "warnings": task.get("warnings") or None,
+            "attempts": None
+            if task.get("comparison")
+            else [task["attempt"], *map(_attempt, task.get("attempts", ()))],
+        }
+    )
+    if task.get("comparison"):
+        say("")
+        show_comparison(task)
+    if question := task.get("question"):
+        show_text("\n".join(["", *(line for line, _ in question_lines(question)), "", ""]))
+    if question or (task.get("plan") and state == "DONE" and not task.get("next_turn")):
+        say(how_to_answer(task))
+
+
+def _words(words: Result) -> str:
+    return f"{' '.join(words['text'].split())[: 2 * BRIEF]}{'' if words['said'] else ' (not heard)'}"
+
+
+def check_lines(check: Result | None) -> list[str] | None:
+    """Return the outcome of a check, and the end of its output."""
+    if check is None:
+        return None
+    status = {"passed": "passed", "failed": f"failed with exit status {check['exit_status']}"}
+    after = f", in run {check['rounds'] + 1}" if check["rounds"] else ""
+    first = f"`{check['command']}` {status.get(check['status'], 'has not run')}{after}"
+    return [first, *_output_of(check)]
+
+
+def _output_of(check: Result) -> list[str]:
+    return str(check["output"]).expandtabs().strip("\n").splitlines()[-CHECK_LINES:]
+
+
+def tokens(task: Result) -> str | None:
+    """Describe the input, cache and output tokens that a task used. Return None if it used no model."""
+    if not (usage := task.get("usage")):
+        return None
+    cost = task.get("cost") or {}
+    cached = {"read from": cost.get("cache_read_tokens"), "written to": cost.get("cache_write_tokens")}
+    parts = ", ".join(f"{count:,} {how}" for how, count in cached.items() if count)
+    return f"{usage['input_tokens']:,} in{f' ({parts} the cache)' if parts else ''}, {usage['output_tokens']:,} out"
+
+
+def _attempt(attempt: Result) -> str:
+    began = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(attempt["started_ms"] / 1000))
+    where = f"{began}  {attempt['agent']} of {attempt['swarm']}"
+    if attempt["ended_ms"] is None:
+        return f"{where}, running"
+    return f"{where}, {(attempt['ended_ms'] - attempt['started_ms']) / 1000:.1f} s: {attempt['cause'] or 'done'}"
+
+
+def show_tasks(result: Result, filtered: bool) -> None:
+    """Print one page of tasks as a table."""
+    if not result["tasks"]:
+        say("no tasks match" if filtered else "no tasks: `zenmesh task submit --type TYPE --wait` runs one")
+        if not filtered:
+            say("`zenmesh lent list` shows what others ran on your agents")
+        return
+    rows = [
+        [row["id"][:8], row["type"], row["state"], row["swarm"], row["agent"], f"{row['progress']:.0%}", _brief(row)]
+        for row in result["tasks"]
+    ]
+    table(["task", "type", "state", "swarm", "agent", "done", "note"], rows)
+    if result.get("next") is not None:
+        warn(f"there are older tasks: add --before {result['next']}")
+
+
+def _brief(task: Result) -> str | None:
+    """Return a short note for the task list: why the task waits or failed, its progress note, or its input."""
+    said = {"QUEUED": task["reason"], "RUNNING": task["note"], "FAILED": task["error"]}.get(task["state"])
+    said = "it waits for your answer" if task.get("question") else said or review_text(task) or _input(task)
+    return said and shortened(said, BRIEF)
+
+
+def _input(task: Result) -> str | None:
+    summary = " ".join(task.get("summary", "").split())
+    return None if summary in ("", "null") else summary

@@ -1,0 +1,120 @@
+"""The demo's main job: a lent agent fixes a failing test, moves to another lender, and outlives that lender.
+
+The steps are the same on every machine. Only the agent and a few options depend on what is installed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import shlex
+import shutil
+import signal
+from dataclasses import dataclass, replace
+
+from bootstrap.live_chaos.swarm import Swarm
+from frontends.demo import coder, shop
+from frontends.demo.stage import SCRIPTED, Story, make_project, missing, until
+from zenmesh import _launch
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Variant:
+    """The words and options that depend on the machine."""
+
+    agent: str
+    lend: str  # options of `lend`
+    first: str  # options of the first task
+    between: tuple[str, ...] = ()  # commands that prepare the second task
+    second: str  # options of the second task, with {} for the id of the first
+    survives: str  # what the second task starts from
+    result: str = "branch"
+    unpack: tuple[str, ...] = ("git log --oneline --decorate fix", "git worktree add -q --detach ../fix fix")
+
+
+_IN_SANDBOX = _Variant(
+    agent="a scripted coding agent, in a closed sandbox. `--preset claude` lends Claude Code",
+    lend=SCRIPTED,
+    # No branch yet: after a move, the lender cannot name the files that it has checked.
+    first=f'--repo . --history --check "{shop.CHECK}" --wait',
+    second="--continue {} --branch fix",
+    survives="the agent's history and commits",
+)
+# An ordinary open pool: the node runs no check for it, and takes neither commits nor a history from it.
+_WITHOUT_SANDBOX = _Variant(
+    agent="the demo's script as a plain program. It runs the check itself",
+    lend=f"--open --mode lines -- {shlex.join(_launch.command('frontends.demo.stand_in'))}",
+    first="--repo . --branch draft",
+    between=("git worktree add -q ../draft draft",),
+    second="--type coder --repo ../draft --branch fix",
+    survives="the agent's changes. A coding agent also keeps its history",
+)
+_WITHOUT_GIT = replace(
+    _WITHOUT_SANDBOX,
+    first="--dir . --wait --out ../draft",
+    between=(),
+    second="--type coder --dir ../draft --wait --out ../fix",
+    result="copy",
+    unpack=(),
+)
+
+
+def play(story: Story, swarms: list[Swarm]) -> None:
+    """Play the job. The killed node is started again at the end."""
+    bob = swarms[0]
+    first, second = swarms[:3][-2:]  # of two swarms, bob is the first lender: his node must not be the killed one
+    variant = _choose_variant(story)
+    with story.step(f"{first.name} lends {variant.agent}"):
+        _lend(story, variant, first, bob)
+    with story.step("bob has a project with a failing test"):
+        make_project(bob, ".", shop.FILES, "Add the cart")
+        story.type(bob, shop.CHECK, status=1)
+    _fix_and_move(story, variant, bob, first, second)
+    with story.step(f"{second.name}'s node is killed (kill -9)"):
+        assert second.process is not None, "it runs"
+        story.say(f"{second.name}$ kill -9 {second.process.pid}", bold=True)
+        second.end(signal.SIGKILL)
+    with story.step(f"the work goes on at {first.name}'s, with {variant.survives}"):
+        for line in variant.between:
+            story.type(bob, line)
+        options = variant.second.format(bob.call("task/list", limit=1)["tasks"][0]["id"][:8])
+        story.type(bob, f'zenmesh task submit --text "now add a test for the empty list" {options}')
+    with story.step(f"{second.name} starts her node again"):
+        second.start()
+    with story.step(f"bob has a checked {variant.result} with the agent's work. His own files are as he left them"):
+        for line in (*variant.unpack, "python3 -B ../fix/test_cart.py"):
+            story.type(bob, line)
+
+
+def _choose_variant(story: Story) -> _Variant:
+    if not (lacks := missing()):
+        return _IN_SANDBOX
+    with story.step(f"no coding agent can run here: {'; '.join(lacks)}"):
+        story.say("So the demo's own script plays the agent, and it works only on the demo's own files.")
+        story.say("Real coding agents never run without a closed sandbox.")
+    return _WITHOUT_SANDBOX if shutil.which("git") else _WITHOUT_GIT
+
+
+def _lend(story: Story, variant: _Variant, lender: Swarm, bob: Swarm) -> None:
+    def is_free() -> bool:
+        offers = bob.ask("agents").get("offers", ())
+        return lender is bob or any(row["swarm"] == lender.name and row["free"] for row in offers)
+
+    story.type(lender, f"zenmesh lend coder --to bob {variant.lend}", quiet=True)
+    until(is_free, f"{lender.name}'s agent is free")  # a task waits for an agent's start, but a move fails
+
+
+def _fix_and_move(story: Story, variant: _Variant, bob: Swarm, first: Swarm, second: Swarm) -> None:
+    """Run the first task, and move its agent halfway. Bob's command runs all the time."""
+    submit = f'zenmesh task submit --text "make the failing test pass" --type coder {variant.first}'
+    with contextlib.closing(story.start(bob, submit)) as output:
+        with story.step("bob sends it to the agent"):
+            for text in output:
+                story.say(text)
+                if coder.WAITING in text:
+                    break
+        with story.step(f"in the middle of the task, the agent moves to {second.name} with its checkpoint"):
+            _lend(story, variant, second, bob)
+            story.type(first, f"zenmesh migrate coder-1 --to {second.name} --wait")
+        with story.step("bob's command goes on. The agent works until the check is green"):
+            for text in output:
+                story.say(text)

@@ -1,0 +1,75 @@
+"""Keeps the swarms of `demo --web` at work, so that the page has tasks, moves, memory and votes to show."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import random
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import zenmesh
+from bootstrap.live_chaos.swarm import Swarm
+from zenmesh import _launch
+from zenmesh.errors import ZenmeshError
+
+PROMPTS = {"formatter": "Use double quotes in {}", "reviewer": "Find long functions in {}"}
+PACKAGES = ("json", "http", "ctypes", "wsgiref", "urllib", "dbm", "logging")  # of Python's library
+_MOVE_EVERY = 12  # turns of the loop between two agent moves
+_MAX_OPEN = 3  # the most unfinished tasks of the first swarm; each other swarm has at most one
+
+
+def lend(swarms: list[Swarm]) -> None:
+    """Give the swarms their agents, before they start. The first has too few for its work, so it borrows."""
+    for index, swarm in enumerate(swarms):
+        for kind in PROMPTS if index else ["reviewer"]:
+            swarm.lend(kind, _launch.command("frontends.demo.editor", kind))
+
+
+def turns(swarms: list[Swarm], directory: Path) -> Iterator[None]:
+    """Submit a few tasks per iteration, forever. Errors are ignored, because the user may drain or kill a node."""
+    for name in PACKAGES:
+        subprocess.run(["git", "init", "--quiet", directory / name], check=True)
+        for path in (Path(os.__file__).parent / name).glob("*.py"):
+            shutil.copyfile(path, directory / name / path.name)
+    swarms[0].ask("shared/put", key="plan", value={"goal": "tidy the standard library", "packages": PACKAGES})
+    _propose(swarms[-1])
+    for turn in itertools.count(1):
+        for swarm, most in ((swarms[0], _MAX_OPEN), (random.choice(swarms[1:]), 1)):
+            with suppress(ZenmeshError):
+                _submit(swarm, most, directory)
+        if turn % _MOVE_EVERY == 0:
+            _move(swarms)
+        yield
+
+
+def _submit(swarm: Swarm, most: int, directory: Path) -> None:
+    work = swarm.call("status")["work"]
+    if work["tasks_queued"] + work["tasks_running"] >= most:
+        return
+    kind, package = random.choice(list(PROMPTS)), random.choice(PACKAGES)
+    with zenmesh.connect(swarm.path) as node:
+        node.submit(kind, text=PROMPTS[kind].format(package), repo=directory / package)
+    swarm.call("shared/increment", key="submitted")
+    swarm.call("shared/add", key=f"sent-to/{kind}", element=package)
+    swarm.call("memory/put", key="working-on", value=package)
+
+
+def _move(swarms: list[Swarm]) -> None:
+    """Move the agent of the first swarm's newest running task."""
+    for task in swarms[0].ask("task/list", state="RUNNING", limit=1).get("tasks", ()):
+        for swarm in swarms:
+            if swarm.name == task["swarm"]:
+                swarm.ask("migrate", agent=task["agent"])
+
+
+def _propose(swarm: Swarm) -> None:
+    """Open a proposal that waits for the user's vote on the page."""
+    details = {"name": "admission", "value": "vote"}
+    made = swarm.call(
+        "propose", subject="FEDERATION_POLICY", action="set_parameter", details=details, deadline_s=86_400
+    )
+    swarm.call("vote", proposal=made["proposal"], choice="approve")

@@ -1,0 +1,268 @@
+"""Requests that the hive stores in its memory. Each is carried out once.
+
+The id of a request is the hash of its key and text. The journal says BEGUN before the node hears of it. After a crash
+in that state, a task is found again by its key, and a plan by its name. The node has no keys for the other
+operations, so they are not repeated, and the hive is told that their outcome is unknown.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import time
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Annotated, Any
+
+import msgspec
+
+from frontends.hive.hives import PRIVATE
+from frontends.hive.journal import Answer, Journal
+from zenmesh import Client, NotRunning, StorageError, Task, Unavailable, UsageError, ZenmeshError
+from zenmesh._plan_file import PlanFile
+from zenmesh.results import Priority, Subject
+
+PENDING = ("BEGUN", "QUEUED", "RUNNING")
+MAX_RESULT = 16_000  # characters
+MAX_STEPS = 100  # of a plan
+PRUNE_S = 3600  # between two prunings of the journal
+_UNKNOWN = "the bridge or the node stopped during this request: see federation:leases and federation:proposals"
+
+
+class _Request(msgspec.Struct, tag_field="op", tag=str.lower, forbid_unknown_fields=True):
+    """A JSON object. Its field `op` names one of the classes below."""
+
+
+class Submit(_Request):
+    """Give a task to an agent."""
+
+    type: str | None = None
+    text: str | None = None
+    input: Any = None
+    repo: bool = False
+    continues: str | None = None
+    to: str | tuple[str, ...] = ()
+    lease: str | None = None
+    priority: Priority | None = None
+    budget: float | None = None
+    max_tokens: int | None = None
+    deadline_s: float | None = None
+    max_usd: float | None = None
+    after: tuple[str, ...] = ()
+    check: str | None = None
+    best_of: int | None = None
+
+
+class Step(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """A step of a plan. Unlike a step in a plan file, it can send only the hive's own repository."""
+
+    text: str
+    type: str | None = None
+    swarm: str | None = None
+    repo: bool = False
+    needs: tuple[str, ...] = ()
+    check: str | None = None
+    best_of: int | None = None
+    max_usd: float | None = None
+    before_acceptance: bool = False
+
+
+class Plan(_Request):
+    """Run steps that need each other."""
+
+    steps: Annotated[dict[str, Step], msgspec.Meta(max_length=MAX_STEPS)]
+    max_usd: float | None = None
+
+
+class Cancel(_Request):
+    """Stop a task or a plan."""
+
+    task: str = ""
+    plan: str = ""
+
+
+class Borrow(_Request):
+    """Hold agents for a while."""
+
+    type: str
+    count: int = 1
+    duration_s: int = 1800
+    budget: float | None = None
+    to: str | None = None
+
+
+class Release(_Request):
+    """Give a held agent back."""
+
+    lease: str
+
+
+class Propose(_Request):
+    """Ask the queens to decide."""
+
+    subject: Subject
+    action: str
+    details: dict[str, Any]
+    deadline_s: int = 600
+
+
+class Requests:
+    """Turns requests into calls to the node, and follows their tasks."""
+
+    def __init__(
+        self, node: Client, journal: Journal, directory: Path, may_propose: bool, say: Callable[[str], None]
+    ) -> None:
+        self._node, self._journal, self._directory = node, journal, directory
+        self._may_propose, self._say = may_propose, say
+        self._pruned = 0.0
+
+    def answers(self, requests: Mapping[str, str]) -> dict[str, Answer]:
+        """Return what the journal knows about these requests, by key."""
+        return {key: answer for key, text in requests.items() if (answer := self._journal.get(_id_of(key, text)))}
+
+    def advance(self, key: str, text: str) -> None:
+        """Start a new request, or poll a pending one. Raises only errors that a later try may overcome."""
+        id_ = _id_of(key, text)
+        known = self._journal.get(id_)
+        if known and known["state"] not in PENDING:
+            return
+        try:
+            if known and "task" in known:
+                answer = self._answer_of(self._node.task(known["task"]))
+            elif known and "plan" in known:
+                answer = self._answer_of_plan(id_)
+            else:
+                answer = self._begin(id_, _parse(text), again=known is not None)
+        except (Unavailable, StorageError):
+            raise
+        except ZenmeshError as error:
+            answer = {"state": "FAILED", "error": str(error)}
+        if answer != known:
+            self._journal.put(id_, answer)
+        if not known or answer["state"] != known["state"]:
+            self._say(f"request {key}: {answer['state']} {answer.get('error') or answer.get('task', '')}".strip())
+
+    def prune(self, requests: Mapping[str, str]) -> None:
+        """Let the journal forget old requests. `requests` are all that the hive stores now."""
+        if abs((now := time.time()) - self._pruned) > PRUNE_S:
+            self._journal.prune((_id_of(key, text) for key, text in requests.items()), now)
+            self._pruned = now
+
+    def _begin(self, id_: str, request: _Request, *, again: bool) -> Answer:
+        if not again:
+            self._journal.put(id_, {"state": "BEGUN"})
+        if isinstance(request, Submit):
+            # Submitting the key again would restart a task that has failed meanwhile.
+            found = next((task for task in self._node.tasks() if task["key"] == id_), None) if again else None
+            return self._answer_of(self._node.task(found["id"]) if found else self._submit(id_, request))
+        if isinstance(request, Plan):
+            if not again or all(plan["name"] != id_ for plan in self._node.plans()):
+                self._node.run_plan(self._plan_file(id_, request))
+            return self._answer_of_plan(id_)
+        if again:
+            return {"state": "UNKNOWN", "error": _UNKNOWN}
+        try:
+            return {"state": "DONE", **self._call(request)}
+        except NotRunning:
+            raise
+        except Unavailable as error:
+            return {"state": "FAILED", "error": str(error)}
+
+    def _submit(self, id_: str, request: Submit) -> Task:
+        fields = msgspec.structs.asdict(request)
+        last_turn = self._own_task(request.continues) if request.continues is not None else None
+        if fields.pop("repo") or (last_turn and last_turn.info.get("repo")):
+            fields |= {"repo": self._directory, "exclude": PRIVATE}
+        fields["after"] = [self._own_task(task).id for task in request.after]
+        return self._node.submit(key=id_, **fields)
+
+    def _plan_file(self, id_: str, request: Plan) -> PlanFile:
+        """Build a plan that is named after the request, so that a hive cannot replace a plan of its owner."""
+        steps = json.loads(msgspec.json.encode(request.steps))
+        for step in steps.values():
+            if step.get("repo"):
+                step |= {"repo": ".", "exclude": list(PRIVATE)}
+        budget = {} if request.max_usd is None else {"max_usd": request.max_usd}
+        return PlanFile(self._directory / id_, {"name": id_, "steps": steps, **budget})
+
+    def _answer_of(self, task: Task) -> Answer:
+        """Build a task's answer. A task that changes a lender's project is RUNNING until the owner has decided."""
+        if not task.info.get("works_on"):
+            return _answer_of(task)
+        found = self._node.call("task/review", {"task": task.id, "wait_s": 0})
+        turn = self._node.task(found["task"]["id"])
+        answer, review = _answer_of(turn) | {"task": task.id}, turn.info.get("review")
+        if review is None:
+            return answer
+        if found["open"]:
+            answer["state"] = "RUNNING"
+        elif review["state"] != "accepted":
+            answer |= {"state": "FAILED", "error": "the owner has not accepted the change"}
+        return answer | {
+            "review": {"state": review["state"], "comment": review["comment"], "branch": review["branch"]}
+        }
+
+    def _answer_of_plan(self, name: str) -> Answer:
+        plan = self._node.plan(name)
+        steps, most = {}, MAX_RESULT // len(plan.info["steps"])
+        for step in plan.info["steps"]:
+            row = steps[step["name"]] = {"state": step["state"], "task": step["task"], "reason": step["reason"]}
+            if step["state"] == "DONE" and plan.info["state"] != "RUNNING":
+                row |= _answer_of(plan.task(step["name"]), most)
+        return {"state": plan.info["state"], "plan": name, "steps": steps}
+
+    def _call(self, request: _Request) -> Answer:
+        fields = msgspec.structs.asdict(request)
+        match request:
+            case Cancel(plan=name) if name:
+                if self._journal.get(name) is None:
+                    raise UsageError(f"this hive did not run the plan {name}")
+                self._node.plan(name).cancel()
+                return {"cancelled": True}
+            case Cancel():
+                return {"cancelled": self._own_task(request.task).cancel()}
+            case Borrow():
+                return {"leases": self._node.lease(**fields)}
+            case Release():
+                return {"released": self._node.release(request.lease)["lease"]}
+            case Propose() if self._may_propose:
+                return {"proposal": self._node.propose(**fields)}
+        raise UsageError("a hive may propose only if it was attached with --vote")
+
+    def _own_task(self, id_: str) -> Task:
+        """Return a task only if this hive submitted it. The owner's other tasks can hold other repositories."""
+        task = self._node.task(id_)
+        if self._journal.get(task.info["key"]) is None:
+            raise UsageError(f"this hive did not submit task {id_}")
+        return task
+
+
+def _id_of(key: str, text: str) -> str:
+    return "hive-" + hashlib.sha256(json.dumps([key, text]).encode()).hexdigest()[:32]
+
+
+def _parse(text: str) -> _Request:
+    try:
+        fields = {"op": "submit", **msgspec.json.decode(text, type=dict[str, Any])}
+        request: _Request = msgspec.convert(fields, Submit | Plan | Cancel | Borrow | Release | Propose)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise UsageError(f'{error}. A request looks like {{"type": "coder", "text": "..."}}') from None
+    return request
+
+
+def _answer_of(task: Task, most: int = MAX_RESULT) -> Answer:
+    """Build the answer with state and result first, because `claude-flow memory query` shows only 100 characters."""
+    info = task.info
+    answer: Answer = {"state": info["state"]}
+    if info["state"] == "DONE":
+        result = info["result"]
+        if info.get("output_files"):  # it may not fit in memory
+            result = next(task.iter_output(), b"").decode(errors="replace")
+        text = result if isinstance(result, str) else json.dumps(result, ensure_ascii=False)
+        cut = len(text) > most or info.get("output_files")
+        answer |= {"result": text[:most], "cut": True} if cut else {"result": result}
+    elif info["state"] == "FAILED":
+        answer["error"] = info["error"]
+    elif info["state"] == "QUEUED":
+        answer["reason"] = info["reason"]
+    return answer | {"task": task.id, "swarm": info["swarm"]}

@@ -1,0 +1,217 @@
+"""The routes of the web server, and the checks that every request passes first.
+
+    GET  /login            logs in with the code of a login URL, or with a client certificate
+    POST /v1/token         returns a token for a client certificate or the page's key
+    POST /v1/<operation>   passed to the node, if `scopes.SCOPES` has it and the token allows it
+    GET  /openapi.json
+    GET  /, /page/<file>   the page
+
+Answers have the same form as on the control socket.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
+from importlib.resources import files
+from pathlib import PurePath
+from typing import TypeVar
+
+import trio
+from starlette.datastructures import MutableHeaders
+from starlette.exceptions import HTTPException
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import JSONResponse, PlainTextResponse, Response
+from starlette.routing import Route, Router
+from starlette.types import ASGIApp, Message, Receive, Send
+from starlette.types import Scope as Connection
+
+from frontends.web import openapi
+from frontends.web.connections import MAX_CONNECTIONS
+from frontends.web.logins import Logins
+from frontends.web.own_operations import OWN_OPERATIONS
+from frontends.web.readers import Peeking
+from frontends.web.scopes import SCOPES, Scope
+from mesh.api.files import OPERATIONS as FILE_OPERATIONS
+from mesh.api.routes import PREFIX, answer
+from mesh.api.server import Limits
+from mesh.protocol.commands import Failure, FailureKind
+from zenmesh import Client
+from zenmesh._settings import offered_by
+from zenmesh.errors import UsageError, ZenmeshError, code_of
+
+T = TypeVar("T")
+
+MAX_BODY = Limits().body_bytes
+LOGIN, TOKEN = "/login", f"{PREFIX}token"
+HEADERS = {
+    "Content-Security-Policy": (
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
+        "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+        "require-trusted-types-for 'script'; trusted-types 'none'"
+    ),
+    "Cache-Control": "no-store",
+    "Cross-Origin-Opener-Policy": "same-origin",
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "Referrer-Policy": "same-origin",
+    "X-Content-Type-Options": "nosniff",
+}
+_MAY_BEGIN_A_TURN = ("task/say", "task/answer")
+_BODY_S = 60.0
+_MEDIA_TYPES = {".html": "text/html", ".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml"}
+
+
+def page_files() -> dict[str, tuple[bytes, str]]:
+    """Return the content and media type of each file of the page, by its URL. No request reaches the disk."""
+    stored = {
+        "/" if file.name == "index.html" else f"/page/{file.name}": (file.read_bytes(), media_type)
+        for file in (files("frontends.web") / "page").iterdir()
+        if (media_type := _MEDIA_TYPES.get(PurePath(file.name).suffix))
+    }
+    return stored | {"/page/settings.js": (_settings_module(), _MEDIA_TYPES[".js"])}
+
+
+def _settings_module() -> bytes:
+    """Return the script with the settings that the form of a new task offers."""
+    rows = [
+        {"name": one.spelling("page"), "type": one.type.__name__, "help": one.help, "bounds": one.bounds}
+        for one in offered_by("page")
+    ]
+    return f"export const SETTINGS = {json.dumps(rows)};\n".encode()
+
+
+class App:
+    """The ASGI application. It answers only to the names in `hosts`."""
+
+    def __init__(self, node: Client, logins: Logins, hosts: Collection[str]) -> None:
+        self._node = node
+        self._peeking = Client(Peeking(node))
+        self._logins = logins
+        self._hosts = hosts
+        self._page = page_files()
+        self._threads = trio.CapacityLimiter(MAX_CONNECTIONS)  # a long poll holds its thread
+        self.routes = [
+            Route(LOGIN, self._login),
+            Route(TOKEN, self._token, methods=["POST"]),
+            Route("/openapi.json", self._openapi),
+            *(Route(PREFIX + name, partial(self._answer, name), methods=["POST"]) for name in OWN_OPERATIONS),
+            *(
+                Route(PREFIX + name, partial(self._forward, name), methods=["GET", "POST"])
+                for name in SCOPES
+                if name not in OWN_OPERATIONS
+            ),
+            *(Route(path, partial(self._file, path)) for path in self._page),
+        ]
+        self._router: ASGIApp = Router(self.routes, redirect_slashes=False)
+
+    async def __call__(self, connection: Connection, receive: Receive, send: Send) -> None:
+        if connection["type"] != "http":
+            await send({"type": "websocket.close"})
+            return
+
+        async def send_with_headers(message: Message) -> None:
+            if message["type"] == "http.response.start":
+                MutableHeaders(scope=message).update(HEADERS)
+            await send(message)
+
+        connection["app"] = self  # so that the router raises its 404 and 405
+        request = Request(connection)
+        try:
+            self._check_site(request)
+            self._authorize(request)
+            await self._router(connection, receive, send_with_headers)
+        except (HTTPException, ZenmeshError) as error:
+            refusal = _refusal(request, error)
+            if request.headers.get("content-length", "0") != "0":  # the body is unread: no keep-alive
+                refusal.headers["Connection"] = "close"
+            await refusal(connection, receive, send_with_headers)
+        except ClientDisconnect:
+            return
+
+    def _check_site(self, request: Request) -> None:
+        """Refuse cross-site requests and unknown host names. Any port is accepted, so that SSH tunnels work."""
+        host = request.headers.get("host", "").lower()
+        name, _, port = host.rpartition(":")
+        if (name if port.isdecimal() else host).strip("[]") not in self._hosts:
+            raise HTTPException(421, "this server does not have that name: add it with `zenmesh web --name`")
+        if request.headers.get("origin") not in (None, f"{request.scope['scheme']}://{host}"):
+            raise HTTPException(403, "requests from the pages of other sites are refused")
+
+    def _authorize(self, request: Request) -> None:
+        """Refuse a request without the login that its path needs. Runs before routing, so no route can forget it."""
+        path = request.scope["path"]
+        if path in self._page:
+            self._logins.require_for_page(request)
+        elif path not in (LOGIN, TOKEN):  # these two are the logins
+            needed = Scope.READ if path == "/openapi.json" else SCOPES.get(path.removeprefix(PREFIX))
+            request.scope["granted"] = self._logins.require(request, needed or Scope.READ)
+            if needed is None:
+                raise HTTPException(404, f"{path!r} is not served to other hosts: /openapi.json lists what is")
+
+    async def _login(self, request: Request) -> Response:
+        return self._logins.log_in(request)
+
+    async def _token(self, request: Request) -> Response:
+        return JSONResponse(self._logins.issue(request))
+
+    async def _openapi(self, request: Request) -> Response:
+        return JSONResponse(openapi.document())
+
+    async def _file(self, path: str, request: Request) -> Response:
+        content, media_type = self._page[path]
+        return Response(content, media_type=media_type)
+
+    async def _answer(self, name: str, request: Request) -> Response:
+        result = await self._in_thread(partial(OWN_OPERATIONS[name].handler, self._peeking, await _body(request)))
+        return JSONResponse({"ok": True, "result": result})
+
+    async def _forward(self, name: str, request: Request) -> Response:
+        method = "POST" if request.method == "POST" else "GET"
+        node = self._peeking if request.scope["granted"] is Scope.READ else self._node
+        asked = await _body(request)
+        if name in _MAY_BEGIN_A_TURN and method == "POST":
+            await self._in_thread(partial(_check_next_turn, self._peeking, asked))
+        status, body = await self._in_thread(partial(node.request, method, PREFIX + name, asked))
+        raw = name in FILE_OPERATIONS and status == 200
+        return Response(body, status, media_type="application/octet-stream" if raw else "application/json")
+
+    async def _in_thread(self, call: Callable[[], T]) -> T:
+        return await trio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=self._threads)  # type: ignore[call-arg]
+
+
+def _check_next_turn(node: Client, body: bytes) -> None:
+    """Raise Rejected as `Task.say` does: only this side of the node can read the user's rules for files."""
+    try:
+        task = node.task(json.loads(body)["task"])
+    except (ValueError, RecursionError, LookupError, TypeError, UsageError):
+        return  # the node says what is wrong with the request
+    task._check_next_turn()
+
+
+async def _body(request: Request) -> bytes:
+    too_large = HTTPException(413, f"a request has at most {MAX_BODY} bytes")
+    if int(request.headers.get("content-length", 0)) > MAX_BODY:
+        raise too_large
+    body = bytearray()
+    with trio.move_on_after(_BODY_S):
+        async for part in request.stream():
+            body += part
+            if len(body) > MAX_BODY:
+                raise too_large
+        return bytes(body)
+    raise HTTPException(408, f"the request took over {_BODY_S:.0f} s")
+
+
+def _refusal(request: Request, error: HTTPException | ZenmeshError) -> Response:
+    headers: Mapping[str, str] | None = None
+    if isinstance(error, HTTPException):
+        status, headers = error.status_code, error.headers
+        if "text/html" in request.headers.get("accept", ""):  # a person reads this
+            return PlainTextResponse(f"zenmesh: {error.detail}.", status, headers)
+        kind = FailureKind.REJECTED if status in (401, 403) else FailureKind.USAGE
+        _, body = answer(Failure(kind=kind, message=error.detail))
+    else:
+        kind = FailureKind(code_of(error))
+        status, body = answer(Failure(kind=kind, message=str(error), retry_after_s=error.retry_after_s))
+    return JSONResponse(body, status, headers)

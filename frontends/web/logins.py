@@ -1,0 +1,134 @@
+"""Authenticates the requests to the web server.
+
+| who | logs in with | its tokens are bound to |
+|---|---|---|
+| a program or browser over TLS | the certificate of a grant | that certificate (RFC 8705) |
+| the owner's browser on loopback | a link that works once | this process |
+
+Every operation needs a token, a JWT. A browser cannot send one for the files of the page, so it gets a cookie for
+them. Browsers hand a cookie to every port of a host, so the cookie opens nothing else. To get tokens, the owner's
+page also needs a key, which it keeps in the storage of its own origin.
+"""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Callable
+from typing import Any, TypedDict
+
+import jwt
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import RedirectResponse, Response
+
+from frontends.web.grants import Grant, Grants
+from frontends.web.scopes import Scope
+
+MAX_TOKEN_S = 3600
+ALGORITHM = "HS256"  # only this server verifies its tokens
+AUDIENCE = "zenmesh"
+TOKEN_KEY = b"zenmesh tokens"
+_COOKIE_S = 30 * 24 * 3600
+_HOW = "open the link that `zenmesh web` printed, or get a token from /v1/token with a client certificate"
+
+
+class Token(TypedDict):
+    """A token, in the fields of OAuth 2."""
+
+    access_token: str
+    token_type: str
+    expires_in: int
+    scope: Scope
+
+
+class Logins:
+    """Issues and checks links, cookies and tokens. Methods raise HTTPException to refuse a request."""
+
+    def __init__(self, grants: Grants, token_s: int, port: int, on_link_used: Callable[[], None]) -> None:
+        self._grants = grants
+        self._token_s = min(token_s, MAX_TOKEN_S)
+        self._token_key = grants.authority().derive(TOKEN_KEY)
+        self._on_link_used = on_link_used
+        self._cookie_name = f"zenmesh-{port}"
+        self._cookie, self._page_key, self._process, self.code = (secrets.token_urlsafe(24) for _ in range(4))
+
+    def log_in(self, request: Request) -> Response:
+        """Set the cookie and redirect to the page. The browser needs a certificate, the link's code or the cookie."""
+        target = "/"
+        if self._grant(request) is None:
+            if _same(request.query_params.get("code", ""), self.code):
+                self.code, target = secrets.token_urlsafe(24), f"/#key={self._page_key}"
+                self._on_link_used()
+            elif not self._has_cookie(request):
+                raise _unauthorized("this link is used up: take the newest from `zenmesh web`, or start it again")
+        response = RedirectResponse(target, 303)
+        secure = request.scope["scheme"] == "https"
+        response.set_cookie(self._cookie_name, self._cookie, _COOKIE_S, secure=secure, httponly=True)
+        return response
+
+    def issue(self, request: Request) -> Token:
+        """Return a new token. A token cannot be used to get another."""
+        grant = self._grant(request)
+        if grant is None and not (self._has_cookie(request) and _same(_bearer(request), self._page_key)):
+            raise _unauthorized(f"you are not logged in: {_HOW}")
+        name, scope = (grant.name, grant.scope) if grant else ("owner", Scope.ADMIN)
+        now = int(time.time())
+        claims = {"sub": name, "scope": scope, "aud": AUDIENCE, "iat": now, "exp": now + self._token_s}
+        token = jwt.encode({**claims, "cnf": self._binding(grant)}, self._token_key, ALGORITHM)
+        return {"access_token": token, "token_type": "Bearer", "expires_in": self._token_s, "scope": scope}
+
+    def require(self, request: Request, needed: Scope) -> Scope:
+        """Refuse a request whose token does not allow `needed`. Return the token's scope."""
+        grant, claims = self._grant(request), self._claims(request)
+        if claims["cnf"] != self._binding(grant):
+            raise _unauthorized("this token belongs to another certificate or login")
+        if not Scope(claims["scope"]).includes(needed):
+            raise HTTPException(403, f"this needs the scope {needed}, and {claims['sub']} has {claims['scope']}")
+        return Scope(claims["scope"])
+
+    def require_for_page(self, request: Request) -> None:
+        """Refuse a request that has neither the cookie nor a token."""
+        self._grant(request)
+        if not self._has_cookie(request):
+            self.require(request, Scope.READ)
+
+    def _grant(self, request: Request) -> Grant | None:
+        """Return the grant of the connection's certificate, or None without TLS."""
+        if request.state.certificate is None:
+            return None
+        grant = self._grants.of_certificate(request.state.certificate)
+        if grant is None:
+            raise _unauthorized("this access was revoked or has expired: ask for a new `zenmesh access grant`")
+        return grant
+
+    def _claims(self, request: Request) -> dict[str, Any]:
+        token = _bearer(request)
+        if not token:
+            raise _unauthorized(f"you are not logged in: {_HOW}")
+        required = ["sub", "scope", "iat", "exp", "cnf"]
+        try:
+            return jwt.decode(token, self._token_key, [ALGORITHM], {"require": required}, audience=AUDIENCE)
+        except jwt.ExpiredSignatureError:
+            raise _unauthorized("this token has expired: get a new one from /v1/token") from None
+        except jwt.InvalidTokenError:
+            raise _unauthorized("this server did not issue this token") from None
+
+    def _binding(self, grant: Grant | None) -> dict[str, str]:
+        return {"x5t#S256": grant.thumbprint} if grant else {"process": self._process}
+
+    def _has_cookie(self, request: Request) -> bool:
+        return _same(request.cookies.get(self._cookie_name, ""), self._cookie)
+
+
+def _bearer(request: Request) -> str:
+    scheme, _, token = request.headers.get("authorization", "").partition(" ")
+    return token.strip() if scheme.lower() == "bearer" else ""
+
+
+def _same(given: str, secret: str) -> bool:
+    return given.isascii() and secrets.compare_digest(given, secret)
+
+
+def _unauthorized(message: str) -> HTTPException:
+    return HTTPException(401, message, {"WWW-Authenticate": "Bearer"})

@@ -1,0 +1,25 @@
+"""The operations that the web server answers itself, because a browser cannot do their work."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+
+from frontends.web import diffs, markdown
+from zenmesh import Client
+
+
+@dataclass(frozen=True, slots=True)
+class OwnOperation:
+    """An operation's request type and result type, and the blocking handler for a request's body."""
+
+    request: type
+    result: type
+    handler: Callable[[Client, bytes], object]
+
+
+OWN_OPERATIONS: Mapping[str, OwnOperation] = {
+    diffs.OPERATION: OwnOperation(diffs.GetDiff, diffs.Diff, diffs.diff),
+    diffs.OF_REVIEW: OwnOperation(diffs.GetReviewDiff, diffs.ReviewDiff, diffs.review_diff),
+    "markdown": OwnOperation(markdown.ParseMarkdown, markdown.Documents, lambda _, body: markdown.documents(body)),
+}
