@@ -52,6 +52,7 @@ class TxKind(IntEnum):
     EXPIRE = 12
     TAKEOVER = 13
     RESTORE = 14
+    RESIGN = 15
 
 
 class Block(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -141,6 +142,20 @@ class LeaveStatement(Struct, frozen=True, array_like=True, forbid_unknown_fields
     federation: Bytes32
     swarm: Bytes16
     term: Natural
+
+
+class ResignTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """Remove a member's vote at its own request. Its queen seals a `ResignStatement`."""
+
+    statement: Sealed
+
+
+class ResignStatement(Statement, frozen=True):
+    """The statement that a queen signs to give up her vote. It holds in one epoch, so it cannot end a later vote."""
+
+    swarm: Bytes16
+    term: Natural
+    epoch: Natural
 
 
 class GovernTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -236,6 +251,7 @@ TxBody = (
     | ExpireTx
     | TakeoverTx
     | RestoreTx
+    | ResignTx
 )
 
 _BODIES: dict[TxKind, type[TxBody]] = {
@@ -253,6 +269,7 @@ _BODIES: dict[TxKind, type[TxBody]] = {
     TxKind.EXPIRE: ExpireTx,
     TxKind.TAKEOVER: TakeoverTx,
     TxKind.RESTORE: RestoreTx,
+    TxKind.RESIGN: ResignTx,
 }
 _KINDS = {body: kind for kind, body in _BODIES.items()}
 
@@ -297,6 +314,12 @@ def leave_tx(federation: bytes, swarm: SwarmId, term: int, key: keys.SigningKey)
     """Return the transaction by which a queen takes its swarm out of the federation."""
     statement = LeaveStatement(federation, swarm, term)
     return encode_tx(LeaveTx(cose.seal(ContentType.LEAVE, cbor.encode_struct(statement), key, federation)))
+
+
+def resign_tx(federation: bytes, swarm: SwarmId, term: int, epoch: int, key: keys.SigningKey) -> bytes:
+    """Return the transaction by which a queen gives up her swarm's vote."""
+    statement = ResignStatement(federation, swarm, term, epoch)
+    return encode_tx(ResignTx(cose.seal(ContentType.RESIGN, cbor.encode_struct(statement), key, federation)))
 
 
 def failover_tx(statement: FailoverStatement, key: keys.SigningKey, accusations: Sequence[bytes] = ()) -> bytes:

@@ -80,6 +80,7 @@ class Member:
     inviter: SwarmId | None
     not_after_ms: int
     backups: tuple[Backup, ...] = ()  # the nodes that may take over if the queen fails
+    no_vote: bool = False  # it is meant to have none, so only a decision gives it one
 
     @property
     def queen_key(self) -> PublicKey:
@@ -295,8 +296,10 @@ class Membership:
         return self._with(replace(past, state=MemberState.LEARNER))
 
     def reweigh(self, swarm: SwarmId, weight: int) -> Membership:
-        """Set a member's weight before the cap."""
-        return self._with(replace(self._require(swarm), certified_weight=weight))
+        """Set a member's weight before the cap. With 0 it becomes a learner for good, but a quarantine goes on."""
+        member = self._require(swarm)
+        state = member.state if weight or member.state is MemberState.QUARANTINED else MemberState.LEARNER
+        return self._with(replace(member, state=state, certified_weight=weight, no_vote=not weight))
 
     def reset_quorum(self, setting: QuorumSetting) -> Membership:
         """Set the quorum setting, and base the rule on the current number of members."""
@@ -360,8 +363,8 @@ def _next_term(member: Member, number: int, term: Term, close: tuple[int, bytes]
 def hash_of(membership: Membership) -> Digest:
     """Hash all fields of `membership`.
 
-    Values that most chains never have (a peak above the electorate, backups) are hashed only if present, so chains
-    without them keep their hashes.
+    Values that most chains never have (a peak above the electorate, backups, `no_vote`) are hashed only if present,
+    so chains without them keep their hashes.
     """
     everyone = [member for _, member in sorted(membership.everyone.items())]
     grown: list[object] = [membership.peak] if membership.peak > membership.electorate else []
@@ -386,4 +389,5 @@ def _row(member: Member) -> list[object]:
         member.inviter,
         member.not_after_ms,
         terms,
+        *([True] if member.no_vote else []),
     ]

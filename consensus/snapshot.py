@@ -85,6 +85,7 @@ class MemberSnapshot(Struct, frozen=True, array_like=True, forbid_unknown_fields
     inviter: Bytes16 | None
     not_after_ms: Natural
     backups: Annotated[tuple[Backup, ...], Meta(max_length=64)]
+    no_vote: bool = False
 
 
 class BallotSnapshot(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -187,10 +188,10 @@ def encode(state: State, *, whole: bool) -> bytes:
             for proposal, d in sorted(standing.directives.items())
         ),
     )
-    fields = msgspec.to_builtins(snapshot, builtin_types=(bytes,))
-    at = ChainSnapshot.__struct_fields__.index("policies")
-    policies = [row if row[-1] else row[:-1] for row in fields[at]]  # older rules know no positions
-    return cbor.encode([*fields[:at], policies, *fields[at + 1 :]])
+    fields = list(msgspec.to_builtins(snapshot, builtin_types=(bytes,)))
+    for at in map(ChainSnapshot.__struct_fields__.index, ("members", "policies")):
+        fields[at] = [row if row[-1] else row[:-1] for row in fields[at]]  # older rules lack their last fields
+    return cbor.encode(fields)
 
 
 def decode(raw: bytes, genesis: Genesis, epoch: int, limit: int | None = None) -> tuple[State, bool]:
@@ -253,6 +254,7 @@ def _member_snapshot(member: Member) -> MemberSnapshot:
         inviter=member.inviter,
         not_after_ms=member.not_after_ms,
         backups=member.backups,
+        no_vote=member.no_vote,
     )
 
 
@@ -273,6 +275,7 @@ def _member(row: MemberSnapshot) -> Member:
         inviter=None if row.inviter is None else SwarmId(row.inviter),
         not_after_ms=row.not_after_ms,
         backups=row.backups,
+        no_vote=row.no_vote,
     )
 
 

@@ -40,6 +40,7 @@ class Grant(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     expires_ms: Natural
     inviter: Bytes16
     inviter_term: Natural
+    weight: Annotated[int, Meta(ge=0, le=0)] = 1  # encoded only for a ticket without a vote: older rules refuse it
 
 
 class Anchor(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -87,11 +88,12 @@ def make_ticket(
     addresses: list[str],
     anchor: Anchor,
     relays: tuple[str, ...] = (),
+    no_vote: bool = False,
 ) -> str:
     """Return the text of a new ticket. `seed` (32 bytes) and `ticket_id` (16 bytes) must be fresh random bytes."""
     ticket_key = keys.SigningKey(seed)
-    grant = Grant(federation, ticket_id, ticket_key.public, expires_ms, inviter, inviter_term)
-    sealed = cose.seal(ContentType.TICKET, cbor.encode_struct(grant), inviter_key, federation)
+    grant = [federation, ticket_id, ticket_key.public, expires_ms, inviter, inviter_term, *([0] if no_vote else [])]
+    sealed = cose.seal(ContentType.TICKET, cbor.encode(grant), inviter_key, federation)
     relays = relays[:MAX_RELAYS]
     room = 15 - len(relays) if relays else 16  # old nodes count the items, also those that they ignore
     whole = _Body(sealed, seed, tuple(addresses[:room]), anchor, federation_name, relays)

@@ -18,6 +18,8 @@ from consensus.blocks import (
     ProposalTx,
     QuarantineTx,
     RenewTx,
+    ResignStatement,
+    ResignTx,
     RestoreTx,
     SuspendTx,
     TakeoverTx,
@@ -32,12 +34,15 @@ from consensus.governance.proposals import open_ballot, open_proposal
 from consensus.governance.state import (
     MAX_OPEN,
     MAX_OPEN_OF_ONE,
+    NON_VOTERS,
     RESTORED_ALONE,
     RESTORED_MEMBERS,
     GovernanceState,
     OpenProposal,
+    check_version,
 )
 from consensus.membership import Member, Membership, MemberState
+from consensus.statements import open_statement
 from consensus.validators import Validator, ValidatorSet
 from consensus.view import MAX_STATEMENT, View
 from wire import cbor, cose, keys
@@ -64,6 +69,8 @@ def apply(view: View, tx: TxBody) -> tuple[Membership, GovernanceState]:
             return _bump(view, tx), view.standing
         case LeaveTx():
             return _leave(view, tx), view.standing
+        case ResignTx():
+            return _resign(view, tx), view.standing
         case GovernTx():
             return handover.govern(view, tx)
         case ProposalTx():
@@ -104,7 +111,17 @@ def _join(view: View, tx: JoinTx) -> Membership:
     inviter, ticket_id = _voucher(view, tx)
     decided = tx.approved and not view.standing.governed
     weight = int(decided) if view.standing.bounds_invitations else None
-    return view.membership.join(cert, MemberState.LEARNER, inviter, ticket_id, weight)
+    joined = view.membership.join(cert, MemberState.LEARNER, inviter, ticket_id, weight)
+    return joined.reweigh(cert.swarm, 0) if ticket_id and withholds_vote(view.membership, tx.grant) else joined
+
+
+def withholds_vote(membership: Membership, grant: bytes | None) -> bool:
+    """Whether a ticket is for a member without a vote. Every ticket of such a member is. It verifies nothing."""
+    if grant is None:
+        return False
+    claimed = tickets.peek_grant(grant)
+    inviter = membership.member(SwarmId(claimed.inviter))
+    return not claimed.weight or (inviter is not None and inviter.no_vote)
 
 
 def _voucher(view: View, tx: JoinTx) -> tuple[SwarmId | None, bytes | None]:
@@ -124,6 +141,8 @@ def _voucher(view: View, tx: JoinTx) -> tuple[SwarmId | None, bytes | None]:
         raise ProtocolViolation("the ticket was made in another term of its inviter: ask for a new one")
     grant = tickets.open_grant(tx.grant, inviter.queen_key, view.federation, view.verify)
     tickets.check_join(tx.join, grant, tx.certificate, view.verify)
+    if not grant.weight:
+        check_version("a ticket without a vote", NON_VOTERS, view.standing.protocol_version)
     if grant.expires_ms <= view.time_ms:
         raise Stale("the ticket has expired: ask for a new one (`zenmesh invite`)")
     if grant.ticket_id in view.membership.consumed:
@@ -181,6 +200,8 @@ def _promote(view: View, tx: PromoteTx) -> Membership:
 def against_vote(genesis: Genesis, membership: Membership, standing: GovernanceState, member: Member) -> str:
     """Return the reason why a member needs `set_weight` to get a vote; empty if it does not."""
     creator = genesis.creator
+    if member.no_vote:
+        return "it was invited without one, or its vote was removed"
     if member.certified_weight or member.inviter is None:
         return ""
     if not standing.governed and member.inviter == creator:
@@ -257,6 +278,18 @@ def _leave(view: View, tx: LeaveTx) -> Membership:
     if member.swarm == view.genesis.creator and not view.standing.governed:
         raise ProtocolViolation("the creator governs this federation and cannot leave it")
     return view.membership.leave(member.swarm)
+
+
+def _resign(view: View, tx: ResignTx) -> Membership:
+    check_version("giving up a vote", NON_VOTERS, view.governed().protocol_version)
+    statement, signer = open_statement(
+        tx.statement, ContentType.RESIGN, ResignStatement, view.federation, MAX_STATEMENT, view.verify
+    )
+    swarm = SwarmId(statement.swarm)
+    _check_voter(view, swarm, statement.term, signer, "a resignation")
+    if statement.epoch != view.voters.epoch or view.membership.everyone[swarm].no_vote:
+        raise Stale("a resignation of another epoch, or one that has taken effect")
+    return view.membership.reweigh(swarm, 0)
 
 
 def _propose(view: View, tx: ProposalTx) -> GovernanceState:

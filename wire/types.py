@@ -129,6 +129,7 @@ class ContentType(StrEnum):
     PROMOTE = "application/zenmesh.promote+cbor;v=1"
     TERM_BUMP = "application/zenmesh.term-bump+cbor;v=1"
     LEAVE = "application/zenmesh.leave+cbor;v=1"
+    RESIGN = "application/zenmesh.resign+cbor;v=1"
     FAILOVER = "application/zenmesh.failover+cbor;v=1"
     SUPPORT = "application/zenmesh.support+cbor;v=1"
     TAKEOVER = "application/zenmesh.takeover+cbor;v=1"

@@ -439,9 +439,11 @@ class Client:
         """List the proposals that wait for votes."""
         return list(self._session.retry("proposals")["proposals"])
 
-    def vote(self, proposal: str, choice: Literal["approve", "reject", "abstain"], reason: str = "") -> None:
-        """Cast this queen's vote."""
-        self.call("vote", {"proposal": proposal, "choice": choice, "reason": reason})
+    def vote(
+        self, proposal: str, choice: Literal["approve", "reject", "abstain"], reason: str = "", *, keep: bool = False
+    ) -> None:
+        """Cast this queen's vote. Without a quorum that raises NoQuorum, unless the node may `keep` it."""
+        self.call("vote", given(proposal=proposal, choice=choice, reason=reason, keep=keep or None))
 
     def decision(self, proposal: str, timeout: float | None = None) -> results.ProvenDecision:
         """Wait until a proposal is decided, and return the decision with its proof."""

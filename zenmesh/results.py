@@ -857,6 +857,7 @@ class OpenProposal(_Proposal):
     status: Literal["OPEN"]
     height: Annotated[int, _doc("of the block that opened it")]
     ballots: Annotated[dict[str, Choice], _doc("by swarm")]
+    waits_for: NotRequired[Annotated[list[str], _doc("the voters that have not voted")]]
 
 
 class Proposals(TypedDict):
@@ -920,6 +921,19 @@ class Voted(TypedDict):
     proposal: Id
     choice: Choice
     reason: str | None
+    kept: NotRequired[Annotated[bool, _doc("with `keep`: it waits for a quorum")]]
+
+
+class WaitingProposal(TypedDict):
+    """An open proposal, and whose votes it lacks."""
+
+    proposal: Id
+    proposer: str
+    action: str
+    details: dict[str, Any]
+    waits_for: list[str]
+    left_s: float
+    own_vote: Annotated[Literal["due", "kept", "counted", "none"], _doc("kept: cast, and not on the chain yet")]
 
 
 # members
@@ -1022,6 +1036,7 @@ class Invitation(TypedDict):
     note: Annotated[str | None, _doc("what it must wait for otherwise")]
     reach: NotRequired[Annotated[Literal["machine", "private", "ipv6", "public", "relay"], _doc("how far it works")]]
     reach_note: NotRequired[Annotated[str | None, _doc("what to do if that is not far enough")]]
+    wait_note: NotRequired[Annotated[str | None, _doc("for whom a newcomer would have to wait now")]]
 
 
 class RelayStatus(TypedDict):
@@ -1088,6 +1103,7 @@ class PairingAdmitted(TypedDict):
     state: Annotated[Literal["invited"], _doc("the newcomer joins once it has confirmed the code too")]
     height: int
     note: Annotated[str | None, _doc("why the newcomer gets no vote at once")]
+    wait_note: NotRequired[Annotated[str | None, _doc("for whom the newcomer would have to wait now")]]
 
 
 class Left(Swarm):
@@ -1096,6 +1112,14 @@ class Left(Swarm):
     state: Literal["LEFT"]
     height: int
     others_know: Annotated[bool, _doc("another member has that block, so this node can be stopped")]
+
+
+class Resigned(Swarm):
+    """The confirmation that this swarm has given up its vote."""
+
+    state: str
+    height: int
+    others_know: Annotated[bool, _doc("a voter has that block, so this node can be stopped")]
 
 
 class Renewed(TypedDict):
@@ -1244,6 +1268,7 @@ class WithoutVote(TypedDict):
 
     swarm: str
     reason: str
+    intended: NotRequired[Annotated[bool, _doc("it was invited so, or its vote was removed")]]
 
 
 class Sync(TypedDict):
@@ -1372,6 +1397,7 @@ class Status(Swarm):
     pending_joins: list[Applicant]
     pairings: NotRequired[list[Pairing]]
     without_vote: list[WithoutVote]
+    proposals: NotRequired[Annotated[list[WaitingProposal], _doc("at most 8; those that wait for this node first")]]
     sync: Sync
     uptime_s: int
     counters: dict[str, int]
@@ -1463,6 +1489,7 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "admit": (Admitted,),
     "pairing/admit": (PairingAdmitted,),
     "leave": (Left,),
+    "resign": (Resigned,),
     "renew": (Renewed,),
     "takeover/request": (TakeoverDraft,),
     "takeover/submit": (TakenOver,),

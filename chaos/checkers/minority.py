@@ -15,12 +15,12 @@ from chaos.host import Running
 from chaos.ledger import quorum
 from chaos.world import World
 from consensus.validators import Validator
-from mesh.protocol.commands import Leave, Operation, Propose, Success, Vote
+from mesh.protocol.commands import Leave, Operation, Propose, Resign, Success, Vote
 from mesh.protocol.effects import Effect, Reply
 from mesh.protocol.events import InEvent, MessageReceived
 from wire.ids import PeerId
 
-_PROMISES = (Propose, Vote, Leave)
+_PROMISES = (Propose, Vote, Leave, Resign)
 
 
 class MinorityRefuses(Checker):
@@ -43,7 +43,8 @@ class MinorityRefuses(Checker):
         return iter(())
 
     def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
-        if isinstance(operation, _PROMISES) and self._lacks(world, process):
+        is_kept = isinstance(operation, Vote) and operation.keep
+        if isinstance(operation, _PROMISES) and not is_kept and self._lacks(world, process):
             self._alone.of(process)[request] = type(operation).__name__.lower()
             self._any = True
         return iter(())

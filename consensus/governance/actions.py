@@ -23,7 +23,15 @@ from consensus.certificates import parse_member_cert
 from consensus.fields import Natural
 from consensus.genesis import Params
 from consensus.governance.proposals import MAX_DETAILS, ProposalBody, Subject
-from consensus.governance.state import BOUND_INVITATIONS, WRITE_POLICY, Directive, GovernanceState, Policy
+from consensus.governance.state import (
+    BOUND_INVITATIONS,
+    NON_VOTERS,
+    WRITE_POLICY,
+    Directive,
+    GovernanceState,
+    Policy,
+    check_version,
+)
 from consensus.invitations import brought_in
 from consensus.membership import VOTING, Member, Membership, MemberState
 from consensus.quorum import QuorumSetting
@@ -34,7 +42,7 @@ from wire.ids import SwarmId
 MAX_POSITIONS = 200  # because the details of a proposal hold at most 1024 CBOR items
 _DAY_MS = 24 * 3600 * 1000
 # fields, and the rules versions that add them
-_LATER = {"with_invited": BOUND_INVITATIONS, "positions": WRITE_POLICY}
+_LATER = {"with_invited": BOUND_INVITATIONS, "positions": WRITE_POLICY, "no_vote": NON_VOTERS}
 
 SwarmHex = Annotated[str, Meta(pattern=r"^[0-9a-f]{32}\Z")]
 Hex = Annotated[str, Meta(pattern=r"^([0-9a-f][0-9a-f])+\Z", max_length=40_000)]
@@ -87,6 +95,7 @@ class Admit:
 
     certificate: Hex
     inviter: SwarmHex | None = None
+    no_vote: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -108,10 +117,10 @@ class Reinstate:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SetWeight:
-    """Set a member's weight, before the cap on weights applies."""
+    """Set a member's weight, before the cap on weights applies. With 0 it stays, without a vote."""
 
     swarm: SwarmHex
-    weight: Annotated[int, Meta(ge=1, le=1_000_000)]
+    weight: Annotated[int, Meta(ge=0, le=1_000_000)]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -201,7 +210,8 @@ def _admit(context: ActionContext, details: Admit) -> Changed:
         raise ProtocolViolation("the certificate has expired: make a new one with `zenmesh join`")
     inviter = None if details.inviter is None else SwarmId(bytes.fromhex(details.inviter))
     weight = 1 if context.standing.bounds_invitations else None
-    return context.membership.join(cert, MemberState.LEARNER, inviter, None, weight), context.standing
+    joined = context.membership.join(cert, MemberState.LEARNER, inviter, None, weight)
+    return joined.reweigh(cert.swarm, 0) if details.no_vote else joined, context.standing
 
 
 def _expel(context: ActionContext, details: Expel) -> Changed:
@@ -360,12 +370,12 @@ def encode_details(details: Details) -> bytes:
 def check_rules(body: ProposalBody, version: int) -> None:
     """Raises ProtocolViolation for a field that the federation's rules of `version` do not know."""
     given = cbor.decode(body.details, MAX_DETAILS)
+    assert isinstance(given, dict), "`read_details` has accepted them"
     for name, since in _LATER.items():
-        if version < since and isinstance(given, dict) and name in given:
-            raise ProtocolViolation(
-                f"{name} takes rules of version {since}, and the federation has version {version}: have"
-                " `set_protocol_version` decided first"
-            )
+        if name in given:
+            check_version(name, since, version)
+    if given.get("weight") == 0:
+        check_version("removing a vote", NON_VOTERS, version)
 
 
 def parameter_changed(params: Params, change: SetParameter) -> Params:

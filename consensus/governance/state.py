@@ -20,13 +20,15 @@ from consensus.governance.proposals import Choice, Proposal, ProposalId
 from consensus.governance.table import Table
 from consensus.governance.tally import Status, Tally
 from wire import cbor
+from wire.errors import ProtocolViolation
 from wire.ids import ZERO_DIGEST, Digest, SwarmId, tagged_hash
 
 BOUND_INVITATIONS = 2  # from this rules version on, a joiner starts with weight 0: see `consensus.invitations`
 RESTORED_MEMBERS = 3  # the rules version after one of two voters restored the other (`consensus.takeover`)
 RESTORED_ALONE = 4  # the rules version after the only voter's root key restored it
 WRITE_POLICY = 5  # from this rules version on, `write: false` in a policy takes effect
-RULES = WRITE_POLICY  # the newest version of the federation's rules that this code knows
+NON_VOTERS = 6  # from this rules version on, a ticket can be without a vote, and a member can lose its vote
+RULES = NON_VOTERS  # the newest version of the federation's rules that this code knows
 _VOID = "void"
 MAX_OPEN = 1024
 MAX_OPEN_OF_ONE = 16
@@ -233,6 +235,15 @@ def unknown_rules(decided: int, known: int) -> str:
         return ""
     what = f"the federation's rules are of version {decided}, and this zenmesh knows versions up to {known}"
     return f"{what}: install a newer zenmesh and start it again; nothing is lost"
+
+
+def check_version(what: str, since: int, version: int) -> None:
+    """Raise ProtocolViolation unless the rules of `version` know `what`, which came with the version `since`."""
+    if version < since:
+        raise ProtocolViolation(
+            f"{what} takes rules of version {since}, and the federation has version {version}: have"
+            " `set_protocol_version` decided first, with `zenmesh federation upgrade`"
+        )
 
 
 def _after(history: Digest, outcome: Outcome) -> Digest:

@@ -54,7 +54,10 @@ WaitOption = Annotated[
     bool, typer.Option("--wait", help="Return once it is decided: exit 0 if it was approved, 6 if it was not.")
 ]
 DeadlineOption = Annotated[
-    str, typer.Option("--deadline", metavar="DURATION", help="How long the others have to vote, 7d at most.")
+    str | None,
+    typer.Option(
+        "--deadline", metavar="DURATION", help="How long people can vote: 6d, or 60s with --wait. 7d at most."
+    ),
 ]
 
 _DURATION = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,6})?)(ms|s|m|h|d)")

@@ -18,6 +18,7 @@ from wire.errors import FailureKind as FailureKind
 GRACE_S = 60.0  # a request that waits for a decision may exceed its deadline by this long
 MAX_EXPIRY_S = 366 * 24 * 3600
 MAX_DEADLINE_S = 7 * 24 * 3600
+DEADLINE_FOR_PEOPLE_S = 6 * 24 * 3600  # below the limit, which a voter with a slower clock would see as passed
 MAX_BLOCK_DIGITS = 2 * 65 * 1024  # the largest transaction and a header, in hex
 
 
@@ -160,9 +161,10 @@ class MemoryRemove(ServiceOperation):
 @operation("invite")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Invite(ServiceOperation):
-    """Mint a ticket that admits one swarm within `expires_s` seconds."""
+    """Mint a ticket that admits one swarm within `expires_s` seconds. With `no_vote`, it gets no vote."""
 
     expires_s: Annotated[int, seconds(MAX_EXPIRY_S)] = 24 * 3600
+    no_vote: bool = False
 
 
 @operation("join")
@@ -191,6 +193,7 @@ class AdmitPairing(ServiceOperation):
 
     swarm: str
     code: Annotated[str, rule("code is {value!r}, it must be six digits", pattern=r"^[0-9]{6}\Z")]
+    no_vote: bool = False
 
 
 @operation("propose")
@@ -211,11 +214,15 @@ class Propose(ServiceOperation):
 @operation("vote")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Vote(ServiceOperation):
-    """Cast this queen's vote on an open proposal. `proposal` is a prefix of its id."""
+    """Cast this queen's vote on an open proposal. `proposal` is a prefix of its id.
+
+    Without a quorum it is refused. With `keep`, the node stores it until there is one.
+    """
 
     proposal: Annotated[str, _PROPOSAL]
     choice: Annotated[str, one_of("approve", "reject", "abstain")]
     reason: str = ""
+    keep: bool = False
 
 
 @operation("members")
@@ -251,6 +258,12 @@ class GetDecisions(ServiceOperation):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Leave(ServiceOperation):
     """This swarm leaves the federation."""
+
+
+@operation("resign")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Resign(ServiceOperation):
+    """This swarm gives up its vote, and stays a member."""
 
 
 @operation("renew")

@@ -13,6 +13,7 @@ from consensus.bft.replica_state import ReplicaConfig
 from consensus.governance.proposals import Choice
 from consensus.governance.state import RULES
 from mesh.protocol.agent_io import Pool
+from mesh.protocol.commands import DEADLINE_FOR_PEOPLE_S
 from mesh.protocol.messages import Capabilities
 from wire.time import SECOND, seconds
 
@@ -161,7 +162,7 @@ class NodeConfig:
     join_retry: int = seconds(2)
     forward_deadline: int = seconds(8)
     promote_retry: int = seconds(2)
-    admission_deadline_s: int = 24 * 3600  # how long the members may vote on a stranger
+    admission_deadline_s: int = DEADLINE_FOR_PEOPLE_S  # how long the members may vote on a stranger
     decision_patience_s: int = 30  # a request waits for a decision this much longer than its deadline
     roll_call_patience: int = seconds(20)  # plus the wait for a decision, this stays below the control API's 60 s
     indirect_probes: int = 3  # how many others are asked to probe a member that does not answer

@@ -210,6 +210,8 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     "invite": (results.Invitation,),
     "federation admit": (results.Admitted, results.PairingAdmitted),
     "federation drop-relay": (results.RelayDropped,),
+    "federation upgrade": (Opened, results.ProvenDecision),
+    "federation demote": (results.Resigned, Opened, results.ProvenDecision),
     "leave": (results.Left,),
     "renew": (results.Renewed,),
     "takeover request": (TakeoverRequest,),

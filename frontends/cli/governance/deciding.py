@@ -5,19 +5,26 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
 from frontends.cli.asking import Result, hand_over, node_of
 from frontends.cli.console import facts, say
-from frontends.cli.governance.decision_text import Names, decision_facts, is_swarm_id, names_in, names_of_swarms
+from frontends.cli.governance.decision_text import decision_facts, is_swarm_id, names_in, names_of_swarms
+from frontends.cli.node.health_text import duration_text
+from frontends.cli.options import between
 from frontends.cli.work.memories import parsed
+from mesh.protocol.commands import DEADLINE_FOR_PEOPLE_S
 from wire.errors import FailureKind, NoQuorum, NotRunning, UsageError, ZenmeshError
 from zenmesh import Client
 
 GRACE_S = 30.0  # extra wait after the deadline; a proposal that is still open then has no quorum
 _WAIT_S = 30.0  # the timeout of one long poll: the node answers as soon as the proposal is decided
+_AWAITED_S = 60  # the deadline of a proposal for which a script waits
+_COUNTED_S = 3.0  # enough for a vote to be counted
 
+POLICY = "FEDERATION_POLICY"
 OPEN = "OPEN"
 APPROVED = "APPROVED"
 
@@ -52,6 +59,30 @@ class Asked:
         return {"proposal": self.proposal, "status": OPEN, "height": self.height}
 
 
+def deadline_of(typed: str | None, wait: bool) -> int:
+    """Return the seconds for which a proposal is open. People get days, unless the command waits for them."""
+    if typed is not None:
+        return int(between("--deadline", typed, "1s", "7d"))
+    return _AWAITED_S if wait else DEADLINE_FOR_PEOPLE_S
+
+
+def approve(
+    home: str | None, credentials: str | None, action: str, details: Mapping[str, object], as_json: bool
+) -> int:
+    """Vote for a change of policy, and propose it first if nobody has. So every voter runs the same command."""
+    client = node_of(home, credentials)
+    rows = (row for row in client.proposals() if (row["action"], row["details"]) == (action, details))
+    if row := next((row for row in rows if row.get("left_s")), None):
+        asked = Asked(client, row["proposal"], row["height"], int(row["left_s"]))
+    else:
+        asked = Asked.of(home, POLICY, action, details, DEADLINE_FOR_PEOPLE_S, credentials)
+    client.vote(asked.proposal, "approve", keep=True)
+    result = asked.opened()
+    with suppress(NoQuorum):  # it needs more votes
+        result = client.call("decisions", {"proposal": asked.proposal, "wait_s": _COUNTED_S})
+    return _tell(asked, result, as_json, "You have voted for it. The other voters run the same command.")
+
+
 def await_decision(asked: Asked) -> dict[str, Any]:
     """Wait until the proposal is decided, and return the decision with its proof.
 
@@ -59,7 +90,7 @@ def await_decision(asked: Asked) -> dict[str, Any]:
     other members can still decide the proposal then.
     """
     if sys.stderr.isatty():
-        print(f"proposed {asked.proposal}: waiting for the queens", file=sys.stderr)
+        print(f"proposed {asked.proposal}: waiting for the queens, and for your own `zenmesh vote`", file=sys.stderr)
     deadline = time.monotonic() + asked.deadline_s + GRACE_S
     look = f"`zenmesh decisions --id {asked.proposal}` shows the outcome"
     while True:
@@ -81,16 +112,22 @@ def await_decision(asked: Asked) -> dict[str, Any]:
 def tell_decision(asked: Asked, wait: bool, as_json: bool) -> int:
     """Print the current or final outcome. Return 0 if the proposal is open, or was approved and took effect."""
     result = await_decision(asked) if wait else asked.opened()
-    hand_over(result, as_json, lambda result: _show(result, names_in(asked.client)))
+    advice = f"A proposal is not a vote. To cast yours: `zenmesh vote {asked.proposal[:8]} approve`"
+    return _tell(asked, result, as_json, advice)
+
+
+def _tell(asked: Asked, result: Result, as_json: bool, advice: str) -> int:
+    hand_over(result, as_json, lambda result: _show(asked, result, advice))
     done = result["status"] in (OPEN, APPROVED) and not result.get("void")
     return 0 if done else int(FailureKind.REJECTED)
 
 
-def _show(result: Result, names: Names) -> None:
+def _show(asked: Asked, result: Result, advice: str) -> None:
     if result["status"] == OPEN:
         say(f"proposed {result['proposal']}: `zenmesh proposals` shows its votes")
+        print(f"It is open for {duration_text(asked.deadline_s)}. {advice}", file=sys.stderr)
     else:
-        facts(decision_facts(result, names))
+        facts(decision_facts(result, names_in(asked.client)))
 
 
 def details_of(home: str | None, text: str, credentials: str | None = None) -> dict[str, object]:

@@ -9,11 +9,12 @@ import typer
 
 from frontends.cli.asking import Result, hand_over, node_of, typed_text, write_new
 from frontends.cli.console import facts, on_terminal, say, table
-from frontends.cli.governance.deciding import Asked, details_of, tell_decision
+from frontends.cli.governance.deciding import Asked, approve, deadline_of, details_of, tell_decision
 from frontends.cli.governance.decision_text import Names, decision_facts, details_text, names_in, shown_id
 from frontends.cli.node.health_text import duration_text
-from frontends.cli.options import CredentialsOption, DeadlineOption, JsonOption, NodeOption, WaitOption, between
+from frontends.cli.options import CredentialsOption, DeadlineOption, JsonOption, NodeOption, WaitOption
 from wire.errors import UsageError
+from zenmesh._session import given
 
 ACTIONS = (
     "allocate_agents, preempt_lease, set_priority, admit, expel, reinstate, set_weight, set_parameter, set_policy, "
@@ -36,14 +37,14 @@ def propose(
             "--details", metavar="JSON", help="A JSON object. '{}' lists the fields; - reads standard input."
         ),
     ],
-    deadline: DeadlineOption = "60s",
+    deadline: DeadlineOption = None,
     wait: WaitOption = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
 ) -> int:
     """Ask the queens of the federation to decide something."""
-    deadline_s = int(between("--deadline", deadline, "1s", "7d"))
+    deadline_s = deadline_of(deadline, wait)
     text = typed_text(details)
     asked = Asked.of(home, subject, action, details_of(home, text, credentials), deadline_s, credentials)
     return tell_decision(asked, wait, as_json)
@@ -85,10 +86,28 @@ def vote(
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
+    keep: Annotated[
+        bool, typer.Option("--keep", help="Without a quorum, store the vote until there is one.")
+    ] = False,
 ) -> None:
     """Vote on an open proposal, as this swarm's queen. A vote is final."""
-    result = node_of(home, credentials).call("vote", {"proposal": _id(proposal), "choice": choice, "reason": reason})
-    hand_over(result, as_json, lambda result: print(f"{result['choice']}: the vote on {result['proposal']} is cast."))
+    fields = given(proposal=_id(proposal), choice=choice, reason=reason, keep=keep or None)
+    hand_over(node_of(home, credentials).call("vote", fields), as_json, _show_vote)
+
+
+def _show_vote(result: Result) -> None:
+    kept = "kept. It counts if this node runs together with a quorum before the deadline"
+    print(f"{result['choice']}: the vote on {result['proposal']} is {kept if result.get('kept') else 'cast'}.")
+
+
+def upgrade(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> int:
+    """Vote for the newest rules. Once they are decided, nodes and relays that do not know them must be upgraded."""
+    from consensus.governance.state import RULES
+
+    consensus = node_of(home, credentials).status().get("consensus")
+    if consensus and consensus["protocol_version"] >= RULES:
+        raise UsageError(f"the federation has the newest rules already, of version {RULES}")
+    return approve(home, credentials, "set_protocol_version", {"version": RULES}, as_json)
 
 
 def decisions(

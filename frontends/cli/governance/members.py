@@ -9,7 +9,7 @@ import typer
 
 from frontends.cli.asking import Result, ask, hand_over, node_of
 from frontends.cli.console import facts, on_terminal, say, table
-from frontends.cli.governance.deciding import Asked, swarm_id, tell_decision
+from frontends.cli.governance.deciding import POLICY, Asked, approve, deadline_of, swarm_id, tell_decision
 from frontends.cli.governance.decision_text import shown_id
 from frontends.cli.node.health_text import health_text, quorum_facts
 from frontends.cli.options import (
@@ -19,10 +19,8 @@ from frontends.cli.options import (
     JsonOption,
     NodeOption,
     WaitOption,
-    between,
 )
 
-POLICY = "FEDERATION_POLICY"
 GONE = ("LEFT", "EXPELLED")
 BELONGS = ("LEARNER", "ACTIVE", "SUSPENDED", "QUARANTINED", "TAKING_OVER", "EXPIRED")
 RETURNS = ("SUSPENDED", "QUARANTINED", "EXPELLED")
@@ -77,7 +75,7 @@ def expel(
     with_invited: Annotated[
         bool, typer.Option("--with-invited", help="Also expel all swarms that it invited, directly or not.")
     ] = False,
-    deadline: DeadlineOption = "60s",
+    deadline: DeadlineOption = None,
     wait: WaitOption = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
@@ -92,7 +90,7 @@ def expel(
 def reinstate(
     swarm: Swarm,
     reason: Reason,
-    deadline: DeadlineOption = "60s",
+    deadline: DeadlineOption = None,
     wait: WaitOption = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
@@ -108,16 +106,38 @@ def _ask(
     swarm: str,
     reason: str,
     states: tuple[str, ...],
-    deadline: str,
+    deadline: str | None,
     wait: bool,
     as_json: bool,
     more: dict[str, object] | None = None,
     credentials: str | None = None,
 ) -> int:
-    deadline_s = int(between("--deadline", deadline, "1s", "7d"))
+    deadline_s = deadline_of(deadline, wait)
     whom = swarm_id(node_of(home, credentials).call("members")["members"], swarm, *states)
     asked = Asked.of(home, POLICY, action, {"swarm": whom, "reason": reason, **(more or {})}, deadline_s, credentials)
     return tell_decision(asked, wait, as_json)
+
+
+def demote(
+    swarm: Annotated[
+        str | None, typer.Argument(metavar="SWARM", help="Another member. Its vote ends only if the voters agree.")
+    ] = None,
+    home: HomeOption = None,
+    as_json: JsonOption = False,
+) -> int:
+    """Give up this swarm's vote, or vote to remove another's. It still borrows, lends and shares memory."""
+    if swarm is not None and swarm != ask(home, "status")["swarm"]:
+        whom = swarm_id(ask(home, "members")["members"], swarm, *BELONGS)
+        return approve(home, None, "set_weight", {"swarm": whom, "weight": 0}, as_json)
+    hand_over(ask(home, "resign"), as_json, _show_resigned)
+    return 0
+
+
+def _show_resigned(result: Result) -> None:
+    name = result["swarm"]
+    say(f"{name} has no vote now. The voters can give it one again: `zenmesh federation admit {name}`")
+    if not result["others_know"]:
+        say("No voter has shown yet that it knows. Let this node run until one is back.")
 
 
 def leave(home: HomeOption = None, as_json: JsonOption = False) -> None:
@@ -132,4 +152,4 @@ def _show_leave(result: Result) -> None:
     else:
         say("No other member has shown yet that it knows, and they may need this node for that: let it run until one")
         say("is back (see `zenmesh peers`).")
-    say("You can still read the data in this home.")
+    say("You can still read the data in this home, and take it into another federation: `zenmesh join --switch -`")

@@ -24,6 +24,10 @@ if TYPE_CHECKING:
 _ANSWER_S = 10.0  # how long `join` waits for the federation's answer through a running node
 _POLL_S = 0.1
 
+NoVoteOption = Annotated[
+    bool, typer.Option("--no-vote", help="The newcomer gets no vote, so no decision waits for it. For laptops.")
+]
+
 
 def create(
     name: Annotated[str, typer.Option("--name", metavar="NAME", help="The name of the federation.")],
@@ -42,10 +46,10 @@ def create(
         ),
     ] = 3,
     rules: Annotated[
-        Literal["2", "5"],
+        Literal["2", "5", "6"],
         typer.Option(
             "--rules",
-            help="The version of its rules. With 5, policies can forbid shared writes, and old nodes cannot join.",
+            help="The version of its rules. Old nodes can join only with 2. `invite --no-vote` takes 6.",
         ),
     ] = "2",
     home: HomeOption = None,
@@ -81,16 +85,25 @@ def admit(
     code: Annotated[
         str | None, typer.Option("--code", metavar="DIGITS", help="The code that you and the newcomer both see.")
     ] = None,
+    no_vote: NoVoteOption = False,
 ) -> None:
     """Admit a swarm that asks to join, or vote for it. `status` lists the swarms that wait for you."""
     node = node_of(home, credentials)
+    if no_vote and code is None:
+        raise UsageError(
+            "--no-vote goes with --code. Otherwise give the newcomer a ticket: `zenmesh invite --no-vote`"
+        )
     if code is None:
         admitted = _vote_for(node, swarm)
     else:
-        admitted = node.call("pairing/admit", {"swarm": swarm, "code": "".join(code.split())})
+        admitted = node.call("pairing/admit", given(swarm=swarm, code="".join(code.split()), no_vote=no_vote or None))
     hand_over(admitted, as_json, lambda result: print(_ADMITTED[result["state"]] % swarm))
-    if admitted.get("note") and not as_json:
-        warn(admitted["note"])
+    for note in () if as_json else _notes(admitted):
+        warn(note)
+
+
+def _notes(invitation: Result) -> list[str]:
+    return [note for name in ("note", "wait_note") if (note := invitation.get(name))]  # an older node has none
 
 
 def _vote_for(node: Client, swarm: str) -> Result:
@@ -140,14 +153,17 @@ def invite(
     ] = "24h",
     home: HomeOption = None,
     as_json: JsonOption = False,
+    no_vote: NoVoteOption = False,
 ) -> None:
     """Print a ticket that admits one swarm. It is one line; send it over a channel that you trust."""
-    result = ask(home, "invite", {"expires_s": int(between("--expires", expires, "1s", "366d"))})
+    result = ask(
+        home, "invite", given(expires_s=int(between("--expires", expires, "1s", "366d")), no_vote=no_vote or None)
+    )
     hand_over(result, as_json, lambda result: print(result["ticket"]))
     if not as_json and sys.stdout.isatty():
         print(f"(good for one swarm, for {expires}: paste this line into `zenmesh up --join -`)", file=sys.stderr)
-    if not as_json and result.get("note"):  # an older node has none
-        print(f"({result['note']})", file=sys.stderr)
+    for note in () if as_json else _notes(result):
+        print(f"({note})", file=sys.stderr)
     if not as_json and result.get("reach_note"):
         from frontends.cli.node.start_screen import relay_failures
 

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from frontends.cli.asking import Result
+from frontends.cli.governance.decision_text import details_text
 from frontends.cli.node.health_text import POWERS, duration_text
 from wire.text import counted, shortened
 from zenmesh.errors import UsageError
@@ -130,6 +131,8 @@ def _members(status: Result) -> list[str]:
     more = f" and {len(online) - MAX_NAMED} more" if len(online) > MAX_NAMED else ""
     alone = "; `zenmesh invite` makes a ticket for a teammate" if len(rows) == 1 else ""
     pair = "; a decision takes both voters" if (status["quorum"] or {}).get("total") == 2 else ""
+    if non_voters := sorted(one["swarm"] for one in status.get("without_vote", ()) if one.get("intended")):
+        others.append(f"without a vote: {', '.join(non_voters)}")
     return [*([f"online: {', '.join(online[:MAX_NAMED])}{more}{alone}{pair}"] if online else []), *others]
 
 
@@ -194,6 +197,22 @@ def _decisions(status: Result) -> Iterator[str]:
     for request in status["pending_joins"]:
         yield f"{request['swarm']} asks to be admitted: `zenmesh federation admit {request['swarm']}`"
     for member in status.get("without_vote", ()):  # an older node lacks this field
-        yield without_vote_text(member, own=member["swarm"] == status["swarm"])
-    if count := (status.get("consensus") or {}).get("open_proposals"):
+        if not member.get("intended"):
+            yield without_vote_text(member, own=member["swarm"] == status["swarm"])
+    shown = status.get("proposals", ())
+    yield from (_proposal(row, status) for row in shown)
+    if (count := (status.get("consensus") or {}).get("open_proposals", 0)) > len(shown):
         yield f"{counted(count, 'proposal')} open: `zenmesh proposals`"
+
+
+def _proposal(row: Result, status: Result) -> str:
+    names = {member["swarm_id"]: member["swarm"] for member in status["members"]}
+    details = " ".join(details_text(row["details"], names, short=True).split())
+    what = f"{row['proposer']} proposes {row['action']} ({details}), {duration_text(row['left_s'])} left"
+    match row["own_vote"]:
+        case "due":
+            return f"{what}. It waits for your vote: `zenmesh vote {row['proposal'][:8]} approve`, or `reject`"
+        case "kept":
+            return f"{what}. Your vote is kept until a quorum runs"
+        case _:
+            return f"{what}. It waits for {', '.join(row['waits_for']) or 'its last block'}"

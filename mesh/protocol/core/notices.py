@@ -99,6 +99,12 @@ class VotingChanged(Struct, frozen=True):
     """This node began to abstain, or votes again."""
 
 
+class VotesWait(Struct, frozen=True):
+    """New proposals wait for the vote of this node's operator. They are rows of `zenmesh proposals`."""
+
+    rows: list[dict[str, object]]
+
+
 class ClockSet(Struct, frozen=True):
     """The wall clock jumped. Timers that follow from a date must be set again."""
 

@@ -180,7 +180,7 @@ def _why_no_vote(context: Context, swarm: SwarmId) -> str:
 def quorum_loss(context: Context, now: Instant) -> str:
     """Return why admitting one more member would lose the quorum; empty if it stays, or is lost already."""
     chain, voters, seen = context.chain, context.chain.validators(), reach(context, now)
-    grown = replace(voters.rule, members=max(voters.rule.members, len(chain.members()) + 1))
+    grown = replace(voters.rule, members=max(voters.rule.members, sum(not m.no_vote for m in chain.members()) + 1))
     if seen.refusal or grown.reached(seen.weight, seen.total):
         return ""
     return (

@@ -58,6 +58,14 @@ def question(context: Context, proposal: Proposal) -> dict[str, object]:
     return {"federation_id": context.federation.hex(), "swarm": context.me.name, **_proposal_row(context, proposal)}
 
 
+def yet_to_vote(context: Context, entry: OpenProposal) -> list[str]:
+    """Return the names of the voters whose ballots an open proposal lacks."""
+    done = {*entry.ballots, left_out(entry.proposal.body)}
+    return sorted(
+        context.name_of(one.swarm) for one in context.chain.validators().validators if one.swarm not in done
+    )
+
+
 def _open_row(context: Context, entry: OpenProposal) -> dict[str, object]:
     tally = count(entry.ballots, context.chain.validators(), left_out(entry.proposal.body))
     ballots = {proofs.name_of(context.chain, swarm): choice.name for swarm, choice in entry.ballots.items()}
@@ -66,6 +74,7 @@ def _open_row(context: Context, entry: OpenProposal) -> dict[str, object]:
         "status": Status.OPEN.value,
         "height": entry.height,
         "ballots": ballots,
+        "waits_for": yet_to_vote(context, entry),
         "tally": proofs.tally_facts(tally),
     }
 

@@ -15,7 +15,7 @@ from wire.time import Instant
 
 _STOPS = "one more loss would stop all decisions"
 _RELAX = (
-    "zenmesh propose FEDERATION_POLICY --action set_parameter --deadline 3d"
+    "zenmesh propose FEDERATION_POLICY --action set_parameter"
     """ --details '{"name": "quorum", "value": "auto"}'"""
 )
 

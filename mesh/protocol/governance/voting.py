@@ -34,7 +34,7 @@ from consensus.membership import Member
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Propose, Success, Vote, not_now
 from mesh.protocol.config import DEFAULT_AGENTS, DEFAULT_DURATION_S
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.notices import VotingChanged
+from mesh.protocol.core.notices import VotesWait, VotingChanged
 from mesh.protocol.core.reachability import quorum_loss, reach
 from mesh.protocol.core.roll_call import after_roll_call
 from mesh.protocol.core.service import OnCommand, OnNotice, Service, at_once
@@ -49,11 +49,13 @@ from mesh.protocol.replication.own_log_check import FORGOTTEN
 from mesh.protocol.trace import TraceKind
 from wire.errors import Overloaded, RemoteError, UsageError
 from wire.ids import SwarmId
-from wire.time import Instant
+from wire.time import Instant, seconds
 
 Secrets = Callable[[int], bytes]  # returns that many unpredictable bytes
 
 MAX_HEARD = 1024  # proposals that are not on the chain yet
+MAX_SHOWN = 8  # open proposals in `status`
+NOTIFY_AFTER = seconds(40)  # a hook has had its time by then, and no member can cause more notifications
 
 
 class Voting(Service):
@@ -78,13 +80,21 @@ class Voting(Service):
         self._heard: dict[ProposalId, Proposal] = {}  # not on the chain yet
         self._ballots: dict[ProposalId, bytes] = {}  # ours, as transactions
         self._left: dict[ProposalId, None] = {}  # proposals left to the operator
+        self._untold: set[ProposalId] = set()  # those of which the operator has not been notified
+        self._will_tell = False
         self._seen: tuple[int, bool] = (-1, False)  # the chain's height, and whether we could vote there
 
     def commands(self) -> Mapping[type, OnCommand]:
-        return {
-            Propose: after_roll_call(self._context, self.propose),
-            Vote: after_roll_call(self._context, at_once(self.vote)),
-        }
+        return {Propose: after_roll_call(self._context, self.propose), Vote: self._on_vote}
+
+    def status(self, now: Instant) -> Mapping[str, object]:
+        rows = [
+            {name: row[name] for name in ("proposal", "proposer", "action", "details", "waits_for", "left_s")}
+            | {"own_vote": self._own_part(ProposalId.fromhex(str(row["proposal"])))}
+            for row in decisions.open_proposals(self._context, now)
+            if row["left_s"]
+        ]
+        return {"proposals": sorted(rows, key=lambda row: row["own_vote"] != "due")[:MAX_SHOWN]}
 
     def notices(self) -> Mapping[type, OnNotice]:
         return {VotingChanged: lambda changed, now, out: self.chain_grew(now, out)}
@@ -185,13 +195,20 @@ class Voting(Service):
         self._consider(Proposal(body, raw), now, out)
         return body.proposal
 
+    def _on_vote(self, request_id: int, command: Vote, now: Instant, out: Outbox) -> None:
+        handle = at_once(self.vote)
+        (handle if command.keep else after_roll_call(self._context, handle))(request_id, command, now, out)
+
     def vote(self, command: Vote, now: Instant, out: Outbox) -> Outcome:
         """Cast the operator's vote on an open proposal. Repeating the same vote resends the ballot."""
         if (size := len(command.reason.encode())) > MAX_REASONING:
             message = f"reason has {size} bytes, and the limit is {MAX_REASONING}"
             return Failure(kind=FailureKind.USAGE, message=message)
-        if refusal := self.refusal("no vote was cast", now):
-            return refusal
+        if obstacle := self._obstacle(now):
+            return not_now("no vote was cast", obstacle)
+        if (no_quorum := reach(self._context, now).refusal) and not command.keep:
+            why = f"{no_quorum}. `zenmesh vote --keep` stores it until there is a quorum"
+            return not_now("no vote was cast", why, FailureKind.NO_QUORUM)
         try:
             choice = choice_named(command.choice)
             if (decided := self._decided_so(command.proposal, choice)) is not None:
@@ -206,6 +223,8 @@ class Voting(Service):
             reason = FORGOTTEN
         if said not in (None, choice):
             reason = f"this queen has voted {said.name} on it already: a vote is final"
+        if proposal.body.deadline_ms <= self._context.chain_ms(now):
+            reason = "the deadline of this proposal has passed"
         if left_out(proposal.body) == self._context.me.swarm:
             reason = "a swarm cannot vote on its own expulsion"
         try:
@@ -220,7 +239,7 @@ class Voting(Service):
         if reason:
             return Failure(kind=FailureKind.REJECTED, message=f"no vote was cast: {reason}")
         result = {"proposal": proposal.id.hex(), "choice": choice.name, "reason": command.reason or None}
-        return Success(result=result)
+        return Success(result=result | ({"kept": bool(no_quorum)} if command.keep else {}))
 
     def give_vote(self, member: Member, now: Instant, out: Outbox) -> Outcome:
         """Propose to give a member its vote, and approve that proposal."""
@@ -295,6 +314,7 @@ class Voting(Service):
             out.add(Conclude(proposal=proposal.hex()))
         for known in (self._heard, self._ballots, self._left):
             known.pop(proposal, None)
+        self._untold.discard(proposal)
 
     def _find_open(self, beginning: str) -> Proposal:
         """Return the open proposal with this id prefix. Raises UsageError."""
@@ -323,6 +343,23 @@ class Voting(Service):
         mine = self._ballots.get(proposal)
         body = None if mine is None else decode_tx(mine)
         return peek_ballot(body.ballot).choice if isinstance(body, BallotTx) else None
+
+    def _own_part(self, proposal: ProposalId) -> str:
+        """Return the state of this queen's vote on a proposal, as `status` names it."""
+        context = self._context
+        entry = context.chain.standing.open.get(proposal)
+        if entry is None or not context.queen or self._no_vote() or left_out(entry.proposal.body) == context.me.swarm:
+            return "none"
+        if context.me.swarm in entry.ballots:
+            return "counted"
+        return "kept" if proposal in self._ballots else "due"
+
+    def _tell_operator(self, now: Instant, out: Outbox) -> None:
+        due = {proposal.hex() for proposal in self._untold if self._own_part(proposal) == "due"}
+        self._untold.intersection_update(self._heard)
+        self._will_tell = False
+        if rows := [row for row in decisions.open_proposals(self._context, now) if row["proposal"] in due]:
+            out.notify(VotesWait(rows))
 
     def _no_vote(self) -> str:
         """Why this swarm has no vote; empty when it has one."""
@@ -359,6 +396,10 @@ class Voting(Service):
             elif proposal.id not in self._left:
                 self._left[proposal.id] = None
                 out.add(Deliberate(proposal=decisions.question(self._context, proposal)))
+                self._untold.add(proposal.id)
+            if proposal.id in self._untold and proposal.id in standing.open and not self._will_tell:
+                self._will_tell = True
+                self._context.timers.set("votes wait", now + NOTIFY_AFTER, self._tell_operator)
         except (RemoteError, Overloaded):
             self._context.counters["ballots_refused"] += 1
 

@@ -6,15 +6,16 @@ cannot decide, the answer is PENDING and the joiner asks again. That is harmless
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from consensus import invitations
 from consensus.admission import JoinRequest, JoinStatus
 from consensus.certificates import parse_member_cert
-from consensus.governance.state import unknown_rules
+from consensus.governance.state import NON_VOTERS, unknown_rules
 from consensus.tickets import Anchor, make_ticket
 from mesh.protocol.commands import Admit, Failure, FailureKind, Invite, Join, Outcome, Success, not_now
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.reachability import reach
 from mesh.protocol.core.service import Inbound, OnCommand, Service, at_once
 from mesh.protocol.discovery.relays import Relays
 from mesh.protocol.governance.voting import Secrets
@@ -55,12 +56,21 @@ class Admission(Service):
 
     def status(self, now: Instant) -> Mapping[str, object]:
         chain = self._context.chain
-        reasons = [(member.name, chain.against_vote(member.swarm)) for member in chain.members()]
+        reasons = [(member, chain.against_vote(member.swarm)) for member in chain.members()]
         return {
             "pending_join": None,  # only a joiner has one
             "pending_joins": [{"swarm": name} for name in sorted(self._authority.waiting())],
-            "without_vote": [{"swarm": name, "reason": reason} for name, reason in reasons if reason],
+            "without_vote": [
+                {"swarm": member.name, "reason": reason, "intended": member.no_vote}
+                for member, reason in reasons
+                if reason
+            ],
         }
+
+    def warnings(self, now: Instant) -> Iterator[str]:
+        context = self._context
+        if context.own_backups() and context.chain.against_vote(context.me.swarm):
+            yield "a backup takes over only for a swarm with a vote: get one, or run `zenmesh backup remove`"
 
     def _admit(self, command: Admit, now: Instant, out: Outbox) -> Outcome:
         if reason := self._signing.read_only_reason(now):
@@ -69,7 +79,7 @@ class Admission(Service):
 
     def _join(self, command: Join, now: Instant, out: Outbox) -> Outcome:
         name = self._context.chain.genesis.name
-        message = f"this node is a member of {name!r} already; if it is alone there, use `zenmesh join`"
+        message = f"this node is a member of {name!r} already; `zenmesh join` says how it gets into another"
         return Failure(kind=FailureKind.REJECTED, message=message)
 
     # tickets
@@ -78,6 +88,10 @@ class Admission(Service):
         if reason := self._signing.read_only_reason(now):
             return not_now("no ticket was made", reason)
         context = self._context
+        if command.no_vote and context.chain.standing.protocol_version < NON_VOTERS:
+            message = "a ticket without a vote takes newer rules: the voters run `zenmesh federation upgrade` once"
+            return Failure(kind=FailureKind.REJECTED, message=message)
+        no_vote = command.no_vote or context.chain.state.membership.everyone[context.me.swarm].no_vote
         addresses = [f"{address}/p2p/{context.me.peer}" for address in context.addresses]
         if not addresses:
             message = "this node has no address that others could dial: give one with --listen or `announce`"
@@ -97,19 +111,26 @@ class Admission(Service):
             addresses=addresses + (self._relayed_members() if relays else []),
             anchor=Anchor(chain.epoch, chain.height, chain.head_hash),
             relays=tuple(relay.text for relay in relays),
+            no_vote=no_vote,
         )
-        bound = self._guest_note()
+        bound = self._guest_note(no_vote)
         result = {"ticket": ticket, "federation": name, "expires_ms": expires_ms, "votes": not bound}
-        return Success(result={**result, "note": bound or None, **self._reach(addresses, bool(relays))})
+        notes = {"note": bound or None, "wait_note": self._wait_note(now)}
+        return Success(result={**result, **notes, **self._reach(addresses, bool(relays))})
+
+    def _wait_note(self, now: Instant) -> str | None:
+        seen = reach(self._context, now)
+        why = f"the newcomer must wait until a quorum runs, and the ticket must still be valid then: {seen.reason}"
+        return why if seen.refusal else None
 
     def _reach(self, addresses: list[str], has_relays: bool) -> dict[str, object]:
         """Return the reply fields that say from which networks a guest can use the ticket now."""
         connected = [relay.address for relay in self._relays.connected()]
-        reach = widest(addresses, connected)
-        note = ticket_note(reach)
+        farthest = widest(addresses, connected)
+        note = ticket_note(farthest)
         if note and has_relays and not connected:
             note = f"no relay is connected now (`zenmesh doctor` says why). Until one is, {note}"
-        return {"reach": reach.value, "reach_note": note or None}
+        return {"reach": farthest.value, "reach_note": note or None}
 
     def _relayed_members(self) -> list[str]:
         """Return the addresses of two members with relayed links. A guest can use them while this node is offline."""
@@ -121,15 +142,17 @@ class Admission(Service):
         direct = [link for link in self._context.links.members() if link.queen and carrier_of(link.address) is None]
         return [f"{link.address}/p2p/{link.peer}" for link in direct if not link.inbound][:2]
 
-    def _guest_note(self) -> str:
+    def _guest_note(self, no_vote: bool) -> str:
         """Return a note on what the holder of our ticket must wait for, and the remedy; empty if there is no wait."""
         chain, me = self._context.chain, self._context.me.swarm
         membership, creator = chain.state.membership, chain.genesis.creator
-        if not self._authority.bounds_tickets():
+        if not (no_vote or self._authority.bounds_tickets()):
             return ""
         if invitations.without_vote(membership, me, creator) >= invitations.MAX_WITHOUT_VOTE:
             many = f"{invitations.MAX_WITHOUT_VOTE} members without a vote, as many as one may"
             return f"the members vote on whether the next one is admitted: {self._context.me.name} brought in {many}"
+        if no_vote:
+            return "the new swarm borrows, lends and shares memory, without a vote"
         most = chain.params.max_unvouched_per_inviter
         reason = invitations.against_vote(membership, me, creator, most)
         return f"the new swarm takes part at once, without a vote: {reason}. {GIVE_VOTE}" if reason else ""

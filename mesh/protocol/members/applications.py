@@ -39,7 +39,7 @@ def _applicant(context: Context, body: ProposalBody) -> str | None:
         details = read_details(body.subject, body.action, body.details)
         if isinstance(details, Admit):
             return parse_member_cert(bytes.fromhex(details.certificate), context.federation, context.verify).name
-        if isinstance(details, SetWeight):
+        if isinstance(details, SetWeight) and details.weight:
             member = context.chain.member(SwarmId(bytes.fromhex(details.swarm)))
             return member.name if member is not None and without_vote(context, member) else None
     except RemoteError:

@@ -38,7 +38,7 @@ def join_response(context: Context, status: JoinStatus, reason: str) -> JoinResp
         known += [f"{address}/p2p/{peer}" for address in context.dialer.addresses(peer)[:2]]
     return JoinResponse(
         status=status,
-        reason=reason,
+        reason=reason[:512],  # it may list many members
         genesis=context.chain.genesis.raw,
         height=context.chain.height,
         retry_after_ms=context.config.join_retry // 1000,

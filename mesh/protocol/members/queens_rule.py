@@ -6,6 +6,7 @@ its answer once the chain names it.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -16,11 +17,12 @@ from consensus.certificates import MemberCert, parse_member_cert
 from consensus.governance.proposals import Choice, ProposalId, Subject
 from consensus.governance.tally import Status
 from consensus.tickets import peek_grant
-from consensus.transactions import NeedsVote
+from consensus.transactions import NeedsVote, withholds_vote
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success, Vote
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import quorum_loss, reach
 from mesh.protocol.core.service import Service
+from mesh.protocol.governance.decisions import yet_to_vote
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.members.applications import applications, without_vote
@@ -47,6 +49,14 @@ class _Asked:
     until: Instant
 
 
+@dataclass(frozen=True, slots=True)
+class _Applicant:
+    """A stranger that waits for an answer."""
+
+    peer: PeerId
+    name: str
+
+
 class QueensRule(Service):
     """Submits transactions and join requests to the queens' consensus."""
 
@@ -54,9 +64,14 @@ class QueensRule(Service):
         self._context = context
         self._driver = driver
         self._voting = voting
-        self._applicants: dict[SwarmId, PeerId] = {}  # strangers that wait for an answer
+        self._applicants: dict[SwarmId, _Applicant] = {}
         self._proposed: dict[SwarmId, _Asked] = {}  # undecided admissions
         self._declined: dict[SwarmId, str] = {}  # the outcomes of rejected admissions
+
+    def warnings(self, now: Instant) -> Iterator[str]:
+        if self._applicants and (seen := reach(self._context, now)).refusal:
+            names = ", ".join(sorted(applicant.name for applicant in self._applicants.values()))
+            yield f"{names} cannot join until a quorum runs: waiting for {', '.join(seen.away)}"
 
     # transactions
 
@@ -118,8 +133,11 @@ class QueensRule(Service):
         if wait:
             respond(self._context, peer, JoinStatus.PENDING, wait, out)
             return
+        transaction = join_tx(request.grant, request.certificate, request.join)
         try:
-            self._driver.submit(join_tx(request.grant, request.certificate, request.join), now, out)
+            if context.chain.against_vote(context.me.swarm):  # it has no pool that would check this
+                context.chain.check_transaction(transaction, context.chain_ms(now))
+            self._driver.submit(transaction, now, out)
         except NeedsVote as reason:
             self._ask_for_votes(peer, request, certificate, reason.detail, now, out)
             return
@@ -127,7 +145,7 @@ class QueensRule(Service):
             out.trace(TraceKind.JOIN, outcome="refused", reason=error.detail)
             respond(self._context, peer, JoinStatus.REJECTED, error.detail, out)
             return
-        self._await(peer, certificate.swarm, now, out)
+        self._await(peer, certificate, now, out)
 
     def _ask_for_votes(
         self, peer: PeerId, request: JoinRequest, cert: MemberCert, reason: str, now: Instant, out: Outbox
@@ -138,6 +156,9 @@ class QueensRule(Service):
         self._conclude(now)
         if why := self._declined.get(cert.swarm):
             respond(self._context, peer, JoinStatus.REJECTED, why, out)
+            return
+        if self._context.chain.against_vote(self._context.me.swarm):
+            respond(self._context, peer, JoinStatus.PENDING, f"{reason}; ask a member that has a vote", out)
             return
         if cert.swarm not in self._proposed:
             ticket = None if request.grant is None else peek_grant(request.grant).ticket_id
@@ -150,12 +171,14 @@ class QueensRule(Service):
                 why = f"{reason}; they vote on {MOST_OPEN} others first, or ask through another member"
                 respond(self._context, peer, JoinStatus.PENDING, why, out)
                 return
-            details = {"certificate": cert.raw.hex()}
+            no_vote = withholds_vote(self._context.chain.state.membership, request.grant)
+            details = {"certificate": cert.raw.hex(), "no_vote": no_vote}
             deadline_s = self._context.config.admission_deadline_s
             opened = self._voting.open(Subject.FEDERATION_POLICY, "admit", details, deadline_s, now, out)
             self._proposed[cert.swarm] = _Asked(opened, ticket, now + deadline_s * SECOND)
-        self._await(peer, cert.swarm, now, out)
-        respond(self._context, peer, JoinStatus.PENDING, f"{reason}; they vote on it now", out)
+        self._await(peer, cert, now, out)
+        why = self._why_undecided(cert.swarm, now) or "they vote on it now"
+        respond(self._context, peer, JoinStatus.PENDING, f"{reason}; {why}", out)
 
     def _conclude(self, now: Instant) -> None:
         """Forget the decided admissions. Remember the rejected ones for a while."""
@@ -170,20 +193,28 @@ class QueensRule(Service):
                     del self._declined[next(iter(self._declined))]
                 self._declined[swarm] = f"the members decided: {outcome.status.value}"
 
-    def _await(self, peer: PeerId, swarm: SwarmId, now: Instant, out: Outbox) -> None:
-        """Register `peer` to get its answer once the chain names `swarm`."""
-        context = self._context
+    def _await(self, peer: PeerId, cert: MemberCert, now: Instant, out: Outbox) -> None:
+        """Register `peer` to get its answer once the chain names its swarm."""
+        context, swarm = self._context, cert.swarm
         if len(self._applicants) < _MAX_APPLICANTS:
-            self._applicants[swarm] = peer
+            self._applicants[swarm] = _Applicant(peer, cert.name)
             deadline = now + context.config.forward_deadline
             context.timers.set(("applicant", swarm), deadline, partial(self._undecided, swarm))
         self.chain_grew(now, out)
-        if swarm in self._applicants and (refusal := reach(context, now).refusal):
-            respond(context, peer, JoinStatus.PENDING, f"the members cannot decide now: {refusal}", out)
+        if swarm in self._applicants and reach(context, now).refusal:
+            respond(context, peer, JoinStatus.PENDING, self._why_undecided(swarm, now), out)
+
+    def _why_undecided(self, swarm: SwarmId, now: Instant) -> str:
+        """Say for whom an applicant waits; empty if that is not known."""
+        context, asked = self._context, self._proposed.get(swarm)
+        if refusal := reach(context, now).refusal:
+            return f"the members cannot decide now: {refusal}"
+        entry = asked and context.chain.standing.open.get(asked.proposal)
+        return f"they vote on it now: waiting for {', '.join(yet_to_vote(context, entry))}" if entry else ""
 
     def _undecided(self, swarm: SwarmId, now: Instant, out: Outbox) -> None:
-        peer = self._applicants.pop(swarm)
-        respond(self._context, peer, JoinStatus.PENDING, "the members have not decided yet", out)
+        why = self._why_undecided(swarm, now) or "the members have not decided yet"
+        respond(self._context, self._applicants.pop(swarm).peer, JoinStatus.PENDING, why, out)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         """Send ACCEPTED to the applicants that are members now."""
@@ -191,4 +222,4 @@ class QueensRule(Service):
         for swarm in [swarm for swarm in self._applicants if context.chain.member(swarm) is not None]:
             context.timers.cancel(("applicant", swarm))
             self._proposed.pop(swarm, None)
-            respond(context, self._applicants.pop(swarm), JoinStatus.ACCEPTED, "", out)
+            respond(context, self._applicants.pop(swarm).peer, JoinStatus.ACCEPTED, "", out)

@@ -2,13 +2,13 @@
 
 A learner (a new member without a vote), a suspended member, and a backup that took over each submit PROMOTE once they
 are in sync. Its signature over a recent block proves that they are alive. On the operator's command a swarm submits
-LEAVE, or RENEW with another certificate. Each transaction is repeated until the chain has it.
+LEAVE, RESIGN, or RENEW with another certificate. Each transaction is repeated until the chain has it.
 
 A home may have a certificate of a newer term than the chain (`zenmesh recover --new-term`, a restored archive). It
 asks every member how far the old term's log goes, fetches it, and submits TERM_BUMP. That closes the old term there,
 and fences the holder of the old key.
 
-LEAVE is answered only when another member has shown that it has the block too. In a federation of two, the leaving
+LEAVE and RESIGN are answered only when another voter has shown that it has the block too. With two voters, this
 node may be the only one that can decide it, and stopping it too early would leave the other stuck.
 """
 
@@ -17,11 +17,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import partial
 
-from consensus.blocks import RenewTx, encode_tx, leave_tx, promote_tx, term_bump_tx
+from consensus.blocks import RenewTx, encode_tx, leave_tx, promote_tx, resign_tx, term_bump_tx
 from consensus.certificates import parse_member_cert
 from consensus.membership import Member, MemberState
 from crdt.ops import Author
-from mesh.protocol.commands import Failure, FailureKind, Leave, Outcome, Renew, Success, not_now
+from mesh.protocol.commands import Failure, FailureKind, Leave, Outcome, Renew, Resign, Success, not_now
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import is_large, reach, remain_a_quorum
 from mesh.protocol.core.roll_call import after_roll_call
@@ -36,10 +36,15 @@ from wire.ids import ZERO_DIGEST
 from wire.time import SECOND, Instant
 
 _RETURNING = (MemberState.LEARNER, MemberState.SUSPENDED, MemberState.TAKING_OVER)
+_UNDECIDED = {
+    Leave: "leaving is not decided",
+    Resign: "giving up the vote is not decided",
+    bytes: "the new certificate is not ordered",
+}
 
 
 class Terms(Service):
-    """Drives PROMOTE, TERM_BUMP, RENEW and LEAVE of this swarm."""
+    """Drives PROMOTE, TERM_BUMP, RENEW, RESIGN and LEAVE of this swarm."""
 
     def __init__(
         self, context: Context, own_log: OwnLogCheck, signing: Signing, sync: AntiEntropy, authority: Authority
@@ -50,11 +55,11 @@ class Terms(Service):
         self._sync = sync
         self._authority = authority
         self._blocked = False  # a transaction is due, and this node is not ready to submit it
-        self._requests: dict[int, bytes | None] = {}  # by request: the certificate to renew, or None to leave
+        self._requests: dict[int, bytes | Leave | Resign] = {}  # by request; bytes are a certificate to renew
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {
-            Leave: after_roll_call(self._context, self._leave),
+            **dict.fromkeys((Leave, Resign), after_roll_call(self._context, self._step_down)),
             # The certificate may name the first backup. From then on, each write needs fresh answers of a quorum.
             Renew: after_roll_call(self._context, self._renew, anew=True),
         }
@@ -67,29 +72,30 @@ class Terms(Service):
     def end_step(self, now: Instant, out: Outbox) -> None:
         """Submit a blocked transaction if this node is ready now.
 
-        Answer a LEAVE once another member has its block.
+        Answer a LEAVE or a RESIGN once another voter has its block.
         """
         if self._blocked:
             self._submit(now, out)
-        if self._requests and self._context.has_left() and self._others_know():
-            self._left(out)
+        if self._requests and self._others_know():
+            for request_id in [one for one, request in self._requests.items() if self._is_done(request)]:
+                self._confirm(request_id, out)
 
     # commands
 
-    def _leave(self, request_id: int, command: Leave, now: Instant, out: Outbox) -> None:
-        context, me = self._context, self._context.me
-        what, transaction = f"{me.name} did not leave", leave_tx(context.federation, me.swarm, me.term, me.queen_key)
-        if context.has_left():
-            message = f"{me.name} has left the federation already"
+    def _step_down(self, request_id: int, command: Leave | Resign, now: Instant, out: Outbox) -> None:
+        context, me, leaves = self._context, self._context.me, isinstance(command, Leave)
+        what = f"{me.name} did not leave" if leaves else f"{me.name} did not give up its vote"
+        if self._is_done(command):
+            message = f"{me.name} has left the federation already" if leaves else f"{me.name} has no vote"
             out.reply(request_id, Failure(kind=FailureKind.REJECTED, message=message))
-        elif refusal := self._refusal(what, transaction, now):
+        elif refusal := self._refusal(what, self._transaction_for(command), now):
             out.reply(request_id, refusal)
         elif context.chain.governed and not remain_a_quorum(context, {me.swarm: MemberState.LEFT}, now):
             away = ", ".join(reach(context, now).away)
             reason = f"the others could not decide without {away}; start their nodes, or expel them first"
             out.reply(request_id, not_now(what, reason, FailureKind.NO_QUORUM))
         else:
-            self._wait(request_id, None, now)
+            self._wait(request_id, command, now)
 
     def _renew(self, request_id: int, command: Renew, now: Instant, out: Outbox) -> None:
         what = "the certificate was not replaced"
@@ -114,21 +120,20 @@ class Terms(Service):
             return Failure(kind=FailureKind.REJECTED, message=f"{what}: {error}")
         return None
 
-    def _wait(self, request_id: int, certificate: bytes | None, now: Instant) -> None:
-        """Register a leave or renew request. It is answered once the chain has its transaction, or on timeout."""
+    def _wait(self, request_id: int, request: bytes | Leave | Resign, now: Instant) -> None:
+        """Register a request. It is answered once the chain has its transaction, or on timeout."""
         context = self._context
-        self._requests[request_id] = certificate
+        self._requests[request_id] = request
         deadline = now + context.config.decision_patience_s * SECOND
         context.timers.set(("terms", request_id), deadline, partial(self._give_up, request_id))
         context.timers.set("terms", now, self._submit)
 
     def _give_up(self, request_id: int, now: Instant, out: Outbox) -> None:
-        leaves = self._requests[request_id] is None
-        if leaves and self._context.has_left():
-            self._left(out)  # timeout: report success, since no member may ever confirm the block
+        request = self._requests[request_id]
+        if self._is_done(request):
+            self._confirm(request_id, out)  # timeout: report success, since no member may ever confirm the block
             return
-        what = "leaving is not decided" if leaves else "the new certificate is not ordered"
-        message = f"{what} yet: too few members could be reached in time"
+        message = f"{_UNDECIDED[type(request)]} yet: too few members could be reached in time"
         self._answer(request_id, Failure(kind=FailureKind.NO_QUORUM, message=message), out)
 
     def _answer(self, request_id: int, outcome: Outcome, out: Outbox) -> None:
@@ -154,19 +159,15 @@ class Terms(Service):
         returning = (
             member.state in _RETURNING and self._context.queen and not self._context.chain.against_vote(member.swarm)
         )
-        return bool(self._requests) or member.term < self._context.me.term or returning
+        return bool(self._open_requests()) or member.term < self._context.me.term or returning
 
     def _transaction(self, now: Instant) -> bytes | None:
         context = self._context
         chain, me = context.chain, context.me
         member = chain.member(me.swarm)
         assert member is not None, "a pending step belongs to a member"
-        if self._requests:
-            certificates = list(self._requests.values())
-            first = None if None in certificates else certificates[0]  # a swarm that leaves does not renew
-            if first is None:
-                return leave_tx(chain.federation_id, me.swarm, me.term, me.queen_key)
-            return encode_tx(RenewTx(first))
+        if requests := self._open_requests():
+            return self._transaction_for(Leave() if Leave() in requests else requests[0])  # that ends all the others
         if not self._sync.in_step() or self._signing.guarding(now):
             return None
         if member.term < me.term:
@@ -186,7 +187,7 @@ class Terms(Service):
         """Answer the requests whose certificate is on the chain, or was replaced by a later one."""
         member = self._context.chain.member(self._context.me.swarm)
         for request_id, certificate in list(self._requests.items()):
-            if certificate is None:
+            if not isinstance(certificate, bytes):
                 continue
             cert = parse_member_cert(certificate, self._context.federation, self._context.verify)
             if member is not None and member.not_after_ms >= cert.body.not_after_ms:
@@ -195,20 +196,38 @@ class Terms(Service):
                 outcome = Success(result={**result, **held, "backups": backups_of(member)})
                 self._answer(request_id, outcome, out)
 
+    def _open_requests(self) -> list[bytes | Leave | Resign]:
+        return [request for request in self._requests.values() if not self._is_done(request)]
+
+    def _transaction_for(self, request: bytes | Leave | Resign) -> bytes:
+        chain, me = self._context.chain, self._context.me
+        match request:
+            case Leave():
+                return leave_tx(chain.federation_id, me.swarm, me.term, me.queen_key)
+            case Resign():
+                return resign_tx(chain.federation_id, me.swarm, me.term, chain.epoch, me.queen_key)
+            case _:
+                return encode_tx(RenewTx(request))
+
+    def _is_done(self, request: bytes | Leave | Resign) -> bool:
+        """Return True if the chain has the LEAVE or the RESIGN that was asked for."""
+        if isinstance(request, Resign):
+            member = self._context.chain.member(self._context.me.swarm)
+            return member is not None and member.no_vote
+        return isinstance(request, Leave) and self._context.has_left()
+
     def _others_know(self) -> bool:
-        """Return True if another member claims to have our last block. A false claim would gain it nothing."""
-        chain, me = self._context.chain, self._context.me.swarm
+        """Return True if another voter claims to have our last block. A false claim would gain it nothing."""
+        height, voters = self._context.chain.height, self._context.voters_near()
         return any(
-            link.queen and link.swarm != me and link.height >= chain.height for link in self._context.links.all()
+            link.queen and link.swarm in voters and link.height >= height for link in self._context.links.all()
         )
 
-    def _left(self, out: Outbox) -> None:
-        me = self._context.me
-        result = {"swarm": me.name, "swarm_id": me.swarm.hex(), "state": MemberState.LEFT.name}
-        shown = {"height": self._context.chain.height, "others_know": self._others_know()}
-        outcome = Success(result={**result, **shown})
-        for request_id in [one for one, certificate in self._requests.items() if certificate is None]:
-            self._answer(request_id, outcome, out)
+    def _confirm(self, request_id: int, out: Outbox) -> None:
+        chain, me = self._context.chain, self._context.me
+        state = chain.state.membership.everyone[me.swarm].state
+        result = {"swarm": me.name, "swarm_id": me.swarm.hex(), "state": state.name, "height": chain.height}
+        self._answer(request_id, Success(result=result | {"others_know": self._others_know()}), out)
 
 
 def backups_of(member: Member) -> list[dict[str, object]]:

@@ -5,7 +5,8 @@ composed (signed and applied), persisted, acknowledged, and only then sent. It g
 the federation is small or writes come fast. It goes on gossip at most twice a second, because gossip is expensive.
 Either path may drop a batch: anti-entropy repairs the loss from the version vectors.
 
-`--replicated` waits until other members that together have weak-quorum weight acknowledged the batch.
+`--replicated` waits until other members that together have weak-quorum weight acknowledged the batch. The only
+voter waits for any one member.
 """
 
 from __future__ import annotations
@@ -313,7 +314,8 @@ class Writer(Service):
         others = [member for member in chain.members() if member.swarm != self._context.me.swarm]
         held = [m for m in others if self._acks.get(m.swarm, {}).get(waiting.author, 0) >= waiting.seq]
         total = sum(member.weight for member in chain.members())
-        return bool(held) and reaches_weak_quorum(sum(member.weight for member in held), total)
+        votes_alone = not any(member.weight for member in others)
+        return bool(held) and (votes_alone or reaches_weak_quorum(sum(member.weight for member in held), total))
 
     def _give_up(self, waiting: _Waiting, now: Instant, out: Outbox) -> None:
         self._waiting.remove(waiting)

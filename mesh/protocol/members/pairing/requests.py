@@ -138,11 +138,11 @@ class PairingRequests(Service):
                 " no, and ask again"
             )
             return Failure(kind=FailureKind.REJECTED, message=message)
-        invitation = self._make_ticket(Invite(), now, out)
+        invitation = self._make_ticket(Invite(no_vote=command.no_vote), now, out)
         if isinstance(invitation, Failure):
             return invitation
         pairing = self._revealed[peers[0]]
         pairing.ticket = pairing.ticket or str(invitation.result["ticket"])
         self._keep(peers[0], now)  # the newcomer may not have confirmed the code yet
         result = {"admitted": command.swarm, "state": "invited", "height": self._context.chain.height}
-        return Success(result={**result, "note": invitation.result["note"]})
+        return Success(result=result | {name: invitation.result[name] for name in ("note", "wait_note")})

@@ -1,4 +1,4 @@
-"""Notifies the node's owner when a turn or a plan has ended, and when an agent waits for an answer.
+"""Notifies the node's owner when a turn or a plan has ended, and when an agent or a proposal waits.
 
 An agent asks only while a client is attached. A user who gets notified can come back to answer. So on a node with a
 notify command, a turn that has had a client stays attached until it ends. The lender limits how long its agent waits.
@@ -15,6 +15,7 @@ from functools import partial
 from msgspec import Struct
 
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import VotesWait
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
@@ -39,7 +40,7 @@ _NO_MARKUP = str.maketrans("<>&\\", "\uff1c\uff1e\uff06\uff3c")  # their wide fo
 
 
 class Notifications(Service):
-    """Orders the notifications about this node's own turns and plans."""
+    """Orders the notifications about this node's own turns, plans and votes."""
 
     def __init__(self, context: Context, store: TaskStore, answers: Answers) -> None:
         self._context = context
@@ -55,6 +56,7 @@ class Notifications(Service):
             TaskAsks: self._on_asks,
             TaskEnded: self._on_task_ended,
             PlanEnded: self._on_plan_ended,
+            VotesWait: self._on_votes_wait,
         }
 
     def _on_configured(self, notice: NotifyConfigured, now: Instant, out: Outbox) -> None:
@@ -98,6 +100,13 @@ class Notifications(Service):
         if self._notifies and state in _ENDS:
             title, message = f"the plan {name} {_ENDS[state]}", f"See its steps: zenmesh plan status {name}"
             self._order(notification("plan", title, message, notice.summary), now, out)
+
+    def _on_votes_wait(self, notice: VotesWait, now: Instant, out: Outbox) -> None:
+        first, *others = notice.rows
+        more = f", and there are {len(others)} more" if others else ""
+        message = f"Proposed by {first['proposer']}: {first['action']}{more}. See: zenmesh proposals"
+        if self._notifies:
+            self._order(notification("vote", "a proposal waits for your vote", message, first), now, out)
 
     def _about(self, task: Task, event: Occasion, what: str, now: Instant, out: Outbox) -> None:
         """Notify of a task. Only the first prompt is quoted: a later one may repeat the text of a lender."""
