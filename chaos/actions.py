@@ -375,6 +375,14 @@ class Leave(Action, frozen=True, kw_only=True, tag="leave"):
     host: str
 
 
+class Decide(Action, frozen=True, kw_only=True, tag="decide"):
+    """An operator proposes until something is decided. That must take less than `for_ms`, if the hosts that run
+    all that time are a quorum. So use it only while links and disks are sound."""
+
+    host: str
+    for_ms: Millis = 30_000
+
+
 AnyAction = (
     Crash
     | Start
@@ -410,4 +418,5 @@ AnyAction = (
     | Propose
     | Vote
     | Leave
+    | Decide
 )

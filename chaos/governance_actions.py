@@ -1,4 +1,4 @@
-"""Performs the governance actions of a scenario: propose, vote and leave.
+"""Performs the governance actions of a scenario: propose, vote, leave and decide.
 
 Scenarios name swarms by host. A table turns these names into the ids and certificates that the chain uses. An action
 does nothing if its node is down or has nothing to vote on.
@@ -9,12 +9,15 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from chaos.actions import Action, Leave, Propose, Vote
+from chaos.actions import Action, Decide, Leave, Propose, Vote
+from chaos.checkers import Broken, Violation
+from chaos.checkers.progress import Progress
 from chaos.host import Host
-from chaos.world import World
+from chaos.world import SECOND, World
 from consensus.governance.actions import ACTIONS
 from mesh.protocol import commands
 
+_ASK_AGAIN = 2 * SECOND
 # For each action, the fields that name the target swarm and, where needed, the proposer.
 _ABOUT: dict[str, Callable[[Host, Host], Mapping[str, object]]] = {
     "allocate_agents": lambda host, other: {"lender": _hex(host), "borrower": _hex(other)},
@@ -57,8 +60,37 @@ def _leave(world: World, action: Leave) -> None:
         world.ask(host, commands.Leave())
 
 
+def _decide(world: World, action: Decide) -> None:
+    before, until = world.ledger.chain.standing.history, world.now + action.for_ms * 1_000
+    running = [host.process for host in world.hosts.values() if host.process is not None]
+    proposal = Propose(
+        at_ms=action.at_ms, host=action.host, action="set_priority", other=action.host, details={"priority": "normal"}
+    )
+
+    def ask() -> None:
+        running[:] = [process for process in running if process.alive and not process.paused]
+        hosts = [process.host for process in running]
+        is_decided = world.ledger.chain.standing.history != before
+        if is_decided or world.hosts.get(action.host) not in hosts or not world.quorate(hosts):
+            return
+        if world.now >= until:
+            names = ", ".join(host.name for host in hosts)
+            raise Broken(
+                Violation(Progress.name, world.now, action.host, f"{names} are a quorum, and decide nothing")
+            )
+        _propose(world, proposal)
+        world.later(_ASK_AGAIN, ask)
+
+    ask()
+
+
 def _hex(host: Host) -> str:
     return host.home.swarm.hex()
 
 
-GOVERNANCE_ACTIONS: dict[type[Action], Callable[[World, Any], None]] = {Propose: _propose, Vote: _vote, Leave: _leave}
+GOVERNANCE_ACTIONS: dict[type[Action], Callable[[World, Any], None]] = {
+    Propose: _propose,
+    Vote: _vote,
+    Leave: _leave,
+    Decide: _decide,
+}

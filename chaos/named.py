@@ -16,6 +16,7 @@ from dataclasses import dataclass
 
 import msgspec
 
+from chaos import month
 from chaos.actions import AnyAction, Crash, Cut, Left, Lie, Link, Silence, Start, Twin
 from chaos.generator import GOVERNED_SETTLE_S, NAME, SETTLE_S, generate, tasks, users
 from chaos.governance_schedule import questions
@@ -43,6 +44,7 @@ class Named:
     per_s: int = 2
     tasks_per_s: float = 0.5  # in total over all users
     hostile: int = 0  # how many of the last hosts are hostile
+    faults_s: int = FAULTS_S
 
 
 def named(
@@ -50,7 +52,7 @@ def named(
     *,
     seed: int = 1,
     swarms: int | None = None,
-    faults_s: int = FAULTS_S,
+    faults_s: int | None = None,
     canary: str | None = None,
     govern: bool | None = None,
 ) -> Scenario:
@@ -62,10 +64,13 @@ def named(
     if entry is None:
         raise UsageError(f"no scenario is called {name!r}: there are {', '.join(NAMED)}; a file is run by `replay`")
     count = entry.swarms if swarms is None else swarms
+    faults_s = entry.faults_s if faults_s is None else faults_s
     if not entry.least <= count <= MAX_SWARMS:
         raise UsageError(f"{name} takes from {entry.least} to {MAX_SWARMS} swarms, not {count}")
     if entry.story is None:
         drawn = generate(seed, count, faults_s=faults_s, govern=govern)
+    elif entry.story is month.month:
+        drawn = _month(name, seed, count, faults_s)
     else:
         drawn = _scripted(name, seed, count, faults_s)
     return msgspec.structs.replace(drawn, canary=canary)
@@ -102,6 +107,23 @@ def _scripted(name: str, seed: int, count: int, faults_s: int) -> Scenario:
         core=tuple(hosts[: count - entry.hostile]),
         agents=tuple(hosts) if entry.tasks_per_s else (),
         actions=tuple(sorted(actions, key=lambda action: action.at_ms)),
+    )
+
+
+def _month(name: str, seed: int, count: int, faults_s: int) -> Scenario:
+    """Its users work only while their laptops are open, so the script has their actions too."""
+    hosts, length = [f"s{number}" for number in range(1, count + 1)], faults_s * 1_000
+    return Scenario(
+        name=name,
+        seed=seed,
+        swarms=count,
+        faults_s=faults_s,
+        settle_s=GOVERNED_SETTLE_S,
+        govern=True,
+        late=tuple(hosts[-month.LATE :]),
+        core=tuple(month.remaining(hosts, length)),
+        agents=tuple(hosts[:2]),
+        actions=tuple(sorted(month.month(Rng(seed).split(name), hosts, length), key=lambda action: action.at_ms)),
     )
 
 
@@ -171,6 +193,13 @@ NAMED: dict[str, Named] = {
         what="all processes are killed at once, twice, some by a power cut; they start again from their disks",
         swarms=5,
         story=_recovery,
+    ),
+    "month": Named(
+        what="a server and laptops: nights, weekends, a holiday, a newcomer, a reinstall, and one who just goes",
+        swarms=6,
+        least=3 + month.LATE,
+        story=month.month,
+        faults_s=month.MONTH_S,
     ),
     NAME: Named(what="random faults of random kinds, as fuzzing draws them for the seed", swarms=5),
 }

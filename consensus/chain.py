@@ -82,6 +82,7 @@ class Chain(Reader):
         self.checkpoints = CheckpointIndex()
         self.replays = Replays()
         self.growth = Growth()
+        self.earlier_names: dict[SwarmId, str] = {}  # local, from this home's earlier federations; no rule reads it
         self._clock = ChainClock()
         self._last: Block | None = None
         self._judged: dict[Digest, State] = {}

@@ -118,7 +118,7 @@ def run_daemon(home: Home, options: RunOptions, show: Show | None = None, *, bet
         stack.enter_context(home.lock())
         trace_file = stack.enter_context(open_trace(options.trace)) if options.trace else None
         while _run_once(home, config, Reporting(trace_file, show), between):
-            LOGGER.info("starting again, in the federation that has admitted this swarm")
+            LOGGER.info("starting again, in this swarm's new federation")
 
 
 def _run_once(home: Home, config: Config, reporting: Reporting, between: Between | None) -> bool:
@@ -128,7 +128,7 @@ def _run_once(home: Home, config: Config, reporting: Reporting, between: Between
     except Rejected as refusal:
         LOGGER.warning("this swarm stays in its federation: %s", refusal)
     saved = home.config()
-    config = replace(config, agents=saved.agents, relays=saved.relays)  # a reload or the switch may have changed them
+    config = replace(config, agents=saved.agents, relays=saved.relays)  # a reload may have changed them
     store, recovered = Store.open(home.state, expected=True)
     for damage in recovered.damage:
         LOGGER.error("damaged on disk: %s; members of the federation are asked to repair it", damage)

@@ -224,7 +224,7 @@ def _refuse_member(home: Home) -> None:
     genesis = genesis_of(home)
     if genesis is not None:
         what = f"this home belongs to the federation {genesis.name!r} already"
-        raise Rejected(f"{what}: one swarm, one federation, one home")
+        raise Rejected(f"{what}: one swarm, one federation, one home. --switch takes it into another")
 
 
 def check_name(field: str, name: str) -> None:

@@ -1,62 +1,136 @@
-"""Takes a swarm that is alone in its federation into another one, with its keys, pools, tasks and conversations.
+"""Takes a swarm into another federation, with its keys, pools, tasks and conversations.
 
-The old federation ends only after the new one has admitted the swarm. `keep_switch` then saves the ticket as a
-pending join that names the federation to leave. `finish_switch` removes that federation from the home, and runs at
-each start. The node then joins as any other does. Every step can be repeated after a kill.
+The old federation ends only after the new one has admitted the swarm, or its genesis is signed. `keep_switch` then
+saves a pending join that names the federation to leave. `finish_switch` removes that federation from the home, and
+runs at each start. The node then joins as any other does. Every step can be repeated after a kill.
+
+Nobody else is asked, and the old federation's chain does not change. So no quorum is needed, and none is forced.
 """
 
 from __future__ import annotations
 
 import json
 import shutil
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
 from bootstrap.home.home import Home
+from bootstrap.home.keyfiles import has_key, new_key, queen, queen_terms, write_key
 from bootstrap.home.stored import limits_of
+from bootstrap.identity.certificates import Claims, certificate_of, root_of
 from bootstrap.identity.founding import genesis_of
 from bootstrap.identity.identity import intent_fields, load_member
 from consensus.chain import Chain
 from consensus.genesis import Genesis
 from consensus.tickets import Ticket
 from crdt.replica import Replica
-from mesh.protocol.core.names import swarm_named
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.node.assembly import load_chain, load_logs, recovered_of
-from mesh.protocol.node.leftovers import entries_of, is_federation_file, is_federation_record
+from mesh.protocol.node.leftovers import (
+    entries_of,
+    entry_records,
+    is_federation_file,
+    is_federation_record,
+    member_records,
+)
 from mesh.storage.files import POSIX, disk_errors, replace_file
-from mesh.storage.store import Recovered, Store
-from wire.errors import Rejected
+from mesh.storage.store import Record, Recovered, Store
+from wire.errors import ConfigError, Rejected
+from wire.ids import FederationId, swarm_id_of
+from wire.keys import SigningKey
 
-_LEAVES = "leaves"  # a field of the pending join
+# Fields of the pending join. Older nodes know only the first, so they never do half of another switch.
+_LEAVES = "leaves"  # the federation to leave, provided that this swarm is still alone in it
+_ABANDONS = "abandons"  # the federation to leave in any case; the swarm takes its own entries along
+_GENESIS, _CERTIFICATE = "genesis", "certificate"
 _NEXT, _FORMER = "state.next", "state.former"
 
 
-def refuse_company(federation: str, others: Sequence[str], has_backups: bool) -> None:
-    """Raise Rejected unless the swarm is alone in its federation, with one node."""
-    belongs = f"this home belongs to the federation {federation!r} already"
-    if others:
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Standing:
+    """A swarm's place in the federation that it would leave."""
+
+    genesis: Genesis
+    others: Sequence[str]  # the names of the other members
+    is_member: bool
+    has_backups: bool
+    term: int
+
+    @property
+    def is_alone(self) -> bool:
+        return self.is_member and not self.others and not self.has_backups
+
+    def refuse_company(self) -> None:
+        """Raise Rejected if other nodes still count on this one."""
+        belongs = f"this home belongs to the federation {self.genesis.name!r} already"
+        if self.is_member and self.others:
+            raise Rejected(
+                f"{belongs}, with {', '.join(self.others)}. Run `zenmesh leave` first, or name a new home with --home."
+                " If the quorum is lost for good, give --abandon to `zenmesh join` or `zenmesh federation create`"
+            )
+        if self.is_member and self.has_backups:
+            remedy = "run `zenmesh backup remove` for each, or add --abandon"
+            raise Rejected(f"{belongs}, and its backups cannot follow it: {remedy}")
+
+
+def stored_standing(home: Home, genesis: Genesis, *, abandon: bool = False) -> Standing:
+    """Read the swarm's place from the stored chain. The caller holds the home's lock.
+
+    Raises Rejected if the store is damaged, unless it may `abandon` members that it has forgotten.
+    """
+    chain, found, me = Chain(genesis), _stored(home), load_member(home, genesis.raw).identity
+    if (load_chain(chain, recovered_of(found)) or found.damaged) and not abandon:
         raise Rejected(
-            f"{belongs}, with {', '.join(others)}. Only a swarm that is alone can join another: let them join yours,"
-            " or name a new home with --home or $ZENMESH_HOME"
+            f"{home.state} is damaged, so this swarm may have members that it has forgotten: see `zenmesh doctor`"
         )
-    if has_backups:
-        raise Rejected(f"{belongs}, and its backups cannot follow it: run `zenmesh backup remove` for each")
+    known = chain.state.membership.everyone.get(me.swarm)  # None until the node has fetched its own admission
+    return Standing(
+        genesis=genesis,
+        others=[member.name for member in chain.members() if member.swarm != me.swarm],
+        is_member=known is None or chain.member(me.swarm) is not None,
+        has_backups=bool(known and known.backups),
+        term=max(me.term, known.term if known else 0),
+    )
 
 
-def check_alone(home: Home, genesis: Genesis) -> None:
-    """Raise Rejected unless the stored chain shows this swarm alone. The caller holds the home's lock."""
-    _chain_alone(home, genesis, _stored(home))
+def root_for_switch(home: Home, leaving: Standing, file: Path | None) -> SigningKey:
+    """Return the swarm's root key. Raises ConfigError if it is missing, or another swarm's."""
+    root, me = root_of(home, file), load_member(home, leaving.genesis.raw).identity
+    if swarm_id_of(root.public) != me.swarm:
+        raise ConfigError(str(file or home.keys), "another swarm's", f"bring the root key of {me.name!r}")
+    return root
 
 
-def keep_switch(home: Home, genesis: Genesis, ticket: Ticket) -> None:
-    """Note that the ticket's federation has admitted this swarm, so that it leaves `genesis`. Its node may run."""
-    home.write_pending_join(intent_fields(JoinIntent(ticket=ticket)) | {_LEAVES: genesis.federation_id.hex()})
+def next_certificate(
+    home: Home, leaving: Standing, root: SigningKey, federation: FederationId | None, ends_ms: int
+) -> bytes:
+    """Sign a certificate for the next federation. It is not saved: the home keeps its own until the switch.
+
+    A swarm that others know begins a new term. Its votes are deleted, so their key must never sign again.
+    """
+    term = max([*queen_terms(home.keys), leaving.term + (not leaving.is_alone)])
+    if not has_key(home.keys, queen(term)):
+        write_key(home.keys, queen(term), new_key())
+    return certificate_of(home, federation, root, term, Claims.of(home.config()), ends_ms)
+
+
+def keep_switch(home: Home, leaving: Standing, to: Ticket | Genesis, certificate: bytes) -> None:
+    """Note that this swarm is admitted by a ticket, or founds a federation, and leaves its own. Its node may run."""
+    fields = intent_fields(JoinIntent(ticket=to)) if isinstance(to, Ticket) else {_GENESIS: to.raw.hex()}
+    kind = _ABANDONS if carries_entries(leaving, to) else _LEAVES
+    home.write_pending_join(fields | {kind: leaving.genesis.federation_id.hex(), _CERTIFICATE: certificate.hex()})
+
+
+def carries_entries(leaving: Standing, to: Ticket | Genesis) -> bool:
+    """Return False for a swarm that joins its first team. It has not written its entries for others to read."""
+    return not leaving.is_alone or isinstance(to, Genesis)
 
 
 def federation_to_leave(home: Home) -> Genesis | None:
     """Return the home's federation if a switch away from it is not finished."""
-    leaves = (home.pending_join() or {}).get(_LEAVES)
+    pending = home.pending_join() or {}
+    leaves = pending.get(_LEAVES) or pending.get(_ABANDONS)
     genesis = genesis_of(home) if leaves else None
     return genesis if genesis is not None and genesis.federation_id.hex() == leaves else None
 
@@ -74,78 +148,67 @@ def finish_switch(home: Home) -> None:
         StoreError: the disk refused.
     """
     following, former = home.path / _NEXT, home.path / _FORMER
-    genesis = federation_to_leave(home)
+    genesis, pending = federation_to_leave(home), home.pending_join() or {}
     with disk_errors(home.path):
         if genesis is not None:
             if not former.exists():
-                _prepare(home, genesis, following)
+                _prepare(home, genesis, following, abandon=_ABANDONS in pending)
                 _rename(home.state, former)
             if following.exists():
                 shutil.rmtree(home.state, ignore_errors=True)  # another command may have made an empty one
                 _rename(following, home.state)
-            for file in (home.certificate_file, home.anchor_file, home.genesis_file):
-                file.unlink(missing_ok=True)
-                POSIX.sync_directory(home.path)
+            _replace_identity(home, pending)
+        if _GENESIS in pending:
+            home.clear_pending_join()
         if former.exists():
             shutil.rmtree(former)
             POSIX.sync_directory(home.path)
 
 
-def _prepare(home: Home, genesis: Genesis, directory: Path) -> None:
+def _replace_identity(home: Home, pending: Mapping[str, str]) -> None:
+    """The genesis goes last, because it shows that the switch is not finished."""
+    for file in (home.certificate_file, home.anchor_file, home.backup_file):
+        file.unlink(missing_ok=True)
+    POSIX.sync_directory(home.path)
+    if _GENESIS in pending:  # it holds the founder's certificate
+        home.write_genesis(bytes.fromhex(pending[_GENESIS]))
+        return
+    if _CERTIFICATE in pending:
+        home.write_certificate(bytes.fromhex(pending[_CERTIFICATE]))
+    home.genesis_file.unlink()
+    POSIX.sync_directory(home.path)
+
+
+def _prepare(home: Home, genesis: Genesis, directory: Path, *, abandon: bool) -> None:
     """Save the entries in a file, and write all that does not belong to the federation into a new store."""
     shutil.rmtree(directory, ignore_errors=True)
-    found = _stored(home)
     try:
-        chain = _chain_alone(home, genesis, found)
+        if not abandon:
+            stored_standing(home, genesis).refuse_company()
     except Rejected:
         home.clear_pending_join()
         raise
-    name_former_members_by_id(home, chain)
+    chain, found, me = Chain(genesis), _stored(home), load_member(home, genesis.raw).identity.swarm
+    load_chain(chain, recovered_of(found))
     replica = Replica(chain.federation_id, chain, limits_of(genesis))
     load_logs(replica, recovered_of(found))
-    entries = entries_of(replica, chain.members()[0].swarm)
+    entries = entries_of(replica, me)
     if any(entries.values()):
         replace_file(memory_file(home, genesis), [json.dumps(entries, indent=1).encode()])
+    kept = [record for record in found.records if not is_federation_record(record.kind)]
+    added = [*member_records(chain), *(entry_records(replica, me) if abandon else ())]
     store, _ = Store.open(directory)
     try:
         store.compact({name: data for name, data in found.snapshots.items() if not is_federation_file(name)})
-        if records := [record for record in found.records if not is_federation_record(record.kind)]:
-            store.append(records)
+        store.append([*kept, *(Record(kind, body) for kind, body in added)])
     finally:
         store.close(None)
-
-
-def name_former_members_by_id(home: Home, chain: Chain) -> None:
-    """Change the pools in config.toml, so that no namesake of a former member gets what was meant for it."""
-    from bootstrap.home.config_edit import editing  # few nodes need it and its TOML writer
-
-    former = {one.name for one in chain.state.membership.everyone.values()} - {chain.members()[0].name}
-    with editing(home.config_file) as file:
-        before = file.checked()
-        for pool in before.agents:
-            table = file.pool(pool.type)
-            for field in table.keys() & {"lend_to", "move_to"}:
-                table[field] = [swarm_named(chain, name).hex() if name in former else name for name in table[field]]
-            file.set_pool(pool.type, table)
-        if file.checked() != before:
-            file.save()
 
 
 def _stored(home: Home) -> Recovered:
     store, found = Store.open(home.state, expected=True)
     store.close(found.clean_body if found.clean else None)
     return found
-
-
-def _chain_alone(home: Home, genesis: Genesis, found: Recovered) -> Chain:
-    chain, me = Chain(genesis), load_member(home, genesis.raw).identity.swarm
-    if load_chain(chain, recovered_of(found)) or found.damaged:
-        raise Rejected(
-            f"{home.state} is damaged, so this swarm may have members that it has forgotten: see `zenmesh doctor`"
-        )
-    others = [member.name for member in chain.members() if member.swarm != me]
-    refuse_company(genesis.name, others, any(member.backups for member in chain.members()))
-    return chain
 
 
 def _rename(source: Path, target: Path) -> None:

@@ -13,7 +13,7 @@ import msgspec
 
 from chaos.checkers.base import Checker
 from chaos.checkers.lending import honest
-from chaos.checkers.succession import was_replaced
+from chaos.checkers.succession import Origins
 from chaos.coding import CODER, EDITS, HISTORY, Lines, host_of
 from chaos.host import Running
 from chaos.world import World
@@ -33,6 +33,7 @@ class Continued(Checker):
     name = "continued"
 
     def __init__(self) -> None:
+        self._origins = Origins()
         self._tasks: dict[str, Task] = {}  # by id: the last persisted version
         self._done: dict[str, list[str]] = defaultdict(list)  # by conversation: its acknowledged turns
         self._parties: dict[str, set[PeerId]] = defaultdict(set)  # by conversation
@@ -46,7 +47,7 @@ class Continued(Checker):
             case RecordKind.TURN:
                 self._parties[cbor.decode_as(record.body, Turn).conversation.id].add(process.host.peer)
             case RecordKind.TASK if (task := cbor.decode_as(record.body, Task)).type == CODER.type:
-                if task.copied or was_replaced(world, process.host):
+                if task.copied or self._origins.spans_takeover(world, process, task.conversation or task.id):
                     return
                 parties = self._parties[task.conversation or task.id]
                 parties |= {process.host.peer, *(PeerId(attempt.lender) for attempt in task.attempts)}

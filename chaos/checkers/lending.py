@@ -108,7 +108,8 @@ def unfinished(world: World, core: Sequence[Host]) -> list[tuple[Host, str]]:
         (host, task.id)
         for host in core
         if host.process is not None and is_sound(world, host) and world.speaks(host)
-        if not host.process.node.context.own_backups() or world.quorate(core)  # else she may have been replaced
+        # without a quorum, a queen with backups may have been replaced
+        if (host.home.owner or host.name) not in world.scenario.backups or world.quorate(core)
         for task in host.process.node.services.find(TaskStore).all_active()
         if not _awaits_others(host.process.node.services.find(TaskStore), task)
         and not _awaits_lost_files(world, host.process.node.services.find(TaskStore), task)

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from chaos.checkers.base import Checker
 from chaos.checkers.convergence import forked
 from chaos.checkers.lending import honest, is_sound
-from chaos.checkers.succession import was_replaced
+from chaos.checkers.succession import Origins, was_replaced
 from chaos.host import Host, Running
 from chaos.reviewing import reviews_of
 from chaos.world import World
@@ -48,6 +48,7 @@ class Reviewed(Checker):
         self._asked: dict[tuple[str, type], bytes | None] = {}  # by (review, command): the files the owner saw
         self._reviews: dict[tuple[PeerId, str], Review] = {}  # by owner and task, as last written
         self._parted: set[tuple[PeerId, PeerId]] = set()  # an owner has deleted the changes of this borrower
+        self._origins = Origins()
         self._ended: dict[str, Task] = {}
         self._given: dict[str, list[str]] = {}  # the turns whose outcomes each task got
 
@@ -70,7 +71,7 @@ class Reviewed(Checker):
                 f"review {review.id.hex()[:8]} {what}" for what in self._of_owner(world, process.host, review)
             )
         elif record.kind is RecordKind.TASK and (task := cbor.decode_as(record.body, Task)).raw:
-            if task.copied or was_replaced(world, process.host):
+            if task.copied or self._origins.spans_takeover(world, process, task.id):
                 return
             yield from (f"task {task.id[:8]} {what}" for what in self._of_borrower(world, process, task))
 

@@ -66,6 +66,19 @@ def awaited(world: World, core: Sequence[Host]) -> list[Vacancy]:
     return list(found.values())
 
 
+class Origins:
+    """Remembers under which queen each piece of work began. A takeover may lose only what began before it."""
+
+    def __init__(self) -> None:
+        self._first: dict[str, tuple[str, int]] = {}
+
+    def spans_takeover(self, world: World, process: Running, key: str) -> bool:
+        """Return False if the queen at `process` has had the work with this key since it began."""
+        queen = process.host.name, process.node.context.me.term
+        is_hers = self._first.setdefault(key, queen) == queen and process.node.context.queen
+        return was_replaced(world, process.host) and not (is_hers and world.speaks(process.host))
+
+
 def was_replaced(world: World, host: Host) -> bool:
     """Return True if the swarm of `host` has had a takeover. Its own chain may be ahead of the ledger."""
     chains = world.ledger.chain, *([] if host.process is None else [host.process.node.context.chain])

@@ -1,7 +1,7 @@
 """A13: backups get their queen's tasks, the new queen keeps them, and the old queen gives lenders no more work.
 
-A takeover may lose what the backup had not stored. So the checkers that follow one borrower's records stop at it
-(`chaos.checkers.succession.was_replaced`), and this one compares the new queen only with what was on her own disk.
+A takeover may lose what the backup had not stored. So the checkers of one borrower's records skip the work that spans
+it (`chaos.checkers.succession.Origins`), and this one compares the new queen only with what was on her own disk.
 A swarm is exempt if one of its hosts is Byzantine, or has a lost or corrupted disk.
 """
 

@@ -57,6 +57,8 @@ class RecordKind(IntEnum):
     OFFERED = 40
     COPIED = 41
     ABSENCE = 45
+    EARLIER_MEMBER = 46
+    CARRIED_ENTRY = 47
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

@@ -16,6 +16,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from consensus import transactions
 from consensus.accusations import Accusation, open_accusation
 from consensus.bft import messages as bft
 from consensus.bft.viewchange import ViewChangeRules
@@ -31,6 +32,8 @@ from consensus.blocks import (
     PromoteStatement,
     PromoteTx,
     ProposalTx,
+    ResignStatement,
+    ResignTx,
     SupportStatement,
     TermBumpStatement,
     TermBumpTx,
@@ -184,6 +187,20 @@ def governed() -> Chain:
     return grown
 
 
+def read_resignation(envelope: bytes) -> None:
+    view = View(
+        genesis=genesis(),
+        membership=two().state.membership,
+        standing=governed().standing.upgraded(6),
+        voters=VOTERS,
+        height=3,
+        time_ms=NOW_MS,
+        block_hash_at=lambda height: None,
+        verify=keys.verify,
+    )
+    transactions.apply(view, ResignTx(envelope))
+
+
 def read_ballot(envelope: bytes) -> None:
     """Apply a ballot in a block that also contains its proposal."""
     step = governed().next_step(NOW_MS + 4)
@@ -266,6 +283,9 @@ STATEMENTS: dict[ContentType, Statement] = {
     ),
     ContentType.LEAVE: Statement(
         key=JOINER_QUEEN, payload=body(LeaveStatement(FEDERATION, JOINER, 1)), read=in_block(1, LeaveTx)
+    ),
+    ContentType.RESIGN: Statement(
+        key=JOINER_QUEEN, payload=body(ResignStatement(FEDERATION, JOINER, 1, 2)), read=read_resignation
     ),
     ContentType.FAILOVER: Statement(
         key=JOINER_NODE,

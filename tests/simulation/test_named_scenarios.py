@@ -21,6 +21,7 @@ SIZES: dict[str, dict[int, int]] = {
     "byzantine": {3: 20, 4: 30},
     "high-load": {1: 10, 10: 5},
     "recovery": {1: 20, 5: 30},
+    "month": {6: 400},
     "random": {1: 30, 2: 30},
 }
 
@@ -115,8 +116,8 @@ def test_another_seed_or_length_gives_another_scenario() -> None:
 
 @pytest.mark.parametrize("name", NAMED)
 def test_the_replay_command_names_every_parameter(name: str) -> None:
-    words = again(named(name, seed=-5, swarms=4, faults_s=7)).split()
-    assert words == ["zenmesh", "chaos", "run", name, "--swarms", "4", "--seed", "-5", "--for", "7s"]
+    words = again(named(name, seed=-5, swarms=5, faults_s=7)).split()
+    assert words == ["zenmesh", "chaos", "run", name, "--swarms", "5", "--seed", "-5", "--for", "7s"]
 
 
 @pytest.mark.parametrize(

@@ -172,6 +172,7 @@ def _content_types() -> str:
         ContentType.PROMOTE: ("queen key of the member", "PromoteStatement"),
         ContentType.TERM_BUMP: ("queen key of the new term", "TermBumpStatement"),
         ContentType.LEAVE: ("queen key of the member", "LeaveStatement"),
+        ContentType.RESIGN: ("queen key of the member", "ResignStatement"),
         ContentType.FAILOVER: ("key of the backup", "FailoverStatement"),
         ContentType.SUPPORT: ("queen key of the member", "SupportStatement"),
         ContentType.TAKEOVER: ("root key of a member (RESTORE: or a queen key)", "Core"),

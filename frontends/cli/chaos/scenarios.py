@@ -59,7 +59,12 @@ def run(
     name: Annotated[str, typer.Argument(metavar="NAME", help="A scenario from `zenmesh chaos list`.")],
     swarms: SwarmsOption = None,
     seed: Annotated[int, typer.Option("--seed", metavar="SEED", help="The seed for all random choices.")] = 1,
-    faults_for: ForOption = "60s",
+    faults_for: Annotated[
+        str | None,
+        typer.Option(
+            "--for", metavar="DURATION", help="How long faults last, in simulated time: 60s, or the whole month."
+        ),
+    ] = None,
     canary: CanaryOption = None,
     trace: TraceOption = None,
     save: Annotated[
@@ -71,7 +76,8 @@ def run(
     """Run a named scenario in the simulated world."""
     from chaos.named import again, named
 
-    scenario = named(name, seed=seed, swarms=swarms, faults_s=seconds_of_faults(faults_for), canary=canary)
+    faults_s = None if faults_for is None else seconds_of_faults(faults_for)
+    scenario = named(name, seed=seed, swarms=swarms, faults_s=faults_s, canary=canary)
     if save is not None and not save.parent.is_dir():
         raise UsageError(f"--save {save}: there is no directory {save.parent}")
     result = _run(scenario, again(scenario), trace, as_json)

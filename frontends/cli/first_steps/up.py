@@ -194,12 +194,12 @@ def _found_federation(home: Home, name: str | None, tell: Tell) -> None:
 
 def _join(home: Home, ticket: Ticket, member: str | None) -> None:
     from bootstrap.identity.founding import genesis_of
-    from frontends.cli.node.switching import lone_federation, switch_refusal
+    from frontends.cli.node.switching import standing_of, switch_refusal
 
     genesis = genesis_of(home)
     if genesis is not None and genesis.federation_id == ticket.federation:
         return
-    if (leaving := lone_federation(home)) is not None:
+    if (leaving := standing_of(home)) is not None:
         raise switch_refusal(leaving)
     _ask(home, Join(ticket=ticket.text, peer=member))
 

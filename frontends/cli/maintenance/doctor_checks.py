@@ -190,6 +190,27 @@ def _node(subject: _Subject) -> Iterator[Check]:
         yield Check(name="signing", state=State.WARNING, found=str(status["read_only"]))
 
 
+def _quorum(subject: _Subject) -> Iterator[Check]:
+    status = subject.status
+    if status is None or not status["quorum"]:
+        return
+    if status["lifecycle"] == "INIT":
+        advice = (
+            "to take this home into another, run `zenmesh join --switch -` with a ticket, or"
+            " `zenmesh federation create --switch --name NAME`"
+        )
+        yield Check(
+            name="quorum", state=State.WARNING, found="this swarm is no member of its federation", advice=advice
+        )
+    elif "decide" not in status["quorum"]["can"]:
+        advice = (
+            f"{status['quorum']['remedy']}. If they are lost for good, one member runs"
+            " `zenmesh federation create --abandon --name NAME` and invites the others, who run"
+            " `zenmesh join --abandon -`. Pools, conversations, usage and own entries stay"
+        )
+        yield Check(name="quorum", state=State.WARNING, found=status["quorum"]["reason"], advice=advice)
+
+
 def _agents(subject: _Subject) -> Iterator[Check]:
     config = subject.home.config()
     if not config.agents:
@@ -367,6 +388,7 @@ EXAMINATIONS: tuple[Callable[[_Subject], Iterator[Check]], ...] = (
     _files,
     _disk,
     _node,
+    _quorum,
     _agents,
     _images,
     _clock,

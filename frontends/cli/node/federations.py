@@ -11,6 +11,7 @@ import typer
 
 from frontends.cli.asking import Result, ask, client_of, hand_over, home_of, node_of, typed_ticket, warn, write_new
 from frontends.cli.console import facts, say, table
+from frontends.cli.maintenance.certificates import RootOption
 from frontends.cli.options import CredentialsOption, HomeOption, JsonOption, NodeOption, between
 from mesh.protocol.commands import Join
 from wire.errors import NotMember, NotRunning, Rejected, UsageError
@@ -24,6 +25,9 @@ if TYPE_CHECKING:
 _ANSWER_S = 10.0  # how long `join` waits for the federation's answer through a running node
 _POLL_S = 0.1
 
+AbandonOption = Annotated[
+    bool, typer.Option("--abandon", help="As --switch, but also without `leave`: if the quorum is lost for good.")
+]
 NoVoteOption = Annotated[
     bool, typer.Option("--no-vote", help="The newcomer gets no vote, so no decision waits for it. For laptops.")
 ]
@@ -54,13 +58,30 @@ def create(
     ] = "2",
     home: HomeOption = None,
     as_json: JsonOption = False,
+    switches: Annotated[
+        bool, typer.Option("--switch", help="Take this home out of a federation that it has left, or is alone in.")
+    ] = False,
+    abandon: AbandonOption = False,
+    root_key: RootOption = None,
 ) -> None:
     """Found a federation with this swarm as its first member."""
     from bootstrap.identity.founding import found_federation
+    from bootstrap.identity.switching import root_for_switch
+    from consensus.genesis import Params
+    from frontends.cli.node.switching import announce_switch, found_anew, standing_of
     from mesh.runtime import clock
 
     found = home_of(home)
-    genesis = found_federation(found, name, admission, clock.wall_ms(), invites, int(rules))
+    leaving = standing_of(found, abandon=abandon) if switches or abandon else None
+    if leaving is None:
+        _refuse_root_key(root_key)
+        genesis = found_federation(found, name, admission, clock.wall_ms(), invites, int(rules))
+    else:
+        root = root_for_switch(found, leaving, root_key)
+        if not leaving.is_alone:
+            announce_switch(found, leaving)
+        params = Params(admission=admission, profile=found.config().profile.value, max_unvouched_per_inviter=invites)
+        genesis = found_anew(found, leaving, name, params, int(rules), root, (lambda _: None) if as_json else say)
     result = {
         "home": str(found.path),
         "federation_id": genesis.federation_id.hex(),
@@ -69,6 +90,13 @@ def create(
         "genesis": str(found.genesis_file),
     }
     hand_over(result, as_json, _show_create)
+    if leaving is not None and leaving.others and not as_json:
+        say("Each teammate follows with `zenmesh join --abandon -` and a ticket.")
+
+
+def _refuse_root_key(file: Path | None) -> None:
+    if file is not None:
+        raise UsageError("--root-key is for a home that changes its federation: put the key into keys/root.key")
 
 
 def _show_create(result: Result) -> None:
@@ -195,49 +223,55 @@ def join(
         ),
     ] = None,
     switches: Annotated[
-        bool, typer.Option("--switch", help="With TICKET: leave the federation in which this swarm is alone.")
+        bool, typer.Option("--switch", help="With TICKET: go from a federation that it has left, or is alone in.")
     ] = False,
+    abandon: AbandonOption = False,
+    root_key: RootOption = None,
 ) -> None:
     """Ask to join a federation. At once if the node runs, else when it starts.
 
-    With --ask or --switch, a swarm that is alone leaves its federation. It keeps its pools and conversations.
+    With --ask, --switch or --abandon, a swarm changes its federation. It keeps its pools and conversations.
     """
+    from bootstrap.identity.switching import root_for_switch
     from consensus.tickets import parse_ticket
     from frontends.cli.node.pairing import join_at
-    from frontends.cli.node.switching import announce_switch, lone_federation, switch, switch_refusal
+    from frontends.cli.node.switching import announce_switch, standing_of, switch, switch_refusal
 
     if member is not None and (ticket is not None or peer is not None or lan or federation is not None):
         raise UsageError("--ask gets a ticket from a member: leave out TICKET, --peer, --lan and --federation")
     operation = Join() if member is not None else _operation(ticket, peer, lan, federation)
     address = operation.peer if ticket is not None else None
     found = home_of(home)
-    leaving = lone_federation(found)
+    leaving, switches = standing_of(found, abandon=abandon), switches or abandon
     if leaving is not None:
         if switches and address:
             member = address  # a switch needs a ticket under every policy
         if member is None and not (switches and operation.ticket):
             raise switch_refusal(leaving)
+        root = root_for_switch(found, leaving, root_key)
         announce_switch(found, leaving)
+    else:
+        _refuse_root_key(root_key)
     if member is not None:
-        operation = Join(ticket=_pair(found, member))
+        operation = Join(ticket=_pair(found, member, root_key))
     elif address:
         operation = join_at(found, [address])
     if leaving is None or operation.ticket is None:
         result = _ask_to_join(found, operation)
     else:
-        switch(found, leaving, parse_ticket(operation.ticket), (lambda _: None) if as_json else say)
+        switch(found, leaving, parse_ticket(operation.ticket), root, (lambda _: None) if as_json else say)
         result = _after_switch(found)
     hand_over({"home": str(found.path), **result}, as_json, _show_join)
 
 
-def _pair(home: Home, member: str) -> str:
+def _pair(home: Home, member: str, root_key: Path | None) -> str:
     """Pair with a member that is given by name or by address, and return its ticket."""
     from frontends.cli.node.pairing import find_member, pair
 
     if not member.startswith("/"):
-        return pair(home, *find_member(home, member)).text
+        return pair(home, *find_member(home, member), root_key=root_key).text
     address, _, peer = member_address("--ask", member).rpartition("/p2p/")
-    return pair(home, PeerId(peer), [address]).text
+    return pair(home, PeerId(peer), [address], root_key=root_key).text
 
 
 def _ask_to_join(home: Home, operation: Join) -> dict[str, Any]:

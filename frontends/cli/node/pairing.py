@@ -10,6 +10,7 @@ import select
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from frontends.cli.console import clean
@@ -117,7 +118,9 @@ def join_at(home: Home, members: Sequence[str]) -> Join:
     return Join(ticket=ticket.text, peer=member)  # behind a router, a member may not know this address of its own
 
 
-def pair(home: Home, peer: PeerId, addresses: Sequence[str], *, confirms: bool = True) -> Ticket:
+def pair(
+    home: Home, peer: PeerId, addresses: Sequence[str], *, confirms: bool = True, root_key: Path | None = None
+) -> Ticket:
     """Get a ticket from a member, once the member has confirmed the code, and with `confirms` the user too.
 
     Raises:
@@ -129,7 +132,7 @@ def pair(home: Home, peer: PeerId, addresses: Sequence[str], *, confirms: bool =
     from wire.ids import swarm_id_of
 
     name = home.config().swarm
-    visit = PairingVisit(swarm_id_of(root_of(home, rule=JOINING).public), name, peer, addresses)
+    visit = PairingVisit(swarm_id_of(root_of(home, root_key, JOINING).public), name, peer, addresses)
     visit.until(lambda newcomer: newcomer.code)
     parties, code = visit.newcomer.parties, visit.newcomer.code
     assert parties is not None, "a code belongs to its parties"

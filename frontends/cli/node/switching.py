@@ -1,4 +1,4 @@
-"""The steps of `join` for a swarm that is alone in its federation, and joins another."""
+"""The steps of `join` and `federation create` for a swarm that has a federation already."""
 
 from __future__ import annotations
 
@@ -7,12 +7,19 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from bootstrap.home.home import Home
-from bootstrap.home.keyfiles import NODE, queen_terms, read_key
-from bootstrap.identity.certificates import JOINING, Claims, certificate_of, root_of
-from bootstrap.identity.founding import check_join, genesis_of
-from bootstrap.identity.switching import check_alone, finish_switch, keep_switch, memory_file, refuse_company
+from bootstrap.home.keyfiles import NODE, read_key
+from bootstrap.identity.founding import check_join, check_name, genesis_of
+from bootstrap.identity.switching import (
+    Standing,
+    carries_entries,
+    finish_switch,
+    keep_switch,
+    memory_file,
+    next_certificate,
+    stored_standing,
+)
 from consensus.certificates import year_from
-from consensus.genesis import Genesis
+from consensus.genesis import Genesis, Params, make_genesis, parse_genesis
 from consensus.tickets import Ticket
 from frontends.cli.asking import client_of, warn
 from mesh.protocol.commands import Join
@@ -20,92 +27,139 @@ from mesh.protocol.members.applicant import Applicant
 from mesh.runtime import clock
 from wire.errors import NotRunning, Rejected, Unavailable, ZenmeshError
 from wire.ids import peer_id_of, swarm_id_of
+from wire.keys import SigningKey
 
 RESTART_S = 90.0
 _POLL_S = 0.1
 _GONE = ("LEFT", "EXPELLED")
 
 
-def lone_federation(home: Home) -> Genesis | None:
-    """Return the federation that a join would leave, or None. Raises Rejected if the swarm must stay."""
-    if genesis_of(home) is None:
+def standing_of(home: Home, *, abandon: bool = False) -> Standing | None:
+    """Return the swarm's place in its federation, or None if it has none. Raises Rejected if it must stay."""
+    if (genesis := genesis_of(home)) is None:
         return None
-    if home.restored or home.backup_file.exists():
-        why = "it is a backup's" if home.backup_file.exists() else "run `zenmesh recover --new-term` first"
+    if home.restored:
+        why = "run `zenmesh recover --new-term` first"
         raise Rejected(f"{home.path} belongs to a federation already, and cannot join another: {why}")
     try:
-        node = client_of(home)
-        me, known = node.call("status")["swarm_id"], node.call("members")
+        standing = _running_standing(home, genesis)
     except NotRunning:
         with home.lock():
             finish_switch(home)
-            if (genesis := genesis_of(home)) is not None:
-                check_alone(home, genesis)
-        return genesis
-    rows = [row for row in known["members"] if row["state"] not in _GONE]
-    others = [row["swarm"] for row in rows if row["swarm_id"] != me]
-    refuse_company(known["federation_name"], others, any(row["backups"] for row in rows))
-    return genesis_of(home)
+            if (genesis := genesis_of(home)) is None:
+                return None
+            standing = stored_standing(home, genesis, abandon=abandon)
+    if not abandon:
+        standing.refuse_company()
+    return standing
 
 
-def switch_refusal(leaving: Genesis) -> Rejected:
+def _running_standing(home: Home, genesis: Genesis) -> Standing:
+    node = client_of(home)
+    status, rows = node.status(), node.members()
+    own = next((row for row in rows if row["swarm_id"] == status["swarm_id"]), None)
+    return Standing(
+        genesis=genesis,
+        others=[row["swarm"] for row in rows if row is not own and row["state"] not in _GONE],
+        is_member=own is None or own["state"] not in _GONE,
+        has_backups=bool(own and own["backups"]),
+        term=max(status["term"], own["term"] if own else 0),
+    )
+
+
+def switch_refusal(leaving: Standing) -> Rejected:
     """Return the error for a join that would end a federation, although the user has not asked for that."""
     return Rejected(
-        f"this home belongs to the federation {leaving.name!r} already. To leave it for another, run"
+        f"this home belongs to the federation {leaving.genesis.name!r} already. To leave it for another, run"
         " `zenmesh join --switch -` and paste a ticket, or run `zenmesh join --ask MEMBER`"
     )
 
 
-def announce_switch(home: Home, leaving: Genesis) -> None:
-    """Say what a switch changes, while the user can still stop it."""
-    warn(f"once admitted, this swarm leaves its own federation, {leaving.name}, with its memory and its decisions")
+def announce_switch(home: Home, leaving: Standing) -> None:
+    """Say what a switch changes."""
+    name = leaving.genesis.name
+    if leaving.is_alone:
+        warn(f"once admitted, this swarm leaves its own federation, {name}, with its memory and its decisions")
+    else:
+        warn(
+            f"the shared entries, decisions and policies of {name} stay behind; the new members can read your entries"
+        )
+    if leaving.is_member and leaving.others:
+        warn(f"{', '.join(leaving.others)} will see this swarm as offline, until they follow or expel it")
+    if leaving.has_backups:
+        warn("this swarm's other nodes do not follow: stop them, and add new backups afterwards")
     if open_pools := [pool.type for pool in home.config().agents if "*" in pool.lend_to]:
         warn(f"all members can then use your {', '.join(open_pools)}: `zenmesh lend TYPE --to NAME` limits that")
 
 
-def switch(home: Home, leaving: Genesis, ticket: Ticket, tell: Callable[[str], None]) -> None:
-    """Get this swarm admitted with the ticket, and only then take it out of the federation `leaving`."""
+def switch(home: Home, leaving: Standing, ticket: Ticket, root: SigningKey, tell: Callable[[str], None]) -> None:
+    """Get this swarm admitted with the ticket, and only then take it out of its federation."""
     from bootstrap.client.visits import get_admitted  # a join without a switch needs no network
 
-    if ticket.federation == leaving.federation_id:
-        raise Rejected(f"this home belongs to the federation {leaving.name!r} already")
+    if ticket.federation == leaving.genesis.federation_id:
+        raise Rejected(f"this home belongs to the federation {leaving.genesis.name!r} already")
     check_join(home, Join(ticket=ticket.text), clock.wall_ms())
-    try:
-        get_admitted(read_key(home.keys, NODE), _applicant(home, ticket), ticket, tell)
-    except (Rejected, Unavailable) as error:
-        raise type(error)(f"this swarm stays in its own federation: {error}") from None
-    keep_switch(home, leaving, ticket)
-    try:
-        _restart(home, leaving, ticket)
-    except NotRunning:
-        with home.lock():
-            finish_switch(home)
-    tell(f"The federation {ticket.federation_name} has admitted this swarm, and it has left its own, {leaving.name}.")
-    tell("Your pools, tasks and conversations stay.")
-    if (file := memory_file(home, leaving)).exists():
-        tell(f"The new members do not get your shared memory. Its entries are in {file}.")
-
-
-def _applicant(home: Home, ticket: Ticket) -> Applicant:
-    """Return the applicant, with a certificate that is not saved: the home keeps its own until the switch."""
-    config, root = home.config(), root_of(home, rule=JOINING)
-    term, ends_ms = max(queen_terms(home.keys)), year_from(clock.wall_ms(), ticket.expires_ms)
-    certificate = certificate_of(home, ticket.federation, root, term, Claims.of(config), ends_ms)
-    return Applicant(
+    config, node = home.config(), read_key(home.keys, NODE)
+    certificate = next_certificate(
+        home, leaving, root, ticket.federation, year_from(clock.wall_ms(), ticket.expires_ms)
+    )
+    applicant = Applicant(
         swarm=swarm_id_of(root.public),
         name=config.swarm,
         project=config.project,
-        peer=peer_id_of(read_key(home.keys, NODE).public),
+        peer=peer_id_of(node.public),
         certify=lambda federation, known_ms, member: certificate,
     )
+    try:
+        get_admitted(node, applicant, ticket, tell)
+    except (Rejected, Unavailable) as error:
+        raise type(error)(f"this swarm stays in its own federation: {error}") from None
+    tell(f"The federation {ticket.federation_name} has admitted this swarm.")
+    _carry_out(home, leaving, ticket, certificate, tell)
 
 
-def _restart(home: Home, leaving: Genesis, ticket: Ticket) -> None:
+def found_anew(
+    home: Home,
+    leaving: Standing,
+    name: str,
+    params: Params,
+    rules: int,
+    root: SigningKey,
+    tell: Callable[[str], None],
+) -> Genesis:
+    """Found a federation with this swarm as its only member, and take the swarm out of its present one."""
+    check_name("federation", name)
+    certificate = next_certificate(home, leaving, root, None, year_from(clock.wall_ms()))
+    genesis = parse_genesis(make_genesis(name, params, certificate, clock.wall_ms(), root, rules))
+    _carry_out(home, leaving, genesis, certificate, tell)
+    return genesis
+
+
+def _carry_out(
+    home: Home, leaving: Standing, to: Ticket | Genesis, certificate: bytes, tell: Callable[[str], None]
+) -> None:
+    keep_switch(home, leaving, to, certificate)
+    try:
+        _restart(home, leaving.genesis)
+    except NotRunning:
+        with home.lock():
+            finish_switch(home)
+    kept = (
+        "pools, tasks, conversations and own entries"
+        if carries_entries(leaving, to)
+        else "pools, tasks and conversations"
+    )
+    tell(f"This swarm has left {leaving.genesis.name}. Your {kept} stay.")
+    if (file := memory_file(home, leaving.genesis)).exists():
+        tell(f"The new members do not get your shared memory. Its entries are in {file}.")
+
+
+def _restart(home: Home, leaving: Genesis) -> None:
     """Tell the running node to switch, and wait until it has left. Raises NotRunning if there is no node."""
     try:
-        client_of(home).call("join", {"ticket": ticket.text})
+        client_of(home).call("join", {})  # it finds the pending join in its home
     except Rejected:
-        what = "this swarm is admitted, but its node runs an older zenmesh"
+        what = "the switch is saved, but this swarm's node runs an older zenmesh"
         raise ZenmeshError(f"{what}: stop the node, and run `zenmesh up`") from None
     deadline = time.monotonic() + RESTART_S
     while time.monotonic() < deadline:
@@ -113,4 +167,4 @@ def _restart(home: Home, leaving: Genesis, ticket: Ticket) -> None:
             if client_of(home).call("status")["federation_id"] != leaving.federation_id.hex():
                 return
         time.sleep(_POLL_S)
-    raise ZenmeshError("this swarm is admitted, but its node has not switched: its log says why")
+    raise ZenmeshError("the switch is saved, but this swarm's node has not switched: its log says why")

@@ -101,6 +101,7 @@ class Context:
     addresses: tuple[str, ...] = ()
     incarnation: int = 0  # how often this node has refuted accusations in its term
     returning: dict[SwarmId, PeerId] = field(default_factory=dict)  # new queens whose term is not on the chain yet
+    may_follow: dict[PeerId, SwarmId] = field(default_factory=dict)  # earlier teammates that have not joined here
     lifecycle: Lifecycle = Lifecycle.INIT
     queen: bool = False  # the chain names this node as its swarm's queen, by term and key
     signing: bool = False  # this node is queen and may sign (`mesh.protocol.replication.signing`)
@@ -196,6 +197,8 @@ class Context:
         """The name of the swarm of a node, or of a relay; else its peer id."""
         if peer == self.me.peer:
             return self.me.name
+        if peer in self.may_follow:
+            return self.chain.earlier_names[self.may_follow[peer]]
         swarm = self.swarm_behind(peer)
         return self.dialer.name_of_relay(peer) if swarm is None else self.name_of(swarm)
 

@@ -3,6 +3,8 @@
 A newcomer may take the name of a swarm that has gone, but it gets nothing that was meant for that swarm. So a name
 means the only swarm that has ever had it, and a name that two swarms have had means neither. A text in the form of an
 id is never a name, or a swarm could call itself by the id of another.
+
+The names in the federations that this home was in before count too.
 """
 
 from __future__ import annotations
@@ -10,34 +12,36 @@ from __future__ import annotations
 import re
 
 from consensus.chain import Chain
-from consensus.membership import Member, MemberState
+from consensus.membership import MemberState
 from mesh.protocol.commands import Failure, FailureKind
 from wire.ids import SwarmId
 
 NOBODY = SwarmId(bytes(16))  # no swarm has this id, so a restriction to it admits none
 
 _ID = re.compile(r"[0-9a-fA-F]{32}")
+_GONE = {MemberState.EXPELLED: "was expelled", MemberState.LEFT: "has left", None: "has not joined this federation"}
 
 
 def swarm_named(chain: Chain, text: str) -> SwarmId:
     """Return the swarm that a name or an id means, even if it has left. NOBODY if the name means none."""
     if _ID.fullmatch(text):
         return SwarmId(bytes.fromhex(text))
-    bearers = chain.state.membership.ever_called(text)
-    return bearers[0].swarm if len(bearers) == 1 else NOBODY
+    bearers = _bearers(chain, text)
+    return bearers[0] if len(bearers) == 1 else NOBODY
 
 
 def unique_name(chain: Chain, swarm: SwarmId) -> str:
     """Return the text that means this swarm: its name, or else its id."""
     known = chain.state.membership.everyone.get(swarm)
-    return known.name if known is not None and swarm_named(chain, known.name) == swarm else swarm.hex()
+    name = chain.earlier_names.get(swarm) if known is None else known.name
+    return name if name is not None and swarm_named(chain, name) == swarm else swarm.hex()
 
 
 def ambiguity(chain: Chain, text: str) -> Failure | None:
     """Return a failure if several swarms have had this name. It lists their ids."""
-    if _ID.fullmatch(text) or len(bearers := chain.state.membership.ever_called(text)) < 2:
+    if _ID.fullmatch(text) or len(bearers := _bearers(chain, text)) < 2:
         return None
-    ids = ", ".join(f"{one.swarm.hex()} ({_standing(chain, one)})" for one in bearers)
+    ids = ", ".join(f"{one.hex()} ({_standing(chain, one)})" for one in bearers)
     message = f"{len(bearers)} swarms have had the name {text!r}, so it means none of them. Use an id: {ids}"
     return Failure(kind=FailureKind.USAGE, message=message)
 
@@ -47,13 +51,17 @@ def no_member(chain: Chain, text: str) -> Failure | None:
     swarm = swarm_named(chain, text)
     if chain.member(swarm) is not None:
         return None
-    former, names = chain.state.membership.everyone.get(swarm), sorted(one.name for one in chain.members())
-    why = "" if former is None else f": that swarm {_standing(chain, former)}"
+    names = sorted(one.name for one in chain.members())
+    is_known = swarm in chain.state.membership.everyone or swarm in chain.earlier_names
+    why = f": that swarm {_standing(chain, swarm)}" if is_known else ""
     message = f"no member of the federation is called {text!r}{why}; there are: {', '.join(names)}"
     return ambiguity(chain, text) or Failure(kind=FailureKind.USAGE, message=message)
 
 
-def _standing(chain: Chain, member: Member) -> str:
-    if chain.member(member.swarm) is not None:
-        return "is a member"
-    return "was expelled" if member.state is MemberState.EXPELLED else "has left"
+def _bearers(chain: Chain, name: str) -> list[SwarmId]:
+    earlier = (swarm for swarm, had in chain.earlier_names.items() if had == name)
+    return sorted({*earlier, *(member.swarm for member in chain.state.membership.ever_called(name))})
+
+
+def _standing(chain: Chain, swarm: SwarmId) -> str:
+    return _GONE.get(chain.member_state(swarm), "is a member")

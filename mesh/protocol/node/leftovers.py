@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
+from consensus.chain import Chain
 from crdt.replica import Replica
 from crdt.shared import Kind
 from mesh.protocol.discovery.relays import Relays
@@ -10,11 +13,14 @@ from mesh.protocol.failover.detector import Detector
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.members.absences import Absences
+from mesh.protocol.members.earlier_members import EarlierMember
 from mesh.protocol.members.former_members import FormerMembers
 from mesh.protocol.node.compaction import CHAIN_FILE, CHECKPOINT_FILE
 from mesh.protocol.peers.dialer import BOOK_FILE
+from mesh.protocol.replication.carried_entries import CarriedEntry
 from mesh.protocol.replication.memory import COLLECTION, parse_json
 from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE
+from wire import cbor
 from wire.ids import SwarmId
 
 _RECORDS = frozenset(
@@ -43,8 +49,21 @@ def is_federation_file(name: str) -> bool:
     return name in _FILES or name.startswith("owner-")
 
 
+def member_records(chain: Chain) -> Iterator[tuple[RecordKind, bytes]]:
+    """Yield the records by which a node remembers the members of this federation in its next one."""
+    for swarm, member in sorted(chain.state.membership.everyone.items()):
+        peer = member.peer if chain.member(swarm) else None
+        yield RecordKind.EARLIER_MEMBER, cbor.encode_struct(EarlierMember(swarm, member.name, peer))
+
+
+def entry_records(replica: Replica, swarm: SwarmId) -> Iterator[tuple[RecordKind, bytes]]:
+    """Yield the records that take a swarm's own entries into its next federation."""
+    for key, entry in replica.items(swarm, COLLECTION):
+        yield RecordKind.CARRIED_ENTRY, cbor.encode_struct(CarriedEntry(key, entry.value))
+
+
 def entries_of(replica: Replica, swarm: SwarmId) -> dict[str, dict[str, object]]:
-    """Return a swarm's own entries and the shared ones, as JSON values by key."""
+    """Return a swarm's own entries, the shared ones, and those of other swarms by their ids, as JSON values."""
     shared = replica.shared
 
     def shared_value(key: str, kind: Kind) -> object:
@@ -52,8 +71,12 @@ def entries_of(replica: Replica, swarm: SwarmId) -> dict[str, dict[str, object]]
             return [_parsed(element) for element in shared.elements(key)]
         return shared.count(key) if kind is Kind.COUNT else _parsed(shared.value(key) or b"")
 
+    def owned_by(owner: SwarmId) -> dict[str, object]:
+        return {key: _parsed(entry.value) for key, entry in replica.items(owner, COLLECTION)}
+
     return {
-        "own": {key: _parsed(entry.value) for key, entry in replica.items(swarm, COLLECTION)},
+        **{other.hex(): entries for other in replica.swarms() if other != swarm and (entries := owned_by(other))},
+        "own": owned_by(swarm),
         "shared": {key: shared_value(key, kind) for key, kind in shared.keys()},  # noqa: SIM118
     }
 

@@ -32,6 +32,7 @@ from mesh.protocol.legacy.handover import Handover
 from mesh.protocol.legacy.takeover import Takeover
 from mesh.protocol.members.absences import Absences
 from mesh.protocol.members.admission import Admission
+from mesh.protocol.members.earlier_members import EarlierMembers
 from mesh.protocol.members.former_members import FormerMembers
 from mesh.protocol.members.pairing.requests import PairingRequests
 from mesh.protocol.members.queens_rule import QueensRule
@@ -45,6 +46,7 @@ from mesh.protocol.node.penalties import Penalties
 from mesh.protocol.node.reporting import Reporting
 from mesh.protocol.node.status import Status
 from mesh.protocol.replication.anti_entropy import AntiEntropy
+from mesh.protocol.replication.carried_entries import CarriedEntries
 from mesh.protocol.replication.memory import Memory
 from mesh.protocol.replication.own_entries import OwnEntries
 from mesh.protocol.replication.own_log_check import DiskReport, OwnLogCheck
@@ -108,6 +110,8 @@ def make_services(
         detector,
         BackupQueen(context, detector, driver),
         Memory(context, signing, writer),
+        CarriedEntries(context, writer),
+        EarlierMembers(context),
         *work_services(context, shared.commands(), archive, contact.may_be_replaced),
         FormerMembers(context),  # after all that keep something for a member
         shared,

@@ -37,7 +37,8 @@ class _Gone(NamedTuple):
 _GONE: dict[MemberState | None, _Gone] = {
     MemberState.LEFT: _Gone(
         "this swarm has left the federation",
-        "stop this node, its home stays readable; to come back, make a new home (`zenmesh init`) and join by ticket",
+        "stop this node, its home stays readable; to come back, make a new home (`zenmesh init`) and join by ticket."
+        " `zenmesh join --switch -` takes this home into another federation",
     ),
     MemberState.EXPELLED: _Gone(
         "the members have expelled this swarm",
@@ -173,4 +174,5 @@ class Signing(Service):
         if not anew or not context.chain.governed or voters.is_quorum(left):
             return ""
         names = ", ".join(map(context.name_of, anew))
-        return f"impossible, as {names} lost its term too, and the others lack a quorum: found a new federation"
+        remedy = "found a new federation, as `zenmesh doctor` describes"
+        return f"impossible, as {names} lost its term too, and the others lack a quorum: {remedy}"

@@ -12,6 +12,7 @@ from consensus.blocks import (
     LeaveStatement,
     PromoteStatement,
     RenewTx,
+    ResignStatement,
     TermBumpStatement,
     TxKind,
     encode_tx,
@@ -20,6 +21,7 @@ from consensus.blocks import (
     leave_tx,
     make_certificate,
     promote_tx,
+    resign_tx,
     sign_core,
     term_bump_tx,
 )
@@ -217,6 +219,12 @@ def _transactions() -> Sequence[Vector]:
             about="A member goes.",
             given={"kind": int(TxKind.LEAVE), **sealed, "statement": LeaveStatement(federation, _JOINER, 1)},
             out={"transaction": leave_tx(federation, _JOINER, 1, JOINER_QUEEN)},
+        ),
+        Vector(
+            name="RESIGN",
+            about="A member gives up its vote.",
+            given={"kind": int(TxKind.RESIGN), **sealed, "statement": ResignStatement(federation, _JOINER, 1, 3)},
+            out={"transaction": resign_tx(federation, _JOINER, 1, 3, JOINER_QUEEN)},
         ),
     ]
 

@@ -156,7 +156,7 @@ def test_a_member_with_company_joins_nothing_else(tmp_path: Path, ticket: str) -
     with street(tmp_path / "street", "alpha", "beta") as (alpha, _):
         alpha.json("federation", "create", "--name", "meadow")
         for way in ([ticket], ["--ask", "carol"]):
-            assert "already, with beta. Only a swarm that is alone" in alpha("join", *way).error(6)
+            assert "already, with beta. Run `zenmesh leave` first" in alpha("join", *way).error(6)
 
 
 @pytest.mark.parametrize("way", ["ticket", "lan"])

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from consensus.blocks import block_hash, sign_core
+from consensus import snapshot
+from consensus.blocks import block_hash, join_tx, resign_tx, sign_core
 from consensus.genesis import VERSION, Params
 from consensus.invitations import MAX_WITHOUT_VOTE
 from consensus.membership import Member, MemberState
-from consensus.transactions import NeedsVote
+from consensus.tickets import seal_join
+from consensus.transactions import NeedsVote, withholds_vote
 from tests.support.chain_builder import CREATOR, queen, swarm
 from tests.support.replica_group import NAMES, ballot_tx, governed_builder, proposal_tx
 from wire.errors import ProtocolViolation, Stale
@@ -57,6 +59,14 @@ class Queens:
         federation, now_ms = self.chain.federation_id, self.builder.now_ms
         tx, raw = proposal_tx(federation, voters[0], self.number, now_ms, action, **details)
         self.order(tx, *(ballot_tx(federation, name, self.number, raw) for name in voters))
+
+    def join_without_vote(self, name: str) -> None:
+        ticket, proof = self.builder.ticket(no_vote=True), self.builder.certificate(name)
+        self.order(join_tx(ticket.grant, proof, seal_join(ticket, proof)))
+        self.names = [*self.names, name]
+
+    def resignation(self, name: str) -> bytes:
+        return resign_tx(self.chain.federation_id, swarm(name), 1, self.chain.epoch, queen(name))
 
     def outcome(self) -> str | None:
         """Return why the last decision is void, "" if it is not, or None while it is open."""
@@ -179,3 +189,58 @@ def test_under_version_1_each_member_may_invite_only_a_few_directly() -> None:
         fed.join(f"g{number}", "beta")
     with pytest.raises(NeedsVote, match="beta has brought in 3 members, as many as one may"):
         fed.join("late", "beta")
+
+
+def test_only_a_decision_gives_a_vote_after_a_ticket_without_one() -> None:
+    fed = Queens(3, version=6)
+    fed.join_without_vote("laptop")
+    assert not fed.come("its-guest", "laptop")
+    fed.decide("expel", swarm=swarm("laptop").hex(), reason="")
+    fed.decide("reinstate", swarm=swarm("laptop").hex(), reason="")
+    with pytest.raises(Stale, match="invited without one"):
+        fed.order(fed.builder.promote("laptop"))
+    synced, _ = snapshot.decode(snapshot.encode(fed.chain.state, whole=True), fed.chain.genesis, fed.chain.epoch)
+    assert synced == fed.chain.state
+    assert fed.chain.validators().is_quorum(map(swarm, NAMES[:2]))
+    fed.decide("set_weight", swarm=swarm("laptop").hex(), weight=1)
+    fed.order(fed.builder.promote("laptop"))
+    assert fed.share(["laptop"]) == 1 / 4
+
+
+def test_an_admission_by_vote_can_withhold_the_vote() -> None:
+    fed = Queens(1, version=6)
+    fed.decide("admit", certificate=fed.builder.certificate("laptop").hex(), no_vote=True)
+    assert fed.chain.against_vote(swarm("laptop"))
+    assert not withholds_vote(fed.chain.state.membership, None)
+
+
+def test_a_resignation_cannot_be_replayed_against_a_later_vote() -> None:
+    fed, name = Queens(2, version=6), NAMES[1]
+    fed.order(resignation := fed.resignation(name))
+    assert fed.chain.decides_alone(swarm(CREATOR))
+    with pytest.raises(ProtocolViolation, match="no voter would be left"):
+        fed.order(fed.resignation(CREATOR))
+    fed.decide("set_weight", swarm=swarm(name).hex(), weight=1)
+    fed.order(fed.builder.promote(name))
+    with pytest.raises(Stale, match="another epoch"):
+        fed.order(resignation)
+
+
+def test_a_removed_vote_ends_no_quarantine() -> None:
+    membership = Queens(version=6).chain.state.membership.put(swarm(CREATOR), MemberState.QUARANTINED)
+    assert membership.reweigh(swarm(CREATOR), 0).member(swarm(CREATOR)).state is MemberState.QUARANTINED
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        lambda fed: fed.join_without_vote("laptop"),
+        lambda fed: fed.order(fed.resignation(CREATOR)),
+        lambda fed: fed.decide("set_weight", swarm=swarm(CREATOR).hex(), weight=0),
+        lambda fed: fed.decide("admit", certificate=fed.builder.certificate("laptop").hex(), no_vote=True),
+    ],
+    ids=["ticket", "resignation", "weight", "admission"],
+)
+def test_older_rules_take_no_block_that_older_nodes_would_refuse(step) -> None:
+    with pytest.raises(ProtocolViolation, match="takes rules of version 6"):
+        step(Queens(2, version=5))

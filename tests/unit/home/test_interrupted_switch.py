@@ -10,18 +10,17 @@ from typing import Any
 
 import pytest
 
-from bootstrap.home.config_edit import editing
 from bootstrap.home.home import Home
-from bootstrap.identity.founding import found_federation, found_home
+from bootstrap.identity.certificates import root_of
+from bootstrap.identity.founding import found_federation, found_home, genesis_of
 from bootstrap.identity.identity import Outsider, intent_fields, load_membership
-from bootstrap.identity.switching import finish_switch, keep_switch, name_former_members_by_id
+from bootstrap.identity.switching import finish_switch, keep_switch, next_certificate, stored_standing
+from consensus.genesis import Params, make_genesis, parse_genesis
 from consensus.tickets import Ticket, parse_ticket
-from mesh.protocol.commands import Leave
 from mesh.protocol.effects import RecordKind
 from mesh.storage.store import Record, Store
 from tests.support.small_swarms import formed
 from wire.errors import Rejected
-from wire.time import SECOND
 
 NOW_MS = 1_800_000_000_000
 WORK = [Record(RecordKind.TASK, b"a task"), Record(RecordKind.CONVERSATION, b"a conversation")]
@@ -44,7 +43,8 @@ def admitted(tmp_path: Path, ticket: Ticket) -> Home:
     store.compact({"tasks": b"older tasks", "votes": b"older votes"})
     store.append([Record(RecordKind.VOTE, b"a vote"), *WORK])
     store.close(None)
-    keep_switch(home, genesis, ticket)
+    leaving = stored_standing(home, genesis)
+    keep_switch(home, leaving, ticket, next_certificate(home, leaving, root_of(home), ticket.federation, NOW_MS + 1))
     return home
 
 
@@ -56,7 +56,7 @@ def test_a_kill_at_any_step_loses_nothing(admitted: Home, ticket: Ticket, tmp_pa
         finish_switch(home)
         store, found = Store.open(home.state, expected=True)
         store.close(None)
-        assert (found.records, found.snapshots, found.damage) == (WORK, {"tasks": b"older tasks"}, []), last
+        assert (found.records[:-1], found.snapshots, found.damage) == (WORK, {"tasks": b"older tasks"}, []), last
         applicant = load_membership(home, lambda: NOW_MS)
         assert isinstance(applicant, Outsider)
         assert applicant.intent is not None
@@ -99,19 +99,23 @@ def test_a_swarm_that_may_have_forgotten_members_stays(admitted: Home) -> None:
     assert admitted.pending_join() is None
 
 
-def test_pools_name_a_former_member_by_its_id(admitted: Home) -> None:
-    sim = formed("bob", "dave")
-    dave = sim.node("dave").context.me.swarm.hex()
-    sim.world.ask(sim["dave"], Leave())
-    chain = sim.node("bob").context.chain
-    sim.world.run_until(lambda: len(chain.members()) == 1, 60 * SECOND)
-    with editing(admitted.config_file) as file:
-        lists = {"lend_to": ["dave", "bob", "alice"], "move_to": ["dave"]}
-        file.set_pool("count", {"type": "count", "command": ["wc"], **lists})
-        file.save()
-    name_former_members_by_id(admitted, chain)
-    (pool,) = admitted.config().agents
-    assert (pool.lend_to, pool.move_to) == ((dave, "bob", "alice"), (dave,))
+@pytest.mark.long
+def test_a_founder_is_killed_at_any_step(admitted: Home, tmp_path: Path) -> None:
+    leaving, root = stored_standing(admitted, genesis_of(admitted)), root_of(admitted)
+    certificate = next_certificate(admitted, leaving, root, None, NOW_MS + 1)
+    keep_switch(
+        admitted, leaving, parse_genesis(make_genesis("anew", Params(), certificate, NOW_MS, root)), certificate
+    )
+    for last in itertools.count():
+        home = Home(shutil.copytree(admitted.path, tmp_path / str(last)))
+        killed = is_killed_at(last, home)
+        finish_switch(home)
+        store, found = Store.open(home.state, expected=True)
+        store.close(None)
+        name = load_membership(home, lambda: NOW_MS).genesis.name
+        assert (name, found.records[:-1], home.pending_join()) == ("anew", WORK, None), last
+        if not killed:
+            break
 
 
 def test_a_pending_join_alone_ends_no_federation(admitted: Home, ticket: Ticket) -> None:

@@ -356,6 +356,8 @@ class ReceivedOffers:
         offered = self._types(want)
         there = f"there are: {', '.join(offered)}" if offered else "no agents are offered at all"
         named = [member.peer for member in context.chain.members() if self._is_named(want, member.peer)]
+        if not named and (late := [peer for peer, swarm in context.may_follow.items() if swarm in want.swarms]):
+            return Failure(kind=FailureKind.REJECTED, message=f"{self._names(late)} must join this federation first")
         if context.is_out() or (want.swarms and not named):
             return Failure(kind=FailureKind.REJECTED, message=ONLY_OWN if context.is_out() else NAMED_HAVE_LEFT)
         if (want.swarm or want.swarms) and not any(map(self._direct.reaches, named)):

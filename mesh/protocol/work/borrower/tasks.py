@@ -352,7 +352,7 @@ class Tasks(Service):
         if task.lease is not None:
             borrowed = self.borrowing.find(task.lease)
             return "" if borrowed is None or borrowed.lender == keeper else "is not the lender of its lease"
-        swarm = self._context.swarm_of(keeper)
+        swarm = self._context.swarm_of(keeper) or self._context.may_follow.get(keeper)
         if swarm is None or not task.admits(swarm):
             return "has left the federation" if swarm is None else "is not named by --to"
         others = self._offers.candidates(requirements_of(replace(task, keeper="")))
@@ -375,14 +375,16 @@ class Tasks(Service):
         context, task = self._context, group.tasks[0]
         if task.lease is not None and self.borrowing.find(task.lease) is None:
             return "the lease that it was for has ended"
-        if task.swarms and not any(member.swarm in task.swarms for member in context.chain.members()):
+        expected = (*(member.swarm for member in context.chain.members()), *context.may_follow.values())
+        if task.swarms and not any(swarm in task.swarms for swarm in expected):
             return NAMED_HAVE_LEFT
         if context.is_out() and not self._offers.matching(group.want):
             return ONLY_OWN
         gone = group.absent >= LENDER_GONE and task.deadline_ms is None
         if not task.keeper:
             return f"{self._offers.why_waiting(group.want)}: continue it later, or start a new one" if gone else ""
-        swarm, name = context.swarm_of(PeerId(task.keeper)), context.name_of_peer(PeerId(task.keeper))
+        keeper = PeerId(task.keeper)
+        swarm, name = context.swarm_of(keeper) or context.may_follow.get(keeper), context.name_of_peer(keeper)
         if swarm is None:
             return "its conversation is lost, because the node that had it has left: start a new one"
         if not task.admits(swarm):

@@ -130,7 +130,9 @@ class Dependencies(Service):
 
     def unaccepted(self, owner: str, review: Review) -> str:
         """Say why a change will never be accepted, as a clause after "which". Empty if it is or may be accepted."""
-        if review.state is ReviewState.WAITING and self._context.swarm_of(PeerId(review.lender)) is None:
+        lender = PeerId(review.lender)
+        is_gone = self._context.swarm_of(lender) is None and lender not in self._context.may_follow
+        if review.state is ReviewState.WAITING and is_gone:
             return f"waits for {owner}, who has left the federation"
         why = {
             ReviewState.REJECTED: f"{owner} has rejected" + (f": {review.comment[:300]}" if review.comment else ""),

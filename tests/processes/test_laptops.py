@@ -1,0 +1,131 @@
+"""A server and its laptops: members without a vote, and the way out of a federation that has lost its quorum."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support import small_acp_agent
+from tests.support.coding import repository, submit, typed
+from tests.support.commands import conforms
+from tests.support.processes import Federation, Home
+
+pytestmark = pytest.mark.processes
+
+
+def wait_for_voters(count: int, *homes: Home) -> None:
+    for home in homes:
+        home.wait_until(
+            lambda seen: seen["quorum"] and seen["quorum"]["weight"] == seen["quorum"]["total"] == count, "the voters"
+        )
+
+
+def wait_for_members(count: int, *homes: Home) -> None:
+    for home in homes:
+        home.wait_until(lambda seen: len(seen["members"]) == count and not seen["read_only"], "the members")
+
+
+@pytest.mark.smoke
+def test_laptops_work_without_a_vote_and_no_decision_waits_for_them(tmp_path: Path) -> None:
+    with Federation(tmp_path) as federation:
+        (server,) = federation.govern("server")
+        assert "federation upgrade" in server.cli("invite", "--no-vote", check=False).json["error"]["message"]
+        conforms(server.cli("federation", "upgrade").json, "federation-upgrade")
+        server.wait_until(lambda seen: seen["consensus"]["protocol_version"] == 6, "the new rules")
+        ann = federation.home("ann").init().lend(type="echo", command=["cat"])
+        ann.join(server.cli("invite", "--no-vote").json["ticket"])
+        ann.run()
+        server.wait_offered("echo")
+        assert submit(server, "hello", "--type", "echo", "--wait")["result"] == "hello"
+        server.put("plan", 1, replicated=True)
+        assert "without a vote: ann" in server.cli_text("status")
+
+        server.cli("federation", "admit", "ann")
+        wait_for_voters(2, server, ann)
+        conforms(ann.cli("federation", "demote").json, "federation-demote")
+        ann.kill()
+        assert server.propose("--wait").json["status"] == "APPROVED"
+
+
+@pytest.mark.sandbox
+def test_a_team_goes_on_after_its_quorum_is_lost(tmp_path: Path) -> None:
+    shop = repository(tmp_path / "shop", {"cart.py": "x = 1\n"})
+    with Federation(tmp_path) as federation:
+        server, ann, *lost = federation.govern("server", "ann", "bob", "cyd")
+        typed(
+            server,
+            "lend",
+            "small",
+            "--mode",
+            "acp",
+            "--to",
+            "ann",
+            "--to",
+            "bob",
+            "--",
+            sys.executable,
+            small_acp_agent.__file__,
+        )
+        ann.wait_offered("small")
+        first = submit(ann, "an apple", "--type", "small", "--to", "server", "--repo", shop, "--wait")
+        server.put("motto", "ours")
+        ann.put("motto", "hers")
+        usage = server.cli("usage").json
+        for home in lost:
+            home.kill()
+        server.wait_until(lambda seen: "decide" not in seen["quorum"]["can"], "the loss")
+        assert "federation create --abandon" in server.cli("doctor", check=False).out
+
+        assert server.cli("federation", "create", "--name", "anew", "--switch", check=False).code == 6
+        server.cli("federation", "create", "--name", "anew", "--abandon")
+        wait_for_members(1, server)
+        root_key = (ann.directory / "keys/root.key").rename(tmp_path / "root.key")
+        ann.join("--abandon", "--root-key", str(root_key), server.invite())
+        wait_for_voters(2, server, ann)
+        assert server.cli("usage").json == usage
+        assert server.propose("--wait").json["status"] == "APPROVED"
+        server.wait_for("motto", {"server": "ours", "ann": "hers"})
+        assert "an apple" in submit(ann, "a pear", "--continue", first["id"], "--wait")["result"]
+
+        ann.cli("memory", "rm", "motto")
+        ann.stop()
+        wait_for_members(2, ann.run())
+        ann.wait_for("motto", {"server": "ours"})
+
+        namesake = federation.home("namesake")
+        namesake.name = "bob"
+        namesake.init().join(server.invite())
+        wait_for_members(3, namesake.run(), server, ann)
+        refusal = ann.cli("task", "submit", "--type", "small", "--text", "x", "--to", "bob", check=False).json
+        assert "2 swarms have had the name 'bob'" in refusal["error"]["message"]
+        assert any("names bob, but another swarm had" in warning for warning in server.status()["warnings"])
+
+
+def test_a_swarm_takes_its_home_along_after_it_has_left(tmp_path: Path) -> None:
+    with Federation(tmp_path) as federation:
+        _, ann = federation.govern("server", "ann")
+        (other,) = federation.govern("other")
+        notes = {f"note-{number}": "x" * 16_000 for number in range(80)}  # more than one batch holds
+        for key, value in notes.items():
+            ann.put(key, value)
+        ann.cli("leave")
+        ann.stop()
+        ann.join("--switch", other.invite())
+        ann.run()
+        for key, value in notes.items():
+            other.wait_for(key, {"ann": value})
+
+
+def test_a_task_waits_until_its_lender_has_followed(tmp_path: Path) -> None:
+    with Federation(tmp_path) as federation:
+        ann, server = federation.form("ann", "server", agents={"server": {"type": "echo", "command": ["cat"]}})
+        ann.wait_offered("echo")
+        server.cli("drain")
+        task = submit(ann, "hello", "--type", "echo", "--to", "server")
+        ann.cli("federation", "create", "--name", "anew", "--abandon")
+        wait_for_members(1, ann)
+        server.join("--abandon", ann.invite())
+        server.cli("drain", "--undo")
+        assert ann.cli("task", "wait", task["id"]).json["result"] == "hello"
