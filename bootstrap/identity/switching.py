@@ -66,7 +66,7 @@ class Standing:
         belongs = f"this home belongs to the federation {self.genesis.name!r} already"
         if self.is_member and self.others:
             raise Rejected(
-                f"{belongs}, with {', '.join(self.others)}. Run `zenmesh leave` first, or name a new home with --home."
+                f"{belongs}, with {', '.join(self.others)}. Run `zenmesh leave` first, or name a new --home."
                 " If the quorum is lost for good, give --abandon to `zenmesh join` or `zenmesh federation create`"
             )
         if self.is_member and self.has_backups:

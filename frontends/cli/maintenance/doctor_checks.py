@@ -192,7 +192,7 @@ def _node(subject: _Subject) -> Iterator[Check]:
 
 def _quorum(subject: _Subject) -> Iterator[Check]:
     status = subject.status
-    if status is None or not status["quorum"]:
+    if status is None or not status.get("quorum"):
         return
     if status["lifecycle"] == "INIT":
         advice = (

@@ -174,5 +174,4 @@ class Signing(Service):
         if not anew or not context.chain.governed or voters.is_quorum(left):
             return ""
         names = ", ".join(map(context.name_of, anew))
-        remedy = "found a new federation, as `zenmesh doctor` describes"
-        return f"impossible, as {names} lost its term too, and the others lack a quorum: {remedy}"
+        return f"impossible, as {names} lost its term too, and the others lack a quorum: found a new federation"

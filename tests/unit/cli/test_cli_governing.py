@@ -336,10 +336,10 @@ def states(machine: Machine) -> dict[str, str]:
 
 def test_status_says_who_governs_and_what_is_open(sim: SimFederation, alpha: Machine, beta: Machine) -> None:
     weigh(sim, alpha)
-    assert " open: `zenmesh proposals`\n" in beta("status").out
+    assert " left. It waits for your vote: `zenmesh vote " in beta("status").out
     told = beta("status", "--verbose").out
     assert "governed    by its queens, led by " in told
-    assert " open: `zenmesh proposals`\n" in told
+    assert " left. It waits for your vote: `zenmesh vote " in told
     assert "this queen votes" in told
 
 

@@ -13,8 +13,8 @@ from tests.support.small_swarms import SimFederation
 from wire.errors import ConfigError
 from wire.time import SECOND
 
-NEW = 6
-SAYS = "the federation's rules are of version 6, and this zenmesh knows versions up to 5: install a newer zenmesh"
+NEW = 7
+SAYS = "the federation's rules are of version 7, and this zenmesh knows versions up to 6: install a newer zenmesh"
 
 
 @pytest.fixture
@@ -48,7 +48,7 @@ def test_a_node_cannot_approve_a_protocol_version_that_it_does_not_know(sim: Sim
     assert proposals(sim, "beta") == [proposal]
     failure = refused(sim.world.ask(sim["beta"], Vote(proposal=proposal, choice="approve")))
     assert failure.kind is FailureKind.REJECTED
-    assert failure.message == "no vote was cast: this node knows rules up to version 5, not 6: update it first"
+    assert failure.message == "no vote was cast: this node knows rules up to version 6, not 7: update it first"
     result(sim.world.ask(sim["beta"], Vote(proposal=proposal, choice="reject")))
 
 
@@ -66,7 +66,7 @@ def test_a_new_version_is_decided_by_an_updated_quorum_and_outdated_nodes_stop(s
     assert sim["delta"].machine is None
     held = sim["delta"].records
     sim.config = replace(sim.config, rules=NEW - 1)
-    with pytest.raises(ConfigError, match=r"protocol_version = 6: .*install a newer zenmesh and start it again"):
+    with pytest.raises(ConfigError, match=r"protocol_version = 7: .*install a newer zenmesh and start it again"):
         sim.world.start(sim["delta"])
     assert sim["delta"].records == held
     sim.config = replace(sim.config, rules=NEW)

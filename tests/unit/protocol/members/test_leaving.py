@@ -20,7 +20,7 @@ from wire.types import Channel, MessageType
 
 LEFT = (
     "this swarm has left the federation: stop this node, its home stays readable; to come back, make a new home"
-    " (`zenmesh init`) and join by ticket"
+    " (`zenmesh init`) and join by ticket. `zenmesh join --switch -` takes this home into another federation"
 )
 EXPELLED = (
     "the members have expelled this swarm: one of them can ask the others to take it back (`zenmesh reinstate`)"
