@@ -296,10 +296,17 @@ class Membership:
         return self._with(replace(past, state=MemberState.LEARNER))
 
     def reweigh(self, swarm: SwarmId, weight: int) -> Membership:
-        """Set a member's weight before the cap. With 0 it becomes a learner for good, but a quarantine goes on."""
+        """Set a member's weight before the cap. With 0 it becomes a learner for good, but a quarantine goes on.
+
+        A removed vote passes to nobody. Otherwise it would make room for a guest, such as its owner's second home.
+        """
         member = self._require(swarm)
         state = member.state if weight or member.state is MemberState.QUARANTINED else MemberState.LEARNER
-        return self._with(replace(member, state=state, certified_weight=weight, no_vote=not weight))
+        changed = self._with(replace(member, state=state, certified_weight=weight, no_vote=not weight))
+        for other in self.members() if member.certified_weight and not weight else ():
+            if not other.certified_weight:
+                changed = changed._with(replace(other, no_vote=True))
+        return changed
 
     def reset_quorum(self, setting: QuorumSetting) -> Membership:
         """Set the quorum setting, and base the rule on the current number of members."""

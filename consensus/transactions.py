@@ -201,7 +201,7 @@ def against_vote(genesis: Genesis, membership: Membership, standing: GovernanceS
     """Return the reason why a member needs `set_weight` to get a vote; empty if it does not."""
     creator = genesis.creator
     if member.no_vote:
-        return "it was invited without one, or its vote was removed"
+        return "it was invited without one, or a vote was removed"
     if member.certified_weight or member.inviter is None:
         return ""
     if not standing.governed and member.inviter == creator:

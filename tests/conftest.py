@@ -120,6 +120,7 @@ def _rows(stats: dict[str, list[Any]]) -> Iterator[stages.Row]:
         for report in reports:
             yield "file", report.fspath, getattr(report, "duration", 0)
             if report.failed:
-                yield "failure", report.nodeid, 1
+                cause = getattr(getattr(report.longrepr, "reprcrash", None), "message", "").partition("\n")[0]
+                yield "failure", f"{report.nodeid} - {cause[:200]}", 1
             elif report.skipped:
                 yield "not run", report.longrepr[-1].removeprefix("Skipped: "), 1

@@ -161,6 +161,11 @@ def begin_new_term(home: Home, root_file: Path | None, wall_ms: int, *, alone: b
         if alone and not lone:
             names = ", ".join(one.name for one in chain.members() if one.swarm != swarm)
             raise Rejected(f"this swarm does not decide alone: {names} can confirm the new term; leave out --alone")
+        if alone and home.restored and any(one.no_vote for one in chain.members()):
+            raise Rejected(
+                "other members may have newer blocks than this archive: leave out --alone, run the node until they"
+                " are online, and only then use --alone"
+            )
         ordered = member.term if member is not None else FIRST_TERM
         prepared = held is not None and held.term > ordered and held.body.not_after_ms > max(wall_ms, known_ms)
         cert = held

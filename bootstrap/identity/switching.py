@@ -56,10 +56,11 @@ class Standing:
     is_member: bool
     has_backups: bool
     term: int
+    abandons: bool = False  # its owner goes, whoever else is there
 
     @property
     def is_alone(self) -> bool:
-        return self.is_member and not self.others and not self.has_backups
+        return self.is_member and not self.others and not self.has_backups and not self.abandons
 
     def refuse_company(self) -> None:
         """Raise Rejected if other nodes still count on this one."""

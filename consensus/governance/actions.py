@@ -209,7 +209,7 @@ def _admit(context: ActionContext, details: Admit) -> Changed:
     if cert.body.not_after_ms <= context.time_ms:
         raise ProtocolViolation("the certificate has expired: make a new one with `zenmesh join`")
     inviter = None if details.inviter is None else SwarmId(bytes.fromhex(details.inviter))
-    weight = 1 if context.standing.bounds_invitations else None
+    weight = int(not details.no_vote) if context.standing.bounds_invitations else None
     joined = context.membership.join(cert, MemberState.LEARNER, inviter, None, weight)
     return joined.reweigh(cert.swarm, 0) if details.no_vote else joined, context.standing
 

@@ -10,7 +10,7 @@ import pytest
 from tests.support import small_acp_agent
 from tests.support.coding import repository, submit, typed
 from tests.support.commands import conforms
-from tests.support.processes import Federation, Home
+from tests.support.processes import Federation, Home, all_vote
 
 pytestmark = pytest.mark.processes
 
@@ -122,10 +122,45 @@ def test_a_task_waits_until_its_lender_has_followed(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         ann, server = federation.form("ann", "server", agents={"server": {"type": "echo", "command": ["cat"]}})
         ann.wait_offered("echo")
+        wait_for_voters(2, ann, server)
         server.cli("drain")
         task = submit(ann, "hello", "--type", "echo", "--to", "server")
+        ann.stop()
         ann.cli("federation", "create", "--name", "anew", "--abandon")
-        wait_for_members(1, ann)
+        wait_for_members(1, ann.run())
+        server.put("motto", "ours")
+        server.cli("federation", "create", "--name", "by-mistake", "--abandon")
         server.join("--abandon", ann.invite())
         server.cli("drain", "--undo")
         assert ann.cli("task", "wait", task["id"]).json["result"] == "hello"
+        ann.wait_for("motto", {"server": "ours"})
+
+
+def test_the_only_voter_gets_the_newer_blocks_from_a_laptop_after_a_lost_disk(tmp_path: Path) -> None:
+    with Federation(tmp_path) as federation:
+        server, ann, archive = (
+            federation.home("server").init(),
+            federation.home("ann").init(),
+            str(tmp_path / "old.tar"),
+        )
+        server.create_federation(options=("--rules", "6"))
+        server.run().wait_until(all_vote, "its vote")
+        server.stop()
+        server.cli("home", "export", archive, "--with-root-key")
+        wait_for_members(1, server.run())
+        ann.join(server.cli("invite", "--no-vote").json["ticket"])
+        wait_for_members(2, ann.run())
+        server.put("plan", 1, replicated=True)
+        server.kill()
+
+        restored = federation.home("restored")
+        restored.cli("home", "restore", archive)
+        restored.cli("recover", "--new-term")
+        restored.run("--bootstrap", ann.addresses()[0]).wait_until(lambda seen: len(seen["members"]) == 2, "ann")
+        restored.wait_for("plan", {"server": 1})
+        restored.stop()
+        restored.cli("recover", "--new-term", "--alone")
+        wait_for_members(2, restored.run("--bootstrap", ann.addresses()[0]))
+        restored.put("next", 2)
+        ann.wait_for("next", {"server": 2})
+        assert ann.get("plan") == {"server": 1}

@@ -20,6 +20,7 @@ from frontends.cli.options import (
     NodeOption,
     WaitOption,
 )
+from wire.errors import Rejected
 
 GONE = ("LEFT", "EXPELLED")
 BELONGS = ("LEARNER", "ACTIVE", "SUSPENDED", "QUARANTINED", "TAKING_OVER", "EXPIRED")
@@ -126,7 +127,10 @@ def demote(
     as_json: JsonOption = False,
 ) -> int:
     """Give up this swarm's vote, or vote to remove another's. It still borrows, lends and shares memory."""
-    if swarm is not None and swarm != ask(home, "status")["swarm"]:
+    status = ask(home, "status")
+    if swarm is not None and swarm != status["swarm"]:
+        if any(row["swarm"] == swarm and row.get("intended") for row in status["without_vote"]):
+            raise Rejected(f"{swarm} has no vote")
         whom = swarm_id(ask(home, "members")["members"], swarm, *BELONGS)
         return approve(home, None, "set_weight", {"swarm": whom, "weight": 0}, as_json)
     hand_over(ask(home, "resign"), as_json, _show_resigned)

@@ -122,8 +122,9 @@ def _show_recover(result: Result) -> None:
     if result["confirmable"]:
         say("Next: `zenmesh up`. Writing begins when the federation has ordered the term: see `zenmesh status`.")
         return
-    say("This home knows no other member that votes. If there is none, run this command again with --alone.")
-    say("Otherwise start the node with `zenmesh up`: the others confirm the term.")
+    say("This home knows no other member that votes. If it is the only member, run this again with --alone.")
+    say("Otherwise start the node with `zenmesh up`. Other voters confirm the term. If there are none, wait until")
+    say("the members are online, since they have the newer blocks. Then stop the node, and use --alone.")
 
 
 def export(

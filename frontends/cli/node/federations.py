@@ -89,9 +89,7 @@ def create(
         "admission": admission,
         "genesis": str(found.genesis_file),
     }
-    hand_over(result, as_json, _show_create)
-    if leaving is not None and leaving.others and not as_json:
-        say("Each teammate follows with `zenmesh join --abandon -` and a ticket.")
+    hand_over(result, as_json, lambda result: _show_create(result, is_first=leaving is None))
 
 
 def _refuse_root_key(file: Path | None) -> None:
@@ -99,10 +97,13 @@ def _refuse_root_key(file: Path | None) -> None:
         raise UsageError("--root-key is for a home that changes its federation: put the key into keys/root.key")
 
 
-def _show_create(result: Result) -> None:
+def _show_create(result: Result, *, is_first: bool) -> None:
     facts({"federation": result["federation_name"], "id": result["federation_id"], "admission": result["admission"]})
     say("")
-    say("Next: `zenmesh up`, and in another terminal `zenmesh invite` for each swarm that you want in it.")
+    if is_first:
+        say("Next: `zenmesh up`, and in another terminal `zenmesh invite` for each swarm that you want in it.")
+    else:
+        say("Next, while the node runs: `zenmesh invite` for each teammate, who runs `zenmesh join --abandon -`.")
 
 
 def admit(

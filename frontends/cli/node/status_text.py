@@ -208,10 +208,14 @@ def _decisions(status: Result) -> Iterator[str]:
 def _proposal(row: Result, status: Result) -> str:
     names = {member["swarm_id"]: member["swarm"] for member in status["members"]}
     details = " ".join(details_text(row["details"], names, short=True).split())
-    what = f"{row['proposer']} proposes {row['action']} ({details}), {duration_text(row['left_s'])} left"
+    action = f"{row['action']} ({details})"
+    if row["action"] == "set_weight" and not row["details"]["weight"]:
+        action = f"to remove the vote of {names.get(row['details']['swarm'], 'a former member')}"
+    keep = "" if "decide" in status["quorum"]["can"] else " --keep"
+    what = f"{row['proposer']} proposes {action}, {duration_text(row['left_s'])} left"
     match row["own_vote"]:
         case "due":
-            return f"{what}. It waits for your vote: `zenmesh vote {row['proposal'][:8]} approve`, or `reject`"
+            return f"{what}. It waits for your vote: `zenmesh vote {row['proposal'][:8]} approve{keep}`, or `reject`"
         case "kept":
             return f"{what}. Your vote is kept until a quorum runs"
         case _:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 
 from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import NODE, read_key
@@ -42,7 +43,7 @@ def standing_of(home: Home, *, abandon: bool = False) -> Standing | None:
         why = "run `zenmesh recover --new-term` first"
         raise Rejected(f"{home.path} belongs to a federation already, and cannot join another: {why}")
     try:
-        standing = _running_standing(home, genesis)
+        standing = _running_standing(home, genesis, abandon=abandon)
     except NotRunning:
         with home.lock():
             finish_switch(home)
@@ -51,13 +52,19 @@ def standing_of(home: Home, *, abandon: bool = False) -> Standing | None:
             standing = stored_standing(home, genesis, abandon=abandon)
     if not abandon:
         standing.refuse_company()
-    return standing
+    return replace(standing, abandons=abandon)
 
 
-def _running_standing(home: Home, genesis: Genesis) -> Standing:
+def _running_standing(home: Home, genesis: Genesis, *, abandon: bool) -> Standing:
     node = client_of(home)
     status, rows = node.status(), node.members()
     own = next((row for row in rows if row["swarm_id"] == status["swarm_id"]), None)
+    quorum = status["quorum"]
+    if abandon and own and quorum and "decide" in quorum["can"] and 0 < own["weight"] < quorum["total"]:
+        raise Rejected(
+            f"{genesis.name} has a quorum, which counts this swarm's vote: run `zenmesh leave`, and use --switch."
+            " To abandon it anyway, stop this node first"
+        )
     return Standing(
         genesis=genesis,
         others=[row["swarm"] for row in rows if row is not own and row["state"] not in _GONE],
@@ -85,7 +92,7 @@ def announce_switch(home: Home, leaving: Standing) -> None:
             f"the shared entries, decisions and policies of {name} stay behind; the new members can read your entries"
         )
     if leaving.is_member and leaving.others:
-        warn(f"{', '.join(leaving.others)} will see this swarm as offline, until they follow or expel it")
+        warn(f"those who stay in {name} see this swarm as offline")
     if leaving.has_backups:
         warn("this swarm's other nodes do not follow: stop them, and add new backups afterwards")
     if open_pools := [pool.type for pool in home.config().agents if "*" in pool.lend_to]:

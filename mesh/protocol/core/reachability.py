@@ -30,7 +30,7 @@ REMEDY = "start their nodes or repair the network: see `zenmesh peers`"
 SUSPENDED = "A suspended member votes again only after a quorum of the others has run together with it"
 LONE = (
     "this home knows no other member that votes. If there is none, stop this node and run `zenmesh recover --new-term"
-    " --alone` with the root key"
+    " --alone` with the root key, once the members without a vote have been online"
 )
 CARRY = "update the nodes of members with open ports, so that they carry the links of the others: see `zenmesh peers`"
 

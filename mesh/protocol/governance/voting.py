@@ -13,7 +13,14 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from consensus.blocks import BallotTx, ProposalTx, decode_tx, encode_tx
-from consensus.governance.actions import AllocateAgents, check_details, encode_details, left_out, read_details
+from consensus.governance.actions import (
+    AllocateAgents,
+    SetWeight,
+    check_details,
+    encode_details,
+    left_out,
+    read_details,
+)
 from consensus.governance.proposals import (
     MAX_REASONING,
     BallotBody,
@@ -30,12 +37,12 @@ from consensus.governance.proposals import (
     seal_proposal,
 )
 from consensus.governance.tally import Status
-from consensus.membership import Member
+from consensus.membership import Member, MemberState
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Propose, Success, Vote, not_now
 from mesh.protocol.config import DEFAULT_AGENTS, DEFAULT_DURATION_S
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import VotesWait, VotingChanged
-from mesh.protocol.core.reachability import quorum_loss, reach
+from mesh.protocol.core.reachability import quorum_loss, reach, remain_a_quorum
 from mesh.protocol.core.roll_call import after_roll_call
 from mesh.protocol.core.service import OnCommand, OnNotice, Service, at_once
 from mesh.protocol.core.versions import beyond_us, old_rules
@@ -229,7 +236,7 @@ class Voting(Service):
             reason = "a swarm cannot vote on its own expulsion"
         try:
             if not reason and choice is Choice.APPROVE:
-                reason = beyond_us(self._context, proposal.body)
+                reason = beyond_us(self._context, proposal.body) or self._ends_quorum(proposal.body, now)
             if not reason and said is None:
                 self._cast(proposal, choice, command.reason, now, out)
             elif not reason:
@@ -343,6 +350,19 @@ class Voting(Service):
         mine = self._ballots.get(proposal)
         body = None if mine is None else decode_tx(mine)
         return peek_ballot(body.ballot).choice if isinstance(body, BallotTx) else None
+
+    def _ends_quorum(self, body: ProposalBody, now: Instant) -> str:
+        """Return why a vote must not be removed now: the quorum that runs needs it. Empty for all other proposals."""
+        context, seen = self._context, reach(self._context, now)
+        details = read_details(body.subject, body.action, body.details)
+        if not isinstance(details, SetWeight) or details.weight or seen.refusal or not seen.away:
+            return ""
+        swarm = SwarmId(bytes.fromhex(details.swarm))
+        if swarm not in seen.able or remain_a_quorum(context, {swarm: MemberState.LEFT}, now):
+            return ""
+        return (
+            f"nothing could be decided then without {', '.join(seen.away)}: start their nodes, or demote them first"
+        )
 
     def _own_part(self, proposal: ProposalId) -> str:
         """Return the state of this queen's vote on a proposal, as `status` names it."""

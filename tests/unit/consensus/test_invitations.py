@@ -244,3 +244,11 @@ def test_a_removed_vote_ends_no_quarantine() -> None:
 def test_older_rules_take_no_block_that_older_nodes_would_refuse(step) -> None:
     with pytest.raises(ProtocolViolation, match="takes rules of version 6"):
         step(Queens(2, version=5))
+
+
+def test_a_removed_vote_does_not_pass_to_a_waiting_guest() -> None:
+    fed = Queens(version=6)
+    assert not fed.come("second-home", NAMES[1])
+    fed.decide("set_weight", swarm=swarm(NAMES[1]).hex(), weight=0)
+    with pytest.raises(Stale, match="has no vote until"):
+        fed.order(fed.builder.promote("second-home"))
