@@ -114,8 +114,10 @@ def check_join(home: Home, operation: Join, wall_ms: int) -> JoinIntent:
     return intent
 
 
-def keep_join(home: Home, operation: Join, wall_ms: int) -> None:
+def keep_join(home: Home, operation: Join, wall_ms: int, implied: bool = False) -> None:
     """Save a join for the node's next start. It replaces an earlier one.
+
+    An `implied` join follows from `run --bootstrap`. It is marked, so that another address can replace it.
 
     Raises:
         Rejected: this home belongs to a federation already, or the ticket has expired.
@@ -130,7 +132,7 @@ def keep_join(home: Home, operation: Join, wall_ms: int) -> None:
             root_of(home)  # needed later, when the federation is known
         else:
             certify(home, federation, wall_ms, intent.ticket.expires_ms if intent.ticket else 0)
-        home.write_pending_join(intent_fields(intent))
+        home.write_pending_join(intent_fields(intent) | ({"implied": "yes"} if implied else {}))
 
 
 def begin_new_term(home: Home, root_file: Path | None, wall_ms: int, *, alone: bool = False) -> NewTerm:

@@ -65,7 +65,7 @@ def run(
     )
     found = home_of(home)
     git_variables.save(path := found.path, from_shell=False)
-    if bootstrap and not found.genesis_file.exists() and found.pending_join() is None:
+    if bootstrap and not found.genesis_file.exists():
         _join_by_address(found, bootstrap)
     become_node(Order(home=str(path), options=options, log_format=log_format, as_json=as_json))
 
@@ -77,9 +77,11 @@ def _join_by_address(home: Home, addresses: list[str]) -> None:
     from mesh.protocol.commands import Join
 
     checked = override(home.config(), bootstrap=tuple(addresses)).bootstrap
+    if (saved := home.pending_join()) is not None and ("implied" not in saved or saved.get("peer") in checked):
+        return
     for member in (one for one in checked if not one.startswith("/dnsaddr/")):
         try:
-            keep_join(home, Join(peer=member), int(time.time() * 1000))
+            keep_join(home, Join(peer=member), int(time.time() * 1000), implied=True)
         except ZenmeshError as error:  # a list that all machines share has this node's own address too
             warn(f"this node does not ask {member} to join: {error}")
             continue

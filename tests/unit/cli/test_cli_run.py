@@ -109,6 +109,19 @@ def test_only_a_new_home_asks_its_bootstrap_member_to_join(alpha: Machine, befor
     assert (alpha.home.pending_join() or {}).get("peer") == (None if before else member)
 
 
+@pytest.mark.parametrize("typed", [False, True])
+def test_another_bootstrap_member_replaces_a_join_unless_it_was_typed(alpha: Machine, typed: bool) -> None:
+    peer = "12D3KooWHZbUg5gTgVBpHwocqjzGs7DrxSLE8egkzyrwVpmQDYWK"
+    first, second = (f"/ip4/127.0.0.1/tcp/{port}/p2p/{peer}" for port in (4150, 4151))
+    if typed:
+        alpha.json("join", "--peer", first)
+    order_of(alpha, "--bootstrap", first)
+    order_of(alpha, "--bootstrap", second, "--bootstrap", first)
+    assert (alpha.home.pending_join() or {})["peer"] == first
+    order_of(alpha, "--bootstrap", second)
+    assert (alpha.home.pending_join() or {})["peer"] == (first if typed else second)
+
+
 def test_a_new_home_that_cannot_ask_to_join_still_starts(alpha: Machine) -> None:
     (alpha.home.path / "keys/root.key").unlink()
     order_of(alpha, "--bootstrap", "/ip4/127.0.0.1/tcp/4150/p2p/12D3KooWHZbUg5gTgVBpHwocqjzGs7DrxSLE8egkzyrwVpmQDYWK")
