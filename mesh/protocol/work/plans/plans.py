@@ -130,6 +130,7 @@ class Plans(Service):
         plan = Plan(
             name=operation.name, source=source, started_ms=self._context.wall_ms(now), steps=[], max_micro_usd=most
         )
+        plan.node = self._context.me.peer
         for given, task in zip(operation.steps, tasks, strict=True):
             step = Step(name=given.name, task=task.id, type=task.type, needs=given.needs, merge=given.merge)
             step.repository = task.origin if task.repo else ""
@@ -155,9 +156,10 @@ class Plans(Service):
         self._answers.reply(request_id, {**row, "new": [task.name for task in new], "again": again}, now, out)
 
     def _has_moved(self, before: Plan, operation: RunPlan) -> bool:
-        """Return True if a plan has the same steps on the same repositories, and an earlier queen may have run it."""
+        """Return True if a plan has the same steps on the same repositories, and an earlier queen has run it last."""
         steps = [(step.name, step.options.origin or "") for step in operation.steps]
-        has_inherited = len(self._context.speaks_for(self._context.me.peer)) > 1
+        me = self._context.me.peer
+        has_inherited = before.node != me and len(self._context.speaks_for(me)) > 1
         return has_inherited and steps == [(step.name, step.repository) for step in before.steps]
 
     def _why_again(self, before: Plan, plan: Plan, new: list[Task], now: Instant) -> dict[str, str]:

@@ -45,6 +45,7 @@ class Plan(Struct, array_like=True, kw_only=True):
     earlier_micro_usd: Natural = 0  # spent by tasks that its steps no longer have
     warnings: tuple[str, ...] = ()  # about the checks of its branches
     unsettled: tuple[Step, ...] = ()  # of earlier runs, whose attempts may still report what they spent
+    node: str = ""  # the peer on whose machine `source` is. Earlier versions left it empty
 
     @property
     def open(self) -> list[Step]:

@@ -18,7 +18,6 @@ from mesh.protocol.work.commands import (
     GetLeases,
     MoveAgent,
     RequestAgents,
-    TaskList,
     TaskOptions,
     TaskRemove,
     TaskStop,
@@ -30,66 +29,29 @@ from mesh.protocol.work.messages import DeleteCopies
 from mesh.protocol.work.migration.target import Arrivals
 from mesh.protocol.work.plan_commands import PlanStep, RunPlan, ShowPlan
 from mesh.protocol.work.review_commands import AcceptReview, ListReviews
+from tests.support.backed import (
+    DECOY,
+    SPARE,
+    await_queen,
+    backed,
+    copy_of,
+    cut_off,
+    has_decoy,
+    is_anywhere,
+    listed,
+    lose_copies,
+    swap_roles,
+    take_over,
+)
 from tests.support.borrower import ask, batch, pool, refused, sim_of, submit
 from tests.support.lenders import Tap, ended, shown, tell
-from wire.frame import code_of
 from wire.time import SECOND
 from wire.types import Channel, MessageType
-
-SPARE = "alpha-0"
-DECOY = b'"decoy-4711"'
-
-
-def backed(**pools):
-    """Return a federation in which alpha has a backup. Beta lends one agent, unless `pools` says otherwise."""
-    sim, agents = sim_of(pools or {"beta": (pool(model_api="openai"),)})
-    sim.name_backups("alpha", sim.add_backup("alpha"))
-    sim.world.run(3 * SECOND)
-    agents.ends = lambda run: {"state": bytes([len(agents.runs)]) * 32}
-    return sim, agents
 
 
 @pytest.fixture
 def world():
     return backed()
-
-
-def take_over(sim, old="alpha", new=SPARE):
-    sim.world.crash(sim[old])
-    await_queen(sim, new)
-
-
-def swap_roles(sim):
-    take_over(sim)
-    sim.world.start(sim["alpha"])
-    sim.world.run(15 * SECOND)
-
-
-def await_queen(sim, name=SPARE):
-    sim.world.run_until(lambda: sim.node(name).context.signing)
-
-
-def cut_off(sim, name):
-    sim.world.partition([sim[name]], [host for host in sim.hosts.values() if host is not sim[name]])
-
-
-def lose_copies(sim):
-    copy = MessageType.WORK_COPY
-    sim.world.tamper = lambda host, peer, effect: None if code_of(effect.message) == copy else effect.message
-
-
-def copy_of(sim, queen="alpha", backup=SPARE):
-    return ask(sim, queen, GetStatus())["backups"][sim[backup].peer]
-
-
-def listed(sim, name):
-    return [(row["id"], row["state"]) for row in ask(sim, name, TaskList(limit=1000))["tasks"]]
-
-
-def has_decoy(sim, name):
-    host = sim[name]
-    stored = host.archive._database.serialize(), *host.files.values(), *(body for _, body in host.records)
-    return any(DECOY in data for data in stored)
 
 
 @pytest.mark.long
@@ -423,11 +385,9 @@ def test_a_running_plan_is_followed_from_its_file_on_the_new_machine(world):
     take_over(sim)
     assert "another file" in refused(sim, SPARE, RunPlan(name="p", steps=other, source="bb")).message
     assert ask(sim, SPARE, RunPlan(name="p", steps=ours, source="bb"))["new"] == []
-
-
-def is_anywhere(sim):
-    kept = sim.node("beta").services.find(Conversations).between_turns()
-    return bool(kept) or has_decoy(sim, "alpha") or has_decoy(sim, SPARE)
+    assert "another file" in refused(sim, SPARE, RunPlan(name="p", steps=ours, source="cc")).message
+    ask(sim, SPARE, RunPlan(name="own", steps=ours, source="dd"))
+    assert "another file" in refused(sim, SPARE, RunPlan(name="own", steps=ours, source="ee")).message
 
 
 def test_a_removal_at_a_replaced_queen_holds_everywhere(world):
