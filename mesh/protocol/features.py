@@ -43,6 +43,7 @@ class Feature(StrEnum):
     MEMORY_TOOLS = "memory-tools"  # gives a coding agent tools for the shared memory
     ROOT_IMAGES = "root-images"  # makes a project's container image the root of its sandbox
     TAKEOVERS = "takeovers"  # keeps a copy of its queen's work, and lets a new queen go on with what it lends
+    EXTRAS = "extras"  # as a queen, takes the ended tasks that only her predecessor has
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # of this node

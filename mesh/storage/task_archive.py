@@ -81,7 +81,7 @@ INSERT INTO tasks VALUES (
     :head
 ) ON CONFLICT (id) DO UPDATE SET
     state = :state, swarm = :swarm, conversation = :conversation, ended_ms = :ended_ms, roots = :roots, size = :size,
-    head = :head
+    head = :head, number = :number
 """
 
 _CONDITIONS = {

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support import npm
 from tests.support.coding import KEY, TURN_S, git, lend, repository, submit, typed
-from tests.support.earlier import BEFORE_ONE_TREE
+from tests.support.earlier import BEFORE_LAUNCHER, BEFORE_ONE_TREE
 from tests.support.processes import QUICK, Federation
 from tests.support.scripted_model import Say, ScriptedModel, Shell
 
@@ -97,3 +97,44 @@ def test_old_backups_and_lenders_work_beside_new_ones(tmp_path, release):
         assert old_spare.call("task/list")["tasks"] == []
         for home in (alice, carol, spare, old_spare):
             assert "offence" not in home.log()
+
+
+@pytest.mark.history
+@pytest.mark.parametrize("old", ["alice", "bob", "spare"])
+def test_a_returning_queen_hands_over_a_task_once_both_are_new(tmp_path, release, old):
+    repo, launch = repository(tmp_path / "repo", {"log": ""}), {old: release(BEFORE_LAUNCHER).launch}
+    with Federation(tmp_path) as federation:
+        alice, carol, bob = (federation.home(name, launch.get(name, QUICK)) for name in ("alice", "carol", "bob"))
+        for home in (alice, carol, bob):
+            typed(home, "init", "--swarm", home.name, "--project", "demo")
+        alice.launch = launch[old]  # so that the rules are those that old nodes know
+        typed(alice, "federation", "create", "--name", "acme")
+        alice.run().wait_ready(TURN_S)
+        for home in (carol, bob):
+            typed(home, "join", alice.invite())
+            home.run().wait_ready(TURN_S)
+        typed(carol, "lend", "shell", "--to", "bob", "--closed", "--", "sh")
+        spare = backup_of(federation, bob, "spare", launch.get("spare", QUICK))
+        bob.wait_offered("shell")
+        peer = bob.status()["peer_id"]
+        spare.kill()
+        extra = submit(bob, "echo extra | tee log", "--type", "shell", "--repo", repo, "--wait")
+        bob.kill()
+        spare.run().wait_until(
+            lambda status: status["role"] == "queen" and not status["read_only"], "a queen", TURN_S
+        )
+        bob.run()
+        spare.wait_until(lambda status: status["backups"][peer]["state"] == "linked", "the copy", TURN_S)
+        if old != "alice":
+            assert spare.call("task/list")["tasks"] == []
+            for home in (bob, spare):
+                assert "offence" not in home.log()
+                home.stop()
+                home.launch = QUICK
+            spare.run().wait_ready(TURN_S)
+            bob.run()
+        spare.wait_until(lambda status: status["work"]["tasks_done"] == 1, "the extra task", TURN_S)
+        bob.kill()
+
+        assert typed(spare, "task", "show", extra["id"], "--json").json["result"] == "extra"
+        assert "+extra" in typed(spare, "task", "diff", extra["id"]).out

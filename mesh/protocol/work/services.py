@@ -12,6 +12,8 @@ from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.work.backups.borrowed import BorrowedWork
 from mesh.protocol.work.backups.copier import Copier, MayBeReplaced
 from mesh.protocol.work.backups.copy import Copy
+from mesh.protocol.work.backups.extras import Extras
+from mesh.protocol.work.backups.handover import Handover
 from mesh.protocol.work.backups.holding import ToLenders
 from mesh.protocol.work.backups.receiver import Receiver
 from mesh.protocol.work.backups.takeovers import Takeovers
@@ -99,10 +101,11 @@ def work_services(
     work = BorrowedWork([one for one in (borrowing, *borrower) if one is not known], _find(TaskStore, borrower))
     copy = Copy(work.store, files)
     takeovers = Takeovers(context, direct, (*lender, *reviews), work, _find(Tasks, borrower), copy)
-    receiver = Receiver(context, copy, work.store, files, _find(Removals, borrower).remove_copies)
+    extras, handover = Extras(context, work.store, _find(Tasks, borrower)), Handover(context, work.store, files)
+    receiver = Receiver(context, copy, work.store, files, _find(Removals, borrower), extras, handover)
     deletions.has_erased = receiver.has_erased
     deletions.remove_too = _find(Removals, borrower).remove_too
-    backups = copy, receiver, Copier(context, work, files, to_lenders, may_be_replaced)
+    backups = copy, receiver, handover, Copier(context, work, files, to_lenders, may_be_replaced, handover)
     moving = retries, moves, arrivals, draining
     return [takeovers, files, ledger, *lender, *reviews, borrowing, *borrower, *moving, deletions, *backups]
 

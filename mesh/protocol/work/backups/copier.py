@@ -19,6 +19,7 @@ from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.work.backups.borrowed import BorrowedWork
+from mesh.protocol.work.backups.handover import Handover
 from mesh.protocol.work.backups.holding import ToLenders
 from mesh.protocol.work.backups.messages import WorkCopied
 from mesh.protocol.work.backups.stream import Stream
@@ -52,13 +53,20 @@ class Copier(Service):
     """Keeps a stream to each linked backup. It must come after the borrower's services."""
 
     def __init__(
-        self, context: Context, work: BorrowedWork, files: Files, held: ToLenders, may_be_replaced: MayBeReplaced
+        self,
+        context: Context,
+        work: BorrowedWork,
+        files: Files,
+        held: ToLenders,
+        may_be_replaced: MayBeReplaced,
+        handover: Handover,
     ) -> None:
         self._context = context
         self._work = work
         self._files = files
         self._held = held
         self._may_be_replaced = may_be_replaced
+        self._handover = handover
         self._backups: dict[PeerId, _Backup] = {}
         self._position = 0  # counts the records since the start
 
@@ -131,8 +139,8 @@ class Copier(Service):
     def _on_copied(self, link: Link, answer: WorkCopied, now: Instant, out: Outbox) -> None:
         backup = self._backups.get(link.peer)
         if backup is None or backup.stream is None or backup.stream.id != answer.stream:
-            return
-        if answer.unknown:
+            self._handover.on_copied(link, answer, now, out)
+        elif answer.unknown:
             self.linked(link, now, out)
         elif backup.stream.confirmed(answer, now, out):
             (backup.confirmed, sent), backup.missing = backup.sent, answer.missing

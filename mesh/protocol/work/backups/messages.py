@@ -36,6 +36,7 @@ class WorkCopy(Struct, frozen=True, array_like=True):
     number: Natural
     data: Annotated[bytes, Meta(max_length=PART)]
     last: bool
+    extras: bool = False  # the stream goes from a replaced queen to her successor
 
 
 class WorkCopied(Struct, frozen=True, array_like=True):

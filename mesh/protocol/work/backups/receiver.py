@@ -1,15 +1,16 @@
 """The backup's side: takes the parcels of its queen, and follows her deletions.
 
 A parcel is stored and confirmed only once its directories are here. So the copy is always a state that the queen once
-had, with all its files.
+had, with all its files. A queen takes the extras of her predecessors in the same way.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from typing import Protocol
 
 from mesh.protocol.archive_io import CompactionDue
 from mesh.protocol.core.context import Context
@@ -18,6 +19,8 @@ from mesh.protocol.core.timers import Call
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.work.backups.copy import Copy
+from mesh.protocol.work.backups.extras import Extras
+from mesh.protocol.work.backups.handover import Handover
 from mesh.protocol.work.backups.messages import MAX_PARCEL, Parcel, WorkCopied, WorkCopy
 from mesh.protocol.work.backups.stream import directories
 from mesh.protocol.work.borrower.store import TaskStore, checksum
@@ -32,14 +35,26 @@ from wire.types import Channel, MessageType
 
 FETCHES = 8  # directories at once
 AGAIN = seconds(5)
+LOOK_AGAIN = seconds(1)  # while extras are being removed
 
-RemoveCopies = Callable[[Sequence[str], Sequence[bytes], Call, Instant, Outbox], None]  # see `Removals`
+
+class Remover(Protocol):
+    """See `Removals`."""
+
+    def remove_copies(
+        self, ids: Sequence[str], roots: Sequence[bytes], then: Call, now: Instant, out: Outbox
+    ) -> None: ...
+
+    def unconfirmed(self, peer: PeerId) -> set[str]: ...
+
+    def remove_late_turns(self, queen: PeerId, now: Instant, out: Outbox) -> bool: ...
 
 
 @dataclass(slots=True, eq=False)
 class _Incoming:
-    queen: PeerId
+    sender: PeerId
     stream: bytes
+    extras: bool
     number: int = 0  # of the next part
     answer: WorkCopied | None = None  # to the last part, in case it is repeated
     data: bytearray = field(default_factory=bytearray)
@@ -53,22 +68,46 @@ class _Incoming:
 
 
 class Receiver(Service):
-    """Answers WORK_COPY while this node is a backup."""
+    """Answers WORK_COPY."""
 
-    def __init__(self, context: Context, copy: Copy, store: TaskStore, files: Files, remove: RemoveCopies) -> None:
+    def __init__(
+        self,
+        context: Context,
+        copy: Copy,
+        store: TaskStore,
+        files: Files,
+        removals: Remover,
+        extras: Extras,
+        handover: Handover,
+    ) -> None:
         self._context = context
         self._copy = copy
         self._store = store
         self._files = files
-        self._remove = remove
-        self._incoming: _Incoming | None = None
+        self._removals = removals
+        self._extras = extras
+        self._handover = handover
+        self._incoming: dict[PeerId, _Incoming] = {}
         self._removed: set[str] = set()  # the parcel under way may still have these tasks
         self._is_quoted = False  # records from before the next snapshot may quote a removed task
         self._erased = b""  # the last request that is done
-        files.keep_found("parcel", lambda now: self._incoming.roots if self._incoming else ())
+        files.keep_found("parcel", lambda now: [root for one in self._incoming.values() for root in one.roots])
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         return {MessageType.WORK_COPY: Inbound(WorkCopy, self._on_part)}
+
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
+        self.unlinked(link, now, out)
+
+    def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
+        """Drop the extras under way. Their sender may remove them before she is back."""
+        if link.peer in self._incoming and self._incoming[link.peer].extras:
+            del self._incoming[link.peer]
+
+    def _may_send(self, peer: PeerId, extras: bool) -> bool:
+        if not extras:
+            return self._is_queen(peer)
+        return peer in self._context.successors() and any(one.peer == peer for one in self._context.own_backups())
 
     def _is_queen(self, peer: PeerId) -> bool:
         """Return True if this node is a backup, and `peer` is its queen."""
@@ -76,21 +115,21 @@ class Receiver(Service):
         return self._context.backup() is not None and member is not None and member.peer == peer
 
     def _on_part(self, link: Link, part: WorkCopy, now: Instant, out: Outbox) -> None:
-        if not self._is_queen(link.peer):
-            return  # one of the two lacks a block, and the queen repeats the part
-        incoming = self._incoming
-        if incoming is None or (incoming.queen, incoming.stream) != (link.peer, part.stream):
+        if not self._may_send(link.peer, part.extras):
+            return  # one of the two lacks a block, and the sender repeats the part
+        incoming = self._incoming.get(link.peer)
+        if incoming is None or (incoming.stream, incoming.extras) != (part.stream, part.extras):
             if part.number:
                 _answer(link.peer, WorkCopied(part.stream, part.number, unknown=True), out)
                 return
-            incoming = self._incoming = _Incoming(link.peer, part.stream)
+            incoming = self._incoming[link.peer] = _Incoming(link.peer, part.stream, part.extras)
         if incoming.answer is not None and incoming.answer.number == part.number:
             _answer(link.peer, incoming.answer, out)
         elif part.number == incoming.number and incoming.parcel is None:
             try:
                 self._take(incoming, part, now, out)
             except RemoteError:
-                self._incoming = None
+                del self._incoming[link.peer]
                 raise
 
     def _take(self, incoming: _Incoming, part: WorkCopy, now: Instant, out: Outbox) -> None:
@@ -111,29 +150,36 @@ class Receiver(Service):
         while incoming.unasked and incoming.fetching < FETCHES:
             incoming.fetching += 1
             self._ask(incoming, incoming.unasked.pop(), now, out)
-        if not incoming.fetching:
+        if incoming.fetching:
+            return
+        if incoming.extras:
+            self._store_extras(incoming, now, out)
+        else:
             self._store_parcel(incoming, now, out)
 
     def _ask(self, incoming: _Incoming, root: bytes, now: Instant, out: Outbox) -> None:
-        self._files.fetch(root, incoming.queen, partial(self._fetched, incoming, root), now, out)
+        self._files.fetch(root, incoming.sender, partial(self._fetched, incoming, root), now, out)
 
     def _fetched(self, incoming: _Incoming, root: bytes, error: str, now: Instant, out: Outbox) -> None:
         """In the end, go on without a directory that the queen lacks too, or that this disk has no room for."""
-        if self._incoming is not incoming:
+        if self._incoming.get(incoming.sender) is not incoming:
             return
-        if not self._is_queen(incoming.queen) or (error and not self._context.links.stands(incoming.queen)):
-            self._incoming = None
+        is_cut_off = error and not self._context.links.stands(incoming.sender)
+        if is_cut_off or not self._may_send(incoming.sender, incoming.extras):
+            del self._incoming[incoming.sender]
             return
         if error and now < incoming.until:
-            self._context.timers.set(("parcel", root), now + AGAIN, partial(self._ask, incoming, root))
+            self._context.timers.set(
+                ("parcel", incoming.sender, root), now + AGAIN, partial(self._ask, incoming, root)
+            )
             return
         incoming.fetching -= 1
         incoming.missing |= {root} if error else set()
         try:
             self._fetch(incoming, now, out)
         except RemoteError as invalid:
-            self._incoming = None
-            out.blame(incoming.queen, invalid.offence, invalid.detail)
+            del self._incoming[incoming.sender]
+            out.blame(incoming.sender, invalid.offence, invalid.detail)
 
     def _store_parcel(self, incoming: _Incoming, now: Instant, out: Outbox) -> None:
         parcel, roots, removed = incoming.parcel, incoming.roots, self._removed
@@ -149,6 +195,24 @@ class Receiver(Service):
             incoming.here = incoming.here.union(roots) & self._copy.roots()
         self._confirm(incoming, tuple(id_ for id_, sum_ in parcel.listed if self._lacks(id_, sum_)), out)
 
+    def _store_extras(self, incoming: _Incoming, now: Instant, out: Outbox) -> None:
+        parcel, removed = incoming.parcel, self._removals.unconfirmed(incoming.sender)
+        assert parcel is not None, "its directories have come"
+        self._extras.take(parcel, removed, incoming.missing, now, out)
+        incoming.roots = []
+        wanted = tuple(id_ for id_, sum_ in parcel.listed if id_ not in removed and self._lacks(id_, sum_))
+        self._confirm_extras(incoming, wanted, now, out)
+
+    def _confirm_extras(self, incoming: _Incoming, wanted: tuple[str, ...], now: Instant, out: Outbox) -> None:
+        if self._incoming.get(incoming.sender) is not incoming:
+            return
+        if self._removals.remove_late_turns(incoming.sender, now, out):
+            again = partial(self._confirm_extras, incoming, wanted)
+            self._context.timers.set(("extras", incoming.sender), now + LOOK_AGAIN, again)
+        else:
+            incoming.parcel = None
+            self._confirm(incoming, wanted, out)
+
     def _lacks(self, id_: str, sum_: int) -> bool:
         with suppress(StoreError):
             return (task := self._store.get(id_)) is None or checksum(task) != sum_
@@ -157,13 +221,15 @@ class Receiver(Service):
     def _confirm(self, incoming: _Incoming, wanted: tuple[str, ...], out: Outbox) -> None:
         incoming.answer = WorkCopied(incoming.stream, incoming.number, wanted, len(incoming.missing))
         incoming.number += 1
-        _answer(incoming.queen, incoming.answer, out)
+        _answer(incoming.sender, incoming.answer, out)
 
     def has_erased(self, peer: PeerId, asked: DeleteCopies, then: Call, now: Instant, out: Outbox) -> bool:
         """Return True if no copy of the tasks is left here. Otherwise erase them, and call `then` afterwards."""
         inherited = peer == self._context.me.peer and self._has_copy(asked)  # the last queen had asked this node
         if asked.request == self._erased or not (inherited or self._is_queen(peer)):
             return True
+        if self._handover.is_under_way:  # the queen needs her request to judge the extras, and repeats it
+            return False
 
         def done(later: Instant, late: Outbox) -> None:
             self._erased = asked.request
@@ -171,7 +237,7 @@ class Receiver(Service):
 
         self._is_quoted = True
         self._removed.update(asked.tasks)
-        self._remove(asked.tasks, self._copy.drop(asked.tasks, out), done, now, out)
+        self._removals.remove_copies(asked.tasks, self._copy.drop(asked.tasks, out), done, now, out)
         return False
 
     def _has_copy(self, asked: DeleteCopies) -> bool:
@@ -180,5 +246,5 @@ class Receiver(Service):
         return False
 
 
-def _answer(queen: PeerId, answer: WorkCopied, out: Outbox) -> None:
-    out.send(queen, Channel.MESH, MessageType.WORK_COPIED, answer)
+def _answer(sender: PeerId, answer: WorkCopied, out: Outbox) -> None:
+    out.send(sender, Channel.MESH, MessageType.WORK_COPIED, answer)

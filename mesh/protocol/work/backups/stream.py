@@ -32,21 +32,70 @@ SNAPSHOT_AFTER = 4 * MIB  # of records, at least
 ENDED_AT_ONCE = 20  # requested tasks in one parcel: new records wait for their files
 
 
+class Parts:
+    """Sends one parcel at a time, part by part, and offers its directories."""
+
+    def __init__(
+        self, context: Context, peer: PeerId, store: TaskStore, files: Files, *, extras: bool = False
+    ) -> None:
+        self._context = context
+        self._peer = peer
+        self._store = store
+        self._files = files
+        self._extras = extras
+        self.id = context.rng.bytes(16)
+        self._number = 0  # of the part in flight, or of the next
+        self._unsent = memoryview(b"")  # the parcel under way, from the part in flight
+        self._offered: list[bytes] = []
+
+    @property
+    def is_idle(self) -> bool:
+        return not self._unsent
+
+    def send(self, parcel: Parcel, now: Instant, out: Outbox) -> None:
+        self._offered = directories(self._store, parcel, now)
+        for root in self._offered:
+            self._files.offer(root, self._peer)
+        self._unsent = memoryview(cbor.encode_struct(parcel))
+        self._send(AGAIN if self._number else FIRST_AGAIN, now, out)
+
+    def confirmed(self, answer: WorkCopied, now: Instant, out: Outbox) -> bool:
+        """Send the next part. Return True if the peer has the whole parcel."""
+        if answer.number != self._number or not self._unsent:
+            return False
+        self._number, self._unsent = self._number + 1, self._unsent[PART:]
+        if self._unsent:
+            self._send(AGAIN, now, out)
+            return False
+        self.close()
+        return True
+
+    def close(self) -> None:
+        """End the parcel under way."""
+        self._context.timers.cancel(("copy", self.id))
+        for root in self._offered:
+            self._files.withdraw(root, self._peer)
+        self._offered, self._unsent = [], memoryview(b"")
+
+    def _send(self, pause: Instant, now: Instant, out: Outbox) -> None:
+        def again(then: Instant, late: Outbox) -> None:
+            self._send(min(2 * pause, LONGEST_PAUSE), then, late)
+
+        part = WorkCopy(self.id, self._number, bytes(self._unsent[:PART]), len(self._unsent) <= PART, self._extras)
+        out.send(self._peer, Channel.MESH, MessageType.WORK_COPY, part)
+        self._context.timers.set(("copy", self.id), now + pause, again)
+
+
 class Stream:
     """Cuts parcels for one backup, and sends them."""
 
     def __init__(
         self, context: Context, peer: PeerId, store: TaskStore, files: Files, snapshot: Callable[[], list[Record]]
     ) -> None:
-        self._context = context
-        self._peer = peer
         self._store = store
-        self._files = files
         self._snapshot = snapshot
-        self.id = context.rng.bytes(16)
-        self._number = 0  # of the part in flight, or of the next
-        self._unsent = memoryview(b"")  # the parcel under way, from the part in flight
-        self._offered: list[bytes] = []
+        self._parts = Parts(context, peer, store, files)
+        self.id = self._parts.id
         self._queue: list[Record] = []
         self._queued = 0  # bytes
         self._room = 0  # bytes of records until the next snapshot
@@ -62,7 +111,7 @@ class Stream:
     @property
     def has_news(self) -> bool:
         """True if a parcel is due, and none is under way."""
-        return not self._unsent and bool(self._queue or self._room <= 0 or self.is_copying)
+        return self._parts.is_idle and bool(self._queue or self._room <= 0 or self.is_copying)
 
     def add(self, records: Sequence[Record]) -> None:
         size = sum(len(body) for _, body in records)
@@ -86,38 +135,18 @@ class Stream:
         listed = () if self._wanted else self._next_page()
         parcel = Parcel((*self._queue, *self._ended_tasks()), None if snapshot is None else tuple(snapshot), listed)
         self._queue, self._queued = [], 0
-        self._offered = directories(self._store, parcel, now)
-        for root in self._offered:
-            self._files.offer(root, self._peer)
-        self._unsent = memoryview(cbor.encode_struct(parcel))
-        self._send(AGAIN if self._number else FIRST_AGAIN, now, out)
+        self._parts.send(parcel, now, out)
 
     def confirmed(self, answer: WorkCopied, now: Instant, out: Outbox) -> bool:
         """Send the next part. Return True if the backup has the whole parcel."""
-        if answer.number != self._number or not self._unsent:
+        if not self._parts.confirmed(answer, now, out):
             return False
-        self._number, self._unsent = self._number + 1, self._unsent[PART:]
-        if self._unsent:
-            self._send(AGAIN, now, out)
-            return False
-        self.close()
+        self._has_ended_tasks = False
         self._wanted += answer.wanted[: MAX_LISTED - len(self._wanted)]
         return True
 
     def close(self) -> None:
-        """End the parcel under way."""
-        self._context.timers.cancel(("copy", self._peer))
-        for root in self._offered:
-            self._files.withdraw(root, self._peer)
-        self._offered, self._unsent, self._has_ended_tasks = [], memoryview(b""), False
-
-    def _send(self, pause: Instant, now: Instant, out: Outbox) -> None:
-        def again(then: Instant, late: Outbox) -> None:
-            self._send(min(2 * pause, LONGEST_PAUSE), then, late)
-
-        part = WorkCopy(self.id, self._number, bytes(self._unsent[:PART]), last=len(self._unsent) <= PART)
-        out.send(self._peer, Channel.MESH, MessageType.WORK_COPY, part)
-        self._context.timers.set(("copy", self._peer), now + pause, again)
+        self._parts.close()
 
     def _next_page(self) -> tuple[tuple[str, int], ...]:
         page, self._page, tasks = self._page, None, list[Task]()

@@ -274,10 +274,12 @@ class TaskStore(Service):
         return None if record is None else cbor.decode_as(record, Effect)
 
     def records_of(self, id_: str) -> list[tuple[RecordKind, bytes]]:
-        """Return the records of a task and its archived effects. There are none if it is removed or damaged."""
+        """Return the records of a task and its effects. There are none if it is removed or damaged."""
         with suppress(StoreError):
             if (found := self.get(id_)) is not None and (task := self.whole(found)) is not None:
-                return [(RecordKind.TASK, cbor.encode_struct(task)), *self.archived_effects(task)]
+                unarchived = (one for one in self._effects.values() if one.task_key == task.key)
+                effects = [(RecordKind.EFFECT, cbor.encode_struct(one)) for one in unarchived]
+                return [(RecordKind.TASK, cbor.encode_struct(task)), *self.archived_effects(task), *effects]
         return []
 
     def archived_effects(self, task: Task) -> list[tuple[RecordKind, bytes]]:
@@ -312,11 +314,11 @@ class TaskStore(Service):
         self.save(task, now)
 
     def keep_copy(self, task: Task, now: Instant) -> None:
-        """Keep a task that has ended at this node's queen. A result here outranks any other end there."""
+        """Keep a task that has ended at another queen of this swarm."""
         known = None
         with suppress(StoreError):
             known = self.get(task.id)
-        if known is None or (known.ended and (known.state is not TaskState.DONE or task.state is TaskState.DONE)):
+        if known is None or _gives_way(known, task):
             task.copied, self._number = True, max(self._number, task.number)
             if known is None:
                 self._enter(task)
@@ -375,7 +377,8 @@ class TaskStore(Service):
     def _enter(self, task: Task) -> None:
         self._uncount(task.id)
         self._counted[task.id] = task.state, 0
-        if not (task.copied and (known := self._by_key.get(task.key)) and known.number > task.number):
+        known = self._by_key.get(task.key)
+        if not (task.copied and known and (known.number > task.number or not known.ended)):
             self._by_key[task.key] = task
         self._states[task.state] += 1
 
@@ -515,6 +518,15 @@ def _matching(tasks: Iterable[Task], search: Search) -> list[Task]:
         and (search.prefix is None or task.id.startswith(search.prefix))
         and (search.before is None or task.number < search.before)
     ]
+
+
+def _gives_way(known: Task, copy: Task) -> bool:
+    """Return True if a copy replaces the task here. A result outranks any other end."""
+    if known.state is not TaskState.DONE:
+        return known.ended
+    # A replaced queen's own result stays until her successor has counted its runs, and if it only comes back.
+    stays = not known.copied and (copy.lacks_runs_of(known) or checksum(copy) == checksum(known))
+    return copy.state is TaskState.DONE and not stays
 
 
 def checksum(task: Task) -> int:

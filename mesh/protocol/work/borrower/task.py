@@ -531,6 +531,11 @@ class Task(Struct, array_like=True, kw_only=True):
         """Return the latest attempt entry of a run."""
         return next((attempt for attempt in reversed(self.attempts) if attempt.run == run), None)
 
+    def lacks_runs_of(self, other: Task) -> bool:
+        """Return True if another node's record of this task has a further run, or has counted more for one."""
+        spent = {attempt.run: attempt.usage.total for attempt in self.attempts}
+        return any(attempt.usage.total > spent.get(attempt.run, -1) for attempt in other.attempts)
+
     def arrive(self, lender: str, swarm: str, agent: str, wall_ms: int) -> None:
         """Note that the current run is at this lender from now on."""
         before = self.attempt_of(self.run)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -104,6 +105,26 @@ class Removals(Service):
             searches = deque(Search(prefix=id_) for id_ in ids if len(id_) == 32)
             self._start(_Removal(None, searches, then=then), now, out)
 
+    def unconfirmed(self, peer: PeerId) -> set[str]:
+        """Return the removed tasks that `peer` may still have."""
+        return {id_ for request in self._requests.open() if request.lender == peer for id_ in request.asked.tasks}
+
+    def remove_late_turns(self, queen: PeerId, now: Instant, out: Outbox) -> bool:
+        """Remove what an earlier queen has handed over of removed conversations. Return False once nothing is left.
+
+        They are stored first, so that their lenders are asked as for any task.
+        """
+        found: list[Task] = []
+        for request in (one for one in self._requests.open() if one.lender == queen and one.whole):
+            with suppress(StoreError):
+                turns = [turn for id_ in request.whole for turn in self._turns(id_)]
+                below = [task for id_ in request.asked.tasks for task in self._store.search(Search(parent=id_), ALL)]
+                found += self._with_subtasks(turns + below)
+        ids = dict.fromkeys(task.id for task in found if task.copied)
+        if ids and self._requests.standing(HERE) == "deleted":
+            self._start(_Removal(None, deque(Search(prefix=id_) for id_ in ids), withdraws=True), now, out)
+        return bool(ids)
+
     # choosing the tasks
 
     def _remove_tasks(self, request_id: int, asked: TaskRemove, now: Instant, out: Outbox) -> None:
@@ -133,10 +154,14 @@ class Removals(Service):
         if not (found := self._turns(asked.conversation)):
             task = self._answers.find(asked.conversation)
             found = self._turns(task.conversation or task.id)
+        ids = dict.fromkeys(_ended(task).id for task in self._with_subtasks(found))
+        self._start(_Removal(request_id, deque(Search(prefix=id_) for id_ in ids), withdraws=True), now, out)
+
+    def _with_subtasks(self, tasks: Iterable[Task]) -> list[Task]:
+        found = list(tasks)
         for task in found:  # it grows by the tasks below each
             found += self._store.search(Search(parent=task.id), ALL)
-        ids = dict.fromkeys(_ended(task).id for task in found)
-        self._start(_Removal(request_id, deque(Search(prefix=id_) for id_ in ids), withdraws=True), now, out)
+        return found
 
     def _turns(self, conversation: str) -> list[Task]:
         """Return the turns of a conversation. Its first turn may lack the conversation's id."""
@@ -194,7 +219,7 @@ class Removals(Service):
             self._fail(removal, str(error), now, out)
             return
         removal.roots += [root for task in tasks for root in (*task.sent_roots, *task.roots)]
-        removal.lenders |= {request.lender: request.swarm for request in requests if request.lender}
+        removal.lenders |= {one.lender: one.swarm for one in requests if one.lender and self._is_reported(one)}
         self._remove(removal, [*damaged, *(Search(prefix=task.id) for task in tasks)], requests, now, out)
 
     def _keep_costs(self, tasks: list[Task], now: Instant) -> None:
@@ -224,10 +249,9 @@ class Removals(Service):
             yield request(queen, f"the queen {queen[-8:]}", sorted(handed), ())
         if any(task.id not in handed and (queen or (task.copied and self._context.backup())) for task in tasks):
             removal.warnings.append("the queen and the lenders keep their copies: run this on the queen's node too")
-        for peer in (PeerId(backup.peer) for backup in self._context.own_backups()):
-            link = self._context.links.get(peer)
-            if link is None or not link.established or Feature.TAKEOVERS in link.features:
-                yield request(peer, f"the backup {peer[-8:]}", ids, ())
+        named = tuple(dict.fromkeys(map(_conversation, tasks))) if removal.withdraws else ()
+        for peer in self._backups():
+            yield replace(request(peer, _backup_name(peer), ids, ()), whole=named)
         withdraws = removal.withdraws and queen is None
         reviewed = {} if withdraws else {_conversation(task): task for task in tasks if task.is_open}
         for task in reviewed.values():
@@ -245,6 +269,19 @@ class Removals(Service):
         for lender, own in by_lender.items():
             whole = (id_ for id_ in map(_conversation, own) if (lender, id_) not in staying)
             yield request(lender, names[lender], (task.id for task in own), whole)
+
+    def _backups(self) -> Iterator[PeerId]:
+        """Yield the nodes of this swarm that may have copies. An earlier queen may become a backup again."""
+        context = self._context
+        backups = (PeerId(backup.peer) for backup in context.own_backups())
+        for peer in dict.fromkeys((*backups, *context.speaks_for(context.me.peer)[1:])):
+            link = context.links.get(peer)
+            if link is None or not link.established or Feature.TAKEOVERS in link.features:
+                yield peer
+
+    def _is_reported(self, request: Request) -> bool:
+        """Return False for a request that only waits in case an earlier queen becomes a backup again."""
+        return request.swarm != _backup_name(request.lender) or self._context.swarm_of(request.lender) is not None
 
     def _lenders(self, task: Task) -> dict[PeerId, str]:
         """Return the nodes that got a task or its conversation, with their names."""
@@ -315,6 +352,10 @@ class Removals(Service):
         if removal.request_id is not None:
             out.reply(removal.request_id, outcome)
         removal.request_id = None
+
+
+def _backup_name(peer: PeerId) -> str:
+    return f"the backup {peer[-8:]}"
 
 
 def _nothing(now: Instant, out: Outbox) -> None:

@@ -46,6 +46,7 @@ class Request(Struct, frozen=True, array_like=True):
     at_ms: Natural
     confirmed: tuple[PeerId, ...] = ()  # the nodes that named this one, since they had moved the work to it
     over: bool = False
+    whole: tuple[str, ...] = ()  # to a backup: the conversations that go with all turns, also those that only it has
 
 
 class DeletionRequests(Service):
@@ -95,7 +96,7 @@ class DeletionRequests(Service):
         out.persist(RecordKind.REMOVAL, cbor.encode_struct(request))
 
     def close(self, request: Request, out: Outbox) -> None:
-        self.add(replace(request, asked=DeleteCopies(request.asked.request, (), ()), over=True), out)
+        self.add(replace(request, asked=DeleteCopies(request.asked.request, (), ()), over=True, whole=()), out)
 
     def standing(self, lender: PeerId) -> Standing:
         """Say whether a lender has confirmed all requests, or why not."""

@@ -1,0 +1,143 @@
+"""The successor's side: takes the extras of a replaced queen, the tasks whose end there she had not heard of.
+
+    here the task is            it was done there                         it has ended otherwise there
+    unknown                     it is kept                                it is kept
+    open, failed or cancelled   it is done, with that result              nothing changes
+    done                        its result stays, and both runs count     nothing changes
+    removed                     it stays removed                          it stays removed
+
+The open deletion requests to the old queen say what was removed. She confirms none until she has handed over all.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Set
+from contextlib import suppress
+from itertools import count
+
+from msgspec.structs import replace
+
+from mesh.protocol.archive_io import Search
+from mesh.protocol.core.context import Context
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.spending import NO_USAGE
+from mesh.protocol.work.backups.messages import Parcel
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.task import MAX_ATTEMPTS, Effect, Task
+from mesh.protocol.work.borrower.tasks import COUNTED_TURNS, Tasks
+from mesh.protocol.work.commands import TaskState
+from mesh.protocol.work.usage import DAY_MS, KEEP_DAYS
+from wire import cbor
+from wire.errors import StoreError
+from wire.time import Instant
+
+PASSED_OVER = "after a takeover, the conversation went on from an earlier turn than this one"
+
+_OUTCOME = (  # the fields of a task that come with its result
+    *("value", "value_only", "exit_status", "output", "output_files", "exact", "result_files", "log", "warning"),
+    *("at", "agent", "conversation", "keeper", "checkpoint", "check", "plan", "heard"),
+    *("blocked", "awaits", "comparison", "combination", "works_on", "swarms", "batch", "review", "diff", "builds_on"),
+)
+
+
+class Extras:
+    """Merges the parcels of a replaced queen into this node's tasks. A parcel may come twice."""
+
+    def __init__(self, context: Context, store: TaskStore, tasks: Tasks) -> None:
+        self._context = context
+        self._store = store
+        self._tasks = tasks
+
+    def take(self, parcel: Parcel, removed: Set[str], missing: Set[bytes], now: Instant, out: Outbox) -> None:
+        """Store a parcel. A task with a `missing` directory waits for the next link. Raises RemoteError."""
+        tasks = [cbor.decode_as(body, Task, len(body)) for kind, body in parcel.records if kind == RecordKind.TASK]
+        effects = [cbor.decode_as(body, Effect) for kind, body in parcel.records if kind == RecordKind.EFFECT]
+        tasks = [task for task in tasks if task.ended and task.id not in removed and self._is_recent(task, now)]
+        keys = {task.key for task in tasks}
+        for effect in effects:  # first, since nobody asks again for a task that a crash has left here
+            with suppress(StoreError):
+                if effect.task_key in keys and self._store.effect(effect.task_key, effect.key) is None:
+                    self._store.keep_effect(effect, now, out)
+        for task in sorted(tasks, key=self._rank):
+            with suppress(StoreError):
+                if missing.isdisjoint(task.roots):
+                    self._take(task, now, out)
+        self._store.commit(now, out)
+
+    def _is_recent(self, task: Task, now: Instant) -> bool:
+        """Return False if the task would have expired here, or the request that tells of its removal."""
+        days = min(KEEP_DAYS, self._context.config.archive_days)
+        return task.ended_ms >= self._context.wall_ms(now) - days * DAY_MS
+
+    def _rank(self, extra: Task) -> tuple[bool, bool]:
+        """Open tasks end last, and running ones after them. So no end starts work that this parcel has done."""
+        own = self._store.active(extra.id)
+        return own is not None, own is not None and own.state is TaskState.RUNNING
+
+    def _take(self, extra: Task, now: Instant, out: Outbox) -> None:
+        if (known := self._store.get(extra.id)) is None:
+            self._place(extra)
+            self._store.keep_copy(extra, now)
+        elif extra.state is TaskState.DONE and (own := self._store.whole(known)) is not None:
+            if own.state is not TaskState.DONE:
+                self._finish(own, extra, now, out)
+            elif own.lacks_runs_of(extra):
+                _count_runs(own, extra)
+                self._store.save(own, now)
+
+    def _place(self, turn: Task) -> None:
+        """If the conversation has gone on here too, put the turn before those of this node, which stay the last."""
+        if (before := self._store.get(turn.continues)) is None:
+            return
+        turns = self._store.search(Search(conversation=turn.conversation), COUNTED_TURNS)
+        own = (one for one in turns if not one.copied and (one.state is TaskState.DONE or not one.ended))
+        if (first := min((one.number for one in own if one.number > before.number), default=None)) is None:
+            return
+        turn.warning = "; ".join(filter(None, (turn.warning, PASSED_OVER)))
+        if turn.number >= first:
+            last = max(one.number for one in (before, *turns) if one.number < first)
+            turn.number = next(filter(self._is_free, count(last + 1)))
+
+    def _is_free(self, number: int) -> bool:
+        return all(task.number != number for task in self._store.search(Search(before=number + 1), 1))
+
+    def _finish(self, own: Task, extra: Task, now: Instant, out: Outbox) -> None:
+        """Give a task the result that it got at the old queen, and stop its run."""
+        if extra.roots and not self._store.has_files(extra, now):
+            return
+        if self._store.get(extra.next_turn) is not None:
+            own.next_turn = own.next_turn or extra.next_turn
+        if not own.attempts:
+            own.attempt, own.run, own.lender = extra.attempt, extra.run, extra.lender
+        own.leave("an earlier attempt was done first", self._context.wall_ms(now))
+        _count_runs(own, extra)
+        for name in _OUTCOME:
+            setattr(own, name, getattr(extra, name))
+        own.copied = True
+        self._tasks.terminate(own, TaskState.DONE, "", now, out)
+        own.state, own.error, own.lines = TaskState.DONE, "", extra.lines  # also if it had ended before
+        self._store.save(own, now)
+        self._tasks.changed(own, now, out)
+
+
+def _count_runs(own: Task, extra: Task) -> None:
+    """Add the runs of the same task at the old queen, with what they have spent. The last attempt stays the last."""
+    known = {(one.run, one.lender) for one in own.attempts}
+    others = [one for one in extra.attempts if (one.run, one.lender) not in known]
+    spent = {one.run: one.usage for one in own.attempts}
+    new = [replace(one, usage=spent.get(one.run, NO_USAGE)) for one in others[: MAX_ATTEMPTS - len(own.attempts)]]
+    own.attempts = (*own.attempts[:-1], *new, *own.attempts[-1:])
+    for theirs in extra.attempts:
+        if (ours := own.attempt_of(theirs.run)) is not None:
+            own.count(ours, theirs.usage - ours.usage)
+            if theirs.answered:
+                ours.answered, ours.ended_ms, ours.cause = True, theirs.ended_ms, theirs.cause
+                if all(one.run != theirs.run for one in extra.reserved):
+                    own.release(theirs.run)
+    if extra.comparison:  # once it has ended, its usage is that of its attempts
+        own.usage += extra.usage - own.usage
+        own.subtask_tokens, own.subtask_micro_usd = extra.subtask_tokens, extra.subtask_micro_usd
+    else:
+        own.subtask_tokens = max(own.subtask_tokens, extra.subtask_tokens)
+        own.subtask_micro_usd = max(own.subtask_micro_usd, extra.subtask_micro_usd)

@@ -1,0 +1,112 @@
+"""A replaced queen's side: she offers her successor the tasks that have ended here. `extras.py` takes them.
+
+She stores nothing about it. Each new link begins a stream that lists them all, and the successor asks for what she
+lacks. So a crash on either side only repeats the list.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+
+from msgspec import Struct
+
+from mesh.protocol.archive_io import Search
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnNotice, Service
+from mesh.protocol.features import Feature
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from mesh.protocol.work.backups.messages import MAX_LISTED, Parcel, WorkCopied
+from mesh.protocol.work.backups.stream import ENDED_AT_ONCE, Parts
+from mesh.protocol.work.borrower.notices import TasksRemoved
+from mesh.protocol.work.borrower.store import TaskStore, checksum
+from mesh.protocol.work.borrower.task import REPLACED, Task
+from mesh.protocol.work.files import Files
+from wire.errors import StoreError
+from wire.ids import PeerId
+from wire.time import Instant
+
+
+class Handover(Service):
+    """Keeps a stream to the queen while this node is her predecessor and her backup, until she wants no more."""
+
+    def __init__(self, context: Context, store: TaskStore, files: Files) -> None:
+        self._context = context
+        self._store = store
+        self._files = files
+        self._queen: PeerId | None = None
+        self._parts: Parts | None = None
+        self._page: Search | None = None  # the next one to list
+        self._listed: dict[str, int] = {}  # by the parcel under way, with their checksums
+        self._wanted: list[str] = []  # the newest first
+
+    @property
+    def is_under_way(self) -> bool:
+        return self._parts is not None
+
+    def notices(self) -> Mapping[type[Struct], OnNotice]:
+        return {TasksRemoved: self._on_removed}
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        context = self._context
+        queen = None if context.backup() is None else context.successors().get(context.me.peer)
+        if queen != self._queen:
+            self._queen = queen
+            self._start_over(now, out)
+
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
+        if link.peer == self._queen:
+            self._start_over(now, out)
+
+    def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
+        if link.peer == self._queen:
+            self._end()
+
+    def on_copied(self, link: Link, answer: WorkCopied, now: Instant, out: Outbox) -> None:
+        if self._parts is None or (link.peer, answer.stream) != (self._queen, self._parts.id):
+            return
+        if answer.unknown:
+            self._start_over(now, out)
+        elif self._parts.confirmed(answer, now, out):
+            self._wanted += filter(set(answer.wanted).__contains__, self._listed)
+            self._send_next(self._parts, now, out)
+
+    def _on_removed(self, notice: TasksRemoved, now: Instant, out: Outbox) -> None:
+        """Make the queen drop the parcel under way, which may have a removed task."""
+        if self.is_under_way:
+            self._start_over(now, out)
+
+    def _end(self) -> None:
+        if self._parts is not None:
+            self._parts.close()
+        self._parts = None
+
+    def _start_over(self, now: Instant, out: Outbox) -> None:
+        self._end()
+        link = None if self._queen is None else self._context.links.get(self._queen)
+        if link is not None and link.established and Feature.EXTRAS in link.features:
+            self._parts = Parts(self._context, link.peer, self._store, self._files, extras=True)
+            self._page, self._wanted = Search(), []
+            self._send_next(self._parts, now, out)
+
+    def _send_next(self, parts: Parts, now: Instant, out: Outbox) -> None:
+        """List all tasks, then send the oldest first: a turn must find the one that it continues."""
+        self._store.commit(now, out)
+        self._listed = {}
+        if self._page is not None:
+            self._list(self._page)
+            parts.send(Parcel(listed=tuple(self._listed.items())), now, out)
+        elif self._wanted:
+            ids = [self._wanted.pop() for _ in self._wanted[:ENDED_AT_ONCE]]
+            parts.send(Parcel(tuple(record for id_ in ids for record in self._store.records_of(id_))), now, out)
+        else:
+            self._end()
+
+    def _list(self, page: Search) -> None:
+        tasks: list[Task] = []
+        with suppress(StoreError):
+            tasks = self._store.search(page, MAX_LISTED)
+        self._page = Search(before=tasks[-1].number) if len(tasks) == MAX_LISTED else None
+        own = (task for task in tasks if task.ended and not task.copied and task.error != REPLACED)
+        self._listed = {task.id: checksum(task) for task in own}

@@ -1,0 +1,218 @@
+"""A queen that returns hands her successor the tasks whose end only she knows."""
+
+import pytest
+
+from mesh.protocol.agent_io import RunUsage
+from mesh.protocol.outbox import pack
+from mesh.protocol.work.backups.extras import PASSED_OVER
+from mesh.protocol.work.backups.messages import Parcel, WorkCopy
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.commands import (
+    TaskOptions,
+    TaskRemove,
+    TaskStop,
+)
+from mesh.protocol.work.copies.removals import RemoveConversation
+from mesh.protocol.work.plan_commands import PlanStep, RunPlan, ShowPlan
+from mesh.protocol.work.talk.conversation_list import ListConversations, ShowConversation
+from tests.support.backed import (
+    DECOY,
+    SPARE,
+    await_queen,
+    backed,
+    cut_off,
+    has_decoy,
+    is_anywhere,
+    listed,
+    lose_copies,
+    swap_roles,
+    take_over,
+)
+from tests.support.borrower import ask, batch, pool, submit
+from tests.support.lenders import shown, tell
+from wire import cbor
+from wire.time import SECOND
+from wire.types import Channel, MessageType
+
+pytestmark = pytest.mark.long
+
+
+def replace_queen(sim):
+    sim.world.run(SECOND)
+    take_over(sim)
+    sim.world.tamper = lambda host, peer, effect: effect.message
+
+
+def come_back(sim):
+    sim.world.start(sim["alpha"])
+    sim.world.run(25 * SECOND)
+
+
+def store_of(sim, name=SPARE):
+    return sim.node(name).services.find(TaskStore)
+
+
+def turns_of(sim, first, name=SPARE):
+    return [turn["id"] for turn in ask(sim, name, ShowConversation(conversation=first["id"]))["turns"]]
+
+
+def with_extra_turn():
+    """Return a world after a takeover, a turn that the new queen has, and the next one, which she lacks."""
+    sim, agents = backed()
+    first = submit(sim, wait_s=30)
+    sim.world.run(SECOND)
+    lose_copies(sim)
+    agents.effects = ("mail",)
+    extra = submit(sim, continues=first["id"], data=DECOY, key="extra", wait_s=30)
+    replace_queen(sim)
+    assert turns_of(sim, first) == [first["id"]]
+    return sim, first, extra
+
+
+def spend(sim, agents, tokens):
+    tell(sim, "beta", RunUsage(run=agents.runs[-1].order.run, input_tokens=tokens, output_tokens=0))
+
+
+def test_the_conversation_goes_on_from_an_extra_turn():
+    sim, first, extra = with_extra_turn()
+    come_back(sim)
+    assert shown(sim, extra, SPARE) == shown(sim, extra)
+    assert store_of(sim).effect("extra", "mail") is not None
+    last = submit(sim, SPARE, continues=extra["id"], wait_s=30)
+    assert (last["state"], turns_of(sim, first)) == ("DONE", [first["id"], extra["id"], last["id"]])
+
+
+def test_many_extras_come_in_pages(monkeypatch):
+    monkeypatch.setattr("mesh.protocol.work.backups.handover.MAX_LISTED", 7)
+    sim, _ = backed()
+    lose_copies(sim)
+    ask(sim, "alpha", batch(30))
+    sim.world.run_until(lambda: not store_of(sim, "alpha").all_active())
+    before = listed(sim, "alpha")
+    replace_queen(sim)
+    come_back(sim)
+    assert listed(sim, SPARE) == before
+
+
+@pytest.mark.parametrize("later", [False, True], ids=["before hers", "after hers"])
+def test_the_turn_of_the_successor_stays_the_last(later):
+    sim, _ = backed(alpha=(pool(),))
+    first = submit(sim, wait_s=30)
+    sim.world.run(SECOND)
+    cut_off(sim, "alpha")
+    await_queen(sim)
+    own = submit(sim, SPARE, continues=first["id"]) if later else None
+    sim.world.run(SECOND)
+    second = submit(sim, continues=first["id"], wait_s=30)
+    third = submit(sim, continues=second["id"], wait_s=30)
+    own = own or submit(sim, SPARE, continues=first["id"])
+    sim.world.heal()
+    sim.world.run(40 * SECOND)
+    for name in (SPARE, "alpha"):
+        assert turns_of(sim, first, name) == [turn["id"] for turn in (first, second, third, own)]
+        assert [one["last_turn"]["id"] for one in ask(sim, name, ListConversations())["conversations"]] == [own["id"]]
+    assert store_of(sim).get(third["id"]).warning == PASSED_OVER
+
+
+@pytest.mark.parametrize("killed", [None, "alpha", SPARE])
+@pytest.mark.parametrize("removed", [False, True])
+def test_an_extra_turn_shares_the_fate_of_its_conversation(removed, killed):
+    sim, first, extra = with_extra_turn()
+    if removed:
+        ask(sim, SPARE, RemoveConversation(conversation=first["id"]))
+    sim.world.start(sim["alpha"])
+    if killed:
+        sim.world.run_until(lambda: store_of(sim).get(extra["id"]))
+        sim.world.crash(sim[killed])
+        sim.world.start(sim[killed])
+    sim.world.run(40 * SECOND)
+    expected = [] if removed else [(first["id"], "DONE"), (extra["id"], "DONE")]
+    assert listed(sim, SPARE) == listed(sim, "alpha") == expected
+    assert is_anywhere(sim) == has_decoy(sim, "beta") == (not removed)
+
+
+def test_a_task_that_the_successor_has_removed_stays_removed():
+    sim, first, extra = with_extra_turn()
+    ask(sim, SPARE, TaskRemove(tasks=(first["id"],)))
+    come_back(sim)
+    assert listed(sim, SPARE) == listed(sim, "alpha") == [(extra["id"], "DONE")]
+    ask(sim, "alpha", TaskRemove(tasks=(extra["id"],)))
+    assert listed(sim, SPARE) == []
+
+
+def test_a_queen_that_becomes_a_backup_again_brings_no_removed_task_back():
+    sim, _ = backed()
+    swap_roles(sim)
+    task = submit(sim, SPARE, wait_s=30)
+    sim.world.run(SECOND)
+    sim.begin_term("alpha", 3)
+    await_queen(sim, "alpha")
+    sim.world.run(5 * SECOND)
+    assert [one["swarm"] for one in ask(sim, "alpha", TaskRemove(tasks=(task["id"],)))["lenders"]] == ["beta"]
+    sim.certify_backups("alpha", SPARE)
+    sim.world.run(60 * SECOND)
+    assert listed(sim, "alpha") == listed(sim, SPARE) == []
+
+
+@pytest.mark.parametrize("state", ["RUNNING", "CANCELLED", "DONE"])
+def test_a_task_that_ran_again_has_one_result_and_the_cost_of_both_runs(state):
+    sim, agents = backed()
+    agents.takes, agents.ends = 5 * SECOND, lambda run: {"value": b"%d" % len(agents.runs)}
+    task = submit(sim, max_tokens=1000)
+    sim.world.run(SECOND)
+    lose_copies(sim)
+    spend(sim, agents, 100)
+    sim.world.run(10 * SECOND)
+    agents.takes = (5 if state == "DONE" else 3600) * SECOND
+    replace_queen(sim)
+    sim.world.run_until(lambda: len(agents.runs) == 2)
+    spend(sim, agents, 20)
+    sim.world.run(10 * SECOND)
+    if state == "CANCELLED":
+        ask(sim, SPARE, TaskStop(task=task["id"]))
+    assert shown(sim, task, SPARE)["state"] == state
+    for _ in range(2):
+        come_back(sim)
+        for name in (SPARE, "alpha"):
+            row = shown(sim, task, name)
+            assert (row["state"], row["result"], row["usage"]["input_tokens"]) == ("DONE", 1 + (state == "DONE"), 120)
+        sim.world.crash(sim["alpha"])
+    assert ([bool(run.ended) for run in agents.runs], store_of(sim).get(task["id"]).reserved) == ([True] * 2, ())
+
+
+def test_a_plan_ends_with_the_steps_that_were_done():
+    sim, agents = backed()
+    agents.takes, options = 3 * SECOND, TaskOptions(type="indexer")
+    steps = PlanStep(name="a", text="a", options=options), PlanStep(name="b", text="b", needs=("a",), options=options)
+    ask(sim, "alpha", RunPlan(name="p", steps=steps))
+    sim.world.run(SECOND)
+    lose_copies(sim)
+    sim.world.run(15 * SECOND)
+    agents.takes = 3600 * SECOND
+    replace_queen(sim)
+    sim.world.run_until(lambda: len(agents.runs) == 3)
+    come_back(sim)
+    assert (ask(sim, SPARE, ShowPlan(name="p"))["state"], len(agents.runs)) == ("DONE", 3)
+
+
+def test_a_cancel_at_a_queen_that_was_cut_off_stops_nothing():
+    sim, agents = backed()
+    agents.takes = 3600 * SECOND
+    task = submit(sim)
+    sim.world.run(SECOND)
+    cut_off(sim, "alpha")
+    await_queen(sim)
+    ask(sim, "alpha", TaskStop(task=task["id"]))
+    sim.world.heal()
+    sim.world.run(30 * SECOND)
+    assert listed(sim, SPARE) == [(task["id"], "RUNNING")]
+
+
+@pytest.mark.parametrize(("sender", "receiver"), [("beta", "alpha"), (SPARE, "alpha"), ("alpha", "beta")])
+def test_only_a_predecessor_has_extras(sender, receiver):
+    sim, _ = backed()
+    records = store_of(sim, "gamma").records_of(submit(sim, "gamma", wait_s=30)["id"])
+    parcel = cbor.encode_struct(Parcel(tuple((int(kind), body) for kind, body in records)))
+    part = pack(MessageType.WORK_COPY, WorkCopy(bytes(16), 0, parcel, last=True, extras=True))
+    sim.world.hear(sim[receiver], sim[sender], Channel.MESH, part)
+    assert listed(sim, receiver) == []
