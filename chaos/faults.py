@@ -77,7 +77,7 @@ def heal(world: World, core: Sequence[Host]) -> None:
     for host in core:
         if host.process is None:
             world.start(host)
-        elif host.process.paused:
+        elif host.process.paused or host.process.inbox:  # or new events would overtake those that lag
             host.process.resume()
 
 
