@@ -31,7 +31,8 @@ unexport $(filter-out PYTHON,$(filter PYTHON%,$(.VARIABLES))) MYPYPATH
 
 STAGE := @$(BIN)/python -m tests.support.stages
 TOGETHER := $(MAKE) --no-print-directory --keep-going --jobs=4
-PYTEST := $(BIN)/pytest -q -rN
+# A test that hangs prints its stack and fails.
+PYTEST := $(BIN)/pytest -q -rN -o faulthandler_timeout=900 -o faulthandler_exit_on_timeout=true
 # The order of files is that of tests/conftest.py: xdist would run those with few, slow tests last.
 BY_FILE := --dist loadfile --no-loadscope-reorder
 

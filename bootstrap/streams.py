@@ -24,7 +24,7 @@ def keep_open() -> None:
         if getattr(sys, name) is None:
             setattr(sys, name, open(number, mode, errors="backslashreplace", closefd=False))  # noqa: SIM115
     if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(errors="backslashreplace")
+        sys.stdout.reconfigure(errors="backslashreplace", line_buffering=True)  # a pipe's reader may wait for a line
 
 
 def share_a_file() -> bool:

@@ -5,6 +5,7 @@ import threading
 import pytest
 
 from tests.support import npm
+from tests.support.cases import in_soak
 from tests.support.coding import KEY, TURN_S, git, lend, repository, submit, typed
 from tests.support.earlier import BEFORE_LAUNCHER, BEFORE_ONE_TREE
 from tests.support.processes import QUICK, Federation
@@ -100,7 +101,7 @@ def test_old_backups_and_lenders_work_beside_new_ones(tmp_path, release):
 
 
 @pytest.mark.history
-@pytest.mark.parametrize("old", ["alice", "bob", "spare"])
+@pytest.mark.parametrize("old", ["bob", *in_soak("alice", "spare")])
 def test_a_returning_queen_hands_over_a_task_once_both_are_new(tmp_path, release, old):
     repo, launch = repository(tmp_path / "repo", {"log": ""}), {old: release(BEFORE_LAUNCHER).launch}
     with Federation(tmp_path) as federation:
