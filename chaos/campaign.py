@@ -15,6 +15,7 @@ import signal
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, as_completed, wait
+from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import islice
 from multiprocessing import get_context, parent_process
@@ -123,6 +124,12 @@ def chase_all(names: Sequence[str], *, jobs: int = 1) -> Iterator[tuple[str, Cat
             yield future.result()
 
 
-def _pool(jobs: int) -> ProcessPoolExecutor:
-    os.environ["PYTHONSAFEPATH"] = "1"  # a worker starts as `python -c`, which imports from the current directory
-    return ProcessPoolExecutor(jobs, mp_context=get_context("spawn"), initializer=_init_worker)
+@contextmanager
+def _pool(jobs: int) -> Iterator[ProcessPoolExecutor]:
+    """A worker starts as `python -c`, which would import from the current directory."""
+    before, os.environ["PYTHONSAFEPATH"] = os.environ.get("PYTHONSAFEPATH", ""), "1"
+    try:
+        with ProcessPoolExecutor(jobs, mp_context=get_context("spawn"), initializer=_init_worker) as pool:
+            yield pool
+    finally:
+        os.environ["PYTHONSAFEPATH"] = before  # empty is the same as unset

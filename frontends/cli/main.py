@@ -251,6 +251,8 @@ def _run(given: list[str]) -> int:
     except TyperException as error:
         return failures.tell(misuse_of(error), as_json="--json" in given)
     except Exception as error:
+        if isinstance(error, OSError) and write_out():  # the output itself has failed
+            raise
         return failures.tell(failures.complaint_of(error), as_json="--json" in given)
     return code if isinstance(code, int) else 0
 

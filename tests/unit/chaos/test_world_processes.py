@@ -11,7 +11,7 @@ from chaos.process import MAX_INBOX
 from chaos.scenario import Scenario
 from chaos.trace import Kind
 from chaos.world import SECOND, World
-from mesh.protocol.commands import MemoryPut, Success
+from mesh.protocol.commands import GetStatus, MemoryPut, Success
 from mesh.protocol.effects import Effect
 from mesh.protocol.events import InEvent, WallClock
 
@@ -208,3 +208,12 @@ def test_healing_ends_every_fault_of_a_host() -> None:
     assert (first.lag, first.process.fuse, first.disk.crash_at) == (0, None, None)
     world.run(world.now + 30 * SECOND)
     assert states(world, "s1") == ["started", "paused"]
+
+
+def test_healing_leaves_no_event_for_newer_ones_to_overtake() -> None:
+    world, _ = running()
+    host = world.hosts["s1"]
+    perform(world, Lag(at_ms=0, host="s1", ms=400, for_ms=3_000))
+    request = world.ask(host, GetStatus())
+    heal(world, [host])
+    assert request in host.replies
