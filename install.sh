@@ -198,7 +198,7 @@ uninstall() {
     "$uv" tool uninstall --quiet zenmesh
     # The user may keep homes or other files in this directory. A home has `agents` and `lock` too.
     [ -d "$data/keys" ] || rm -rf "$data/agents" "$data/lock"
-    rm -rf "$data/uv" "$data/source" "$data"/node-[0-9][0-9] "$data"/fetching-*
+    rm -rf "$data/uv" "$data/source" "$data"/node-[0-9][0-9] "$data"/genai-prices-[0-9]* "$data"/fetching-*
     rmdir "$data" 2>/dev/null || true
     say "Removed zenmesh. Homes such as ~/.zenmesh stay, with their keys."
   else

@@ -66,8 +66,12 @@ _MODULE = re.compile(r"\s-m\s+(\w+)")
 
 def is_test(path: str) -> bool:
     """Return True for a test or its data. `path` starts at the top of the repository, and has slashes."""
-    *directories, name = path.split("/")
-    return bool(_NAME.fullmatch(name)) or any(map(_DIRECTORY.fullmatch, directories))
+    return has_test_name(path) or any(map(_DIRECTORY.fullmatch, path.split("/")[:-1]))
+
+
+def has_test_name(path: str) -> bool:
+    """Return True for a file that is a test by its own name, unlike a helper beside it."""
+    return _NAME.fullmatch(path.rpartition("/")[2]) is not None
 
 
 def is_test_setting(path: str, check: str = "") -> bool:

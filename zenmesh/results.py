@@ -284,6 +284,7 @@ class Review(AskedReview):
     diff: Annotated[str | None, _doc("up to 128 KiB; null in lists, and once the borrower has the decision")]
     diff_cut: bool
     tests: Annotated[list[str], _doc("the first 20 tests that it changes")]
+    added_tests: NotRequired[Annotated[list[str], _doc("those of `tests` that only gain new tests")]]
     project_file: Annotated[bool, _doc("it changes .zenmesh.toml")]
     check: ProjectCheck | None
     usage: Annotated[Tokens | None, _doc("of all turns")]
@@ -532,6 +533,7 @@ class PoolStatus(TypedDict):
     remedy: str | None
     refused_hosts: NotRequired[list[RefusedHost]]
     images: NotRequired[PoolImages]
+    notes: NotRequired[Annotated[list[str], _doc("what its gateway has removed, or could not count")]]
 
 
 class Reloaded(TypedDict):
@@ -741,6 +743,7 @@ class Spent(TypedDict):
     cost: NotRequired[ModelCost]
     usd_per_day: NotRequired[Annotated[float | None, _doc("the borrower's quota in dollars")]]
     unpriced_tokens_per_day: NotRequired[Annotated[int | None, _doc("its quota for models without a price")]]
+    own: NotRequired[Annotated[bool, _doc("in `borrowed`: work on your own agents, which `lent` has too")]]
 
 
 class Spending(TypedDict):
@@ -748,6 +751,53 @@ class Spending(TypedDict):
 
     lent: list[Spent]
     borrowed: list[Spent]
+
+
+class MonthAmount(Tokens):
+    """A sum of a month. It has the fields by which it is grouped."""
+
+    swarm: NotRequired[Annotated[str | None, _doc("the borrower in `lent`, the lender in `borrowed`")]]
+    type: NotRequired[str]
+    model: NotRequired[Annotated[str | None, _doc("null: unknown, as for all that was borrowed")]]
+    cost: ModelCost
+
+
+class MonthTotals(TypedDict):
+    """One side of a month. Each list adds up to `total`, and has the most expensive first."""
+
+    total: MonthAmount
+    by_swarm: list[MonthAmount]
+    by_type: list[MonthAmount]
+    by_model: list[MonthAmount]
+    rows: Annotated[list[MonthAmount], _doc("by swarm, type and model")]
+
+
+class MonthSpending(TypedDict):
+    """The tokens of a calendar month in UTC."""
+
+    month: Annotated[str, _doc("such as 2026-03")]
+    months: Annotated[list[str], _doc("all that have totals, the oldest first")]
+    lent: Annotated[MonthTotals, _doc("on this node's agents, with this swarm's own work")]
+    borrowed: Annotated[MonthTotals, _doc("on the agents of other swarms")]
+
+
+class LentCounts(TypedDict):
+    """The amount of a run's activity, also where its lists are cut or deleted."""
+
+    commands: int
+    files: int
+    hosts: int
+    refused_hosts: int
+
+
+class LentProgress(TypedDict):
+    """The work of a run so far. The size covers the edits that its agent has reported."""
+
+    branch: Annotated[str | None, _doc("the base of the pool, if it works on your project")]
+    files_changed: int
+    added: int
+    removed: int
+    checking: Annotated[bool, _doc("the project's check runs now")]
 
 
 class LentRun(TypedDict):
@@ -766,6 +816,13 @@ class LentRun(TypedDict):
     hosts: Annotated[list[str], _doc("that it reached through the gateway, as HOST:PORT")]
     usage: Tokens | None
     cost: ModelCost | None
+    # Older nodes lack the fields below.
+    refused_hosts: NotRequired[list[str]]
+    counts: NotRequired[LentCounts]
+    deleted: NotRequired[Annotated[bool, _doc("its borrower has removed the task, or has left")]]
+    progress: NotRequired[Annotated[LentProgress, _doc("while it runs")]]
+    commands: NotRequired[Annotated[list[str], _doc("in `lent/show`: the first 500")]]
+    files: NotRequired[Annotated[list[str], _doc("in `lent/show`: the first 500 that it has changed")]]
 
 
 class LentRuns(TypedDict):
@@ -1432,7 +1489,9 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "drain": (Drain,),
     "drain/status": (Drain,),
     "usage": (Spending,),
+    "usage/month": (MonthSpending,),
     "lent/list": (LentRuns,),
+    "lent/show": (LentRuns,),
     "lent/stop": (LentRun,),
     "memory/put": (Written,),
     "memory/get": (Values, Value),

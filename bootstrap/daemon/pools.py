@@ -126,6 +126,8 @@ class Pools:
         row = status_of(pool, self.agents.sandbox, self.agents.on_ray(pool.type))
         if refused := self.agents.refused_hosts(pool.type):
             row["refused_hosts"] = [{"host": host, "command": allow_command(pool, host)} for host in refused]
+        if notes := self.agents.gateway_notes(pool.type):
+            row["notes"] = notes
         listed = next((one for one in self._config.agents if one.type == pool.type and one.images), pool)
         stored = self.agents.stored_images(listed)
         if listed.images and (stored or pool.type != CHECKER):

@@ -67,7 +67,7 @@ MAX_PROJECT = 128  # bytes of UTF-8; the name must fit into an mDNS entry
 _PROJECT_RULE = f"letters, digits and . _ - with a letter or digit first, at most {MAX_PROJECT} bytes"
 
 # These are written as comments until they are set: older versions refuse them.
-_NEWER = ("relays", "map_port", "notify", "limits.chunk_cache_mib")
+_NEWER = ("relays", "map_port", "notify", "blocked", "price_table", "limits.chunk_cache_mib")
 _SHOWN = 80  # characters of a line that is wrong
 _VARIABLE = re.compile(r"(?!ZENMESH_)[A-Za-z_][A-Za-z0-9_]*")
 _PATH = re.compile(r"~?/[^\0]*")
@@ -131,6 +131,8 @@ class Config:
     relays: tuple[str, ...] = field(default=(), repr=False)  # with their tokens
     map_port: bool = False
     notify: tuple[str, ...] = field(default=(), repr=False)  # it may hold a token
+    blocked: tuple[str, ...] = ()
+    price_table: str = ""
 
     @property
     def only_loopback(self) -> bool:
@@ -653,6 +655,8 @@ FIELDS: dict[str, _Field] = {
     "map_port": _Field(_switch, False, "Ask the router to forward the port, by NAT-PMP or UPnP."),
     "metrics": _Field(_metrics, "", 'Serve Prometheus metrics on HOST:PORT too; "" for the control socket only.'),
     "notify": _Field(_program, [], "A program that runs when a turn or a plan ends, or something waits for you."),
+    "blocked": _Field(_each(1024, "names of swarms", is_name, NAME_RULE), [], "Swarms that get none of your agents."),
+    "price_table": _Field(_optional(_paths, "a path"), "", "The prices of models, from `zenmesh lent update`."),
     "govern": _Field(
         _switch, True, "Ready to govern with the other queens. false holds back the handover of an older federation."
     ),
@@ -732,7 +736,8 @@ def check_config(values: Mapping[str, object]) -> Config:
         if name not in FIELDS:
             raise _no_such_field(name, given[name], name, FIELDS)
     checked = {name: check_field(name, given.get(name, spec.default)) for name, spec in FIELDS.items()}
-    pools = checked["agents"]
+    for_all = {name: checked[name] for name in ("blocked", "price_table")}
+    pools = checked["agents"] = tuple(replace(pool, **for_all) for pool in checked["agents"])
     types, most = checked.pop("capabilities.worker_types"), checked.pop("capabilities.max_workers")
     capabilities = Capabilities(
         worker_types=tuple(pool.type for pool in pools) or types,

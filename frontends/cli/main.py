@@ -103,6 +103,9 @@ COMMANDS = _Commands(
         "lent list": "lending.lent.list_",
         "lent show": "lending.lent.show",
         "lent stop": "lending.lent.stop",
+        "lent block": "lending.blocking.block",
+        "lent unblock": "lending.blocking.unblock",
+        "lent update": "lending.update.update",
         "review list": "lending.reviews.list_",
         "review show": "lending.reviews.show",
         "review accept": "lending.reviews.accept",
@@ -165,7 +168,7 @@ COMMANDS = _Commands(
 GROUPS = {
     "access": "Let programs on other hosts use this node.",
     "hive": "Connect a Hive Mind of claude-flow or ruflo.",
-    "lent": "See what runs on your agents, and stop a task.",
+    "lent": "See what runs on your agents; stop, block or update.",
     "review": "Decide on changes that others ask for in your project.",
     "migration": "List, show and cancel moves of agents.",
     "task": "Submit tasks, follow them, and get their results.",

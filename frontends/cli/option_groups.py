@@ -47,7 +47,7 @@ OPTION_GROUPS: dict[str, dict[str, str]] = {
         "Calls to your node": "--memory-prefix --subtask-depth",
     },
     "lend": {
-        "Everyday options": "--preset --install --to --key-file --usd-per-day --count --about --stop",
+        "Everyday options": "--preset --install --to --add --remove --key-file --usd-per-day --count --about --stop",
         "Your project": "--works-on --base --notify --review-days --knows",
         "Model": "--model --effort --try --key-env --model-url --model-api --model-header --context-window",
         "Spending and hours": "--available --tokens-per-day --price --premium-tiers --vendor-tools --cost",

@@ -1,24 +1,35 @@
-"""`task/diff` and `review/diff`, which the web server answers itself: a browser cannot compare trees of chunks."""
+"""The operations on diffs, which the web server answers itself: a browser cannot compare trees of chunks."""
 
 from __future__ import annotations
 
 import os
-from typing import TypedDict, TypeVar
+from collections.abc import Iterator
+from typing import Annotated, TypedDict, TypeVar
 
 import msgspec
 
+from frontends.web.colours import Line, coloured_files
 from wire.text import clean
 from zenmesh import Client
+from zenmesh._submission import work_of
 from zenmesh.errors import UsageError
+from zenmesh.files.borrower import origins
 from zenmesh.files.git.diffing import cut_warning, missing_from
-from zenmesh.files.git.visible import readable
+from zenmesh.files.git.visible import decoded, files_of, readable, visible_lines
 from zenmesh.files.project.proposal import Proposal
+from zenmesh.files.trees.blobs import Blob
+from zenmesh.files.trees.errors import explained
 
 T = TypeVar("T")
 
 OPERATION = "task/diff"
 OF_REVIEW = "review/diff"
 MAX_DIFF = 1024 * 1024  # bytes
+MAX_FILE = 512 * 1024  # bytes of a file that gets colours and context
+MAX_PAGES = 20  # of a running task's events
+MAX_FILES = 10  # in one request
+
+HexPath = Annotated[str, msgspec.Meta(pattern=r"^([0-9a-f]{2})*\Z")]  # a path need not be text
 
 
 class GetDiff(msgspec.Struct, forbid_unknown_fields=True):
@@ -33,6 +44,42 @@ class GetReviewDiff(msgspec.Struct, forbid_unknown_fields=True):
     review: str
 
 
+class GetReviewFiles(msgspec.Struct, forbid_unknown_fields=True):
+    """Show changed files of a waiting review in full, with syntax colours. `paths` has rows from `review/diff`."""
+
+    review: str
+    paths: Annotated[list[tuple[HexPath, HexPath]], msgspec.Meta(max_length=MAX_FILES)]
+
+
+class GetSize(msgspec.Struct, forbid_unknown_fields=True):
+    """Show the branch that a task was sent from, if this user sent it, and the size of its changes."""
+
+    task: str
+
+
+class Size(TypedDict):
+    """`partial`: there may be more. While a task runs, only the edits that its agent has reported count."""
+
+    branch: str | None
+    files_changed: int
+    added: int
+    removed: int
+    partial: bool
+
+
+class FileVersions(TypedDict):
+    """The lines of a file, each a list of nodes as in `markdown`. An absent, binary or large file has none."""
+
+    before: list[Line]
+    after: list[Line]
+
+
+class ReviewFiles(TypedDict):
+    """One row for each row of `paths`."""
+
+    files: list[FileVersions]
+
+
 class Diff(TypedDict):
     """A patch in git's format. `truncated` says that it was cut at 1 MiB; `warnings` name what it lacks."""
 
@@ -45,6 +92,7 @@ class ReviewDiff(Diff):
     """The change of a review. `commits` has the messages of the agent's commits that its branch keeps."""
 
     commits: list[str]
+    paths: Annotated[list[list[str]], msgspec.Meta(description="the old and new path of each file, in hex")]
 
 
 def diff(node: Client, body: bytes) -> Diff:
@@ -60,10 +108,60 @@ def review_diff(node: Client, body: bytes) -> ReviewDiff:
     review = node.review(request.review)
     if (proposal := Proposal.of_review(review, node._session.chunks(), warnings.append)) is None:
         kept = readable((review["diff"] or "").encode())
-        return {"diff": kept, "truncated": review["diff_cut"], "warnings": [], "commits": []}
+        return {"diff": kept, "truncated": review["diff_cut"], "warnings": [], "commits": [], "paths": []}
     if len(patch := proposal.diff(MAX_DIFF + 1)) > MAX_DIFF:
         warnings.append(cut_warning(missing_from(patch, map(os.fsencode, proposal.paths()))))
-    return {**_shown(patch, warnings), "commits": [commit.message for commit in proposal.commits]}
+    paths = [[file.old_path.hex(), file.path.hex()] for file in files_of(patch)]
+    return {**_shown(patch, warnings), "commits": [commit.message for commit in proposal.commits], "paths": paths}
+
+
+def review_files(node: Client, body: bytes) -> ReviewFiles:
+    """Answer `review/files`. Blocks. Raises ZenmeshError."""
+    request = _decode(body, GetReviewFiles, 'review/files takes {"review": ID, "paths": [[OLD, NEW]]}')
+    review = {**node.review(request.review), "commit_count": 0}
+    if (proposal := Proposal.of_review(review, node._session.chunks(), lambda _: None)) is None:
+        raise UsageError("this review is decided, and its files are no longer kept")
+    texts, edits = [], proposal.edits
+    for old, new in (map(bytes.fromhex, pair) for pair in request.paths):
+        texts.append((decoded(old), _lines(edits[old].base if old in edits else None)))
+        texts.append((decoded(new), _lines(edits[new].result if new in edits else None)))
+    files = coloured_files(texts)
+    return {"files": [{"before": old, "after": new} for old, new in zip(files[::2], files[1::2], strict=True)]}
+
+
+def size(node: Client, body: bytes) -> Size:
+    """Answer `task/size`. Blocks. Raises ZenmeshError."""
+    request = _decode(body, GetSize, 'task/size takes {"task": ID}')
+    task = Client(node, reconnect_s=0, on_warning=lambda _: None).task(request.task)
+    sent, runs = task.info.get("sent_files"), task.info["ended_ms"] is None
+    patch = task.diff(limit=MAX_DIFF) if sent and task.info["files"] and not runs else b""
+    edits = list(_reported_edits(node, task.id)) if runs else [(one.name, *one.counts) for one in files_of(patch)]
+    branch = sent and origins.branch_of(work_of(task.info), bytes.fromhex(sent))
+    return {
+        "branch": clean(branch) if branch else None,
+        "files_changed": len({path for path, _, _ in edits}),
+        "added": sum(added for _, added, _ in edits),
+        "removed": sum(removed for _, _, removed in edits),
+        "partial": runs or len(patch) == MAX_DIFF,
+    }
+
+
+def _reported_edits(node: Client, task: str) -> Iterator[tuple[str, int, int]]:
+    after = 0
+    for _ in range(MAX_PAGES):
+        page = node.call("task/events", {"task": task, "after": after, "typed": True})
+        yield from ((one["path"], one["added"], one["removed"]) for one in page["events"] if one["kind"] == "diff")
+        if not page["events"]:
+            return
+        after = page["next"]
+
+
+def _lines(blob: Blob | None) -> list[str]:
+    with explained():
+        data = blob.read() if blob is not None and blob.size <= MAX_FILE else b""
+    if not data or b"\0" in data:
+        return []
+    return visible_lines(decoded(data).removesuffix("\n").split("\n"), data.count(b"\r\n") == data.count(b"\n"))
 
 
 def _decode(body: bytes, kind: type[T], usage: str) -> T:

@@ -1,29 +1,31 @@
 """Turns Markdown into a tree of elements, which the page builds node by node. No HTML is made or read.
 
 HTML in the text stays text. A link needs the scheme http or https, and an image is only a link.
+
+Markdown drops text: addresses, titles, surplus cells, and what is nested too deeply. A reviewer must see it all. So
+`parse_completely` writes addresses out, and shows the source of each block that would still lose a letter.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
-from itertools import groupby
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import pairwise
 from typing import Annotated, Any, TypedDict
 
 import msgspec
 from markdown_it import MarkdownIt
 from markdown_it.token import Token
-from pygments.lexers import get_lexer_by_name
-from pygments.token import Comment, Generic, Keyword, Name, Number, String
+from pygments.lexers import find_lexer_class_by_name
 
+from frontends.web.colours import Tree, coloured
 from zenmesh.errors import UsageError
+from zenmesh.files.git.visible import MAX_LINE, visible
 
 MAX_TEXTS = 200  # in one request
 MAX_TEXT = 200_000  # characters
 MAX_COLOURED = 8000  # characters of a block of code. Lexers are slow on some text.
 MAX_DEPTH = 40  # of elements in elements
-
-Tree = str | list[Any]  # a text, or [tag, attributes, *children]
 
 _PARSER = MarkdownIt("commonmark", {"html": False}).enable(["table", "strikethrough"])
 _WEB = re.compile(r"https?://", re.IGNORECASE)
@@ -31,24 +33,16 @@ _LANGUAGES = frozenset({
     "bash", "c", "cpp", "csharp", "css", "diff", "go", "html", "java", "javascript", "js", "json", "jsx", "kotlin",
     "php", "py", "python", "ruby", "rust", "sh", "shell", "sql", "swift", "toml", "ts", "tsx", "typescript", "yaml",
 })  # fmt: skip
-_COLOURS = {
-    Comment: "comment",
-    Keyword: "keyword",
-    Name.Tag: "keyword",
-    String: "string",
-    Number: "number",
-    Name.Function: "name",
-    Name.Class: "name",
-    Name.Builtin: "name",
-    Generic.Inserted: "added",
-    Generic.Deleted: "removed",
-}
+# Without references, every line belongs to a block. Their definitions are the usual way to write a hidden comment.
+_COMPLETE_PARSER = MarkdownIt("commonmark", {"html": False}).enable(["table", "strikethrough"]).disable("reference")
+_SYNTAX = re.compile(r"[\s!-/:-@\[-`{-~]+")  # blanks and ASCII's punctuation
 
 
 class ParseMarkdown(msgspec.Struct, forbid_unknown_fields=True):
-    """Parse texts in Markdown, for the page."""
+    """Parse texts in Markdown, for the page. With `complete`, the result has every word of the source."""
 
     texts: Annotated[list[Annotated[str, msgspec.Meta(max_length=MAX_TEXT)]], msgspec.Meta(max_length=MAX_TEXTS)]
+    complete: bool = False
 
 
 class Documents(TypedDict):
@@ -63,13 +57,53 @@ def documents(body: bytes) -> Documents:
         request = msgspec.json.decode(body, type=ParseMarkdown)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise UsageError(f'markdown takes {{"texts": [TEXT]}}: {error}') from None
-    return {"documents": [parse(text) for text in request.texts]}
+    return {"documents": list(map(parse_completely if request.complete else parse, request.texts))}
 
 
 def parse(text: str) -> list[Tree]:
     """Parse Markdown, and return one tree for each top-level block."""
+    return _trees(_flat(_PARSER.parse(text)))
+
+
+def parse_completely(text: str) -> list[Tree]:
+    """Parse Markdown so that nothing of it is hidden."""
+    lines = [_visible(line.removesuffix("\r")) for line in text.split("\n")]
+    tokens = _COMPLETE_PARSER.parse("\n".join(lines))
+    starts = [(place, token.map[0]) for place, token in enumerate(tokens) if token.map and not token.level]
+    trees: list[Tree] = []
+    for (first, top), (end, bottom) in pairwise([*starts, (len(tokens), len(lines))]):
+        block, source = _trees(_written_out(_flat(tokens[first:end]))), "\n".join(lines[top:bottom]).rstrip()
+        shown = iter(_text_of(block))
+        trees += block if all(letter in shown for letter in _SYNTAX.sub("", source)) else [["pre", {}, source]]
+    return trees
+
+
+def _visible(line: str) -> str:
+    return "".join(visible(line[start : start + MAX_LINE]) for start in range(0, len(line), MAX_LINE))
+
+
+def _written_out(tokens: Iterable[Token]) -> Iterator[Token]:
+    """Add the targets of links, the languages of code, and the numbers of items as they are written."""
+    target = ""
+    for token in tokens:
+        if token.type in ("link_open", "image"):
+            target = " ".join(str(value) for value in token.attrs.values() if value)
+        elif token.type == "list_item_open" and token.info:
+            token.attrs["value"] = token.info
+        elif token.type == "fence" and token.info:
+            yield Token("aside", "small", 0, content=token.info)
+        yield token
+        if token.type in ("link_close", "image") and token.markup != "autolink":
+            yield Token("aside", "small", 0, content=f" ({target})")
+
+
+def _text_of(trees: Sequence[Tree]) -> str:
+    return "".join(tree if isinstance(tree, str) else tree[1].get("value", "") + _text_of(tree[2:]) for tree in trees)
+
+
+def _trees(tokens: Iterable[Token]) -> list[Tree]:
     stack: list[list[Any]] = [[]]
-    for token in _flat(_PARSER.parse(text)):
+    for token in tokens:
         if token.nesting < 0:
             stack.pop()
         elif token.nesting == 0:
@@ -95,6 +129,8 @@ def _opened(token: Token) -> list[Any]:
             return [f"h{min(int(token.tag[1]) + 2, 6)}", {}]
         case "ordered_list_open":
             return ["ol", {"start": token.attrs.get("start", 1)}]
+        case "list_item_open":
+            return ["li", dict(token.attrs)]
         case "th_open" | "td_open" if "style" in token.attrs:
             return [token.tag, {"class": str(token.attrs["style"]).removeprefix("text-align:")}]
     return [token.tag, {}]
@@ -104,8 +140,8 @@ def _leaf(token: Token) -> Tree:
     match token.type:
         case "softbreak" | "hardbreak" | "hr":
             return [token.tag, {}]
-        case "code_inline":
-            return ["code", {}, token.content]
+        case "code_inline" | "aside":
+            return [token.tag, {}, token.content]
         case "fence" | "code_block":
             language = next(iter(token.info.lower().split()), "")
             return ["pre", {}, *_coloured(token.content.removesuffix("\n"), language)]
@@ -125,11 +161,5 @@ def _coloured(code: str, language: str) -> Iterator[Tree]:
     if language not in _LANGUAGES or len(code) > MAX_COLOURED:
         yield code
         return
-    lexemes = get_lexer_by_name(language, stripnl=False, ensurenl=False).get_tokens(code)
-    for colour, run in groupby(lexemes, lambda lexeme: _colour(lexeme[0])):
-        text = "".join(part for _, part in run)
+    for colour, text in coloured(code, find_lexer_class_by_name(language)):
         yield text if colour is None else ["span", {"class": colour}, text]
-
-
-def _colour(kind: Any) -> str | None:
-    return next((colour for known, colour in _COLOURS.items() if kind in known), None)

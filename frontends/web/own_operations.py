@@ -21,5 +21,7 @@ class OwnOperation:
 OWN_OPERATIONS: Mapping[str, OwnOperation] = {
     diffs.OPERATION: OwnOperation(diffs.GetDiff, diffs.Diff, diffs.diff),
     diffs.OF_REVIEW: OwnOperation(diffs.GetReviewDiff, diffs.ReviewDiff, diffs.review_diff),
+    "review/files": OwnOperation(diffs.GetReviewFiles, diffs.ReviewFiles, diffs.review_files),
+    "task/size": OwnOperation(diffs.GetSize, diffs.Size, diffs.size),
     "markdown": OwnOperation(markdown.ParseMarkdown, markdown.Documents, lambda _, body: markdown.documents(body)),
 }

@@ -198,6 +198,11 @@ class Agents:
         gateway = self._current[type_].shared.gateway if type_ in self._current else None
         return gateway.refused.hosts if gateway else []
 
+    def gateway_notes(self, type_: str) -> list[str]:
+        """Return what the gateway of a pool has removed, or could not count."""
+        gateway = self._current[type_].shared.gateway if type_ in self._current else None
+        return gateway.omissions.notes if gateway else []
+
     def stored_images(self, pool: Pool) -> list[Stored]:
         """Return the unpacked images that the tasks of a pool may use."""
         return self._host.images.rows(pool)
@@ -514,5 +519,5 @@ def _without_terms(pool: Pool) -> Pool:
     count = min(pool.count, 2) if pool.standby else 0  # the paths of standbys differ if count is 1
     longest_s = pool.max_duration_s if pool.preset else 0  # a preset limits its agent's commands by it
     pool = replace(pool, count=count, cost_milli=0, tags=(), max_duration_s=longest_s, keep_mib=0)
-    pool = replace(pool, about="", review_days=0, notify=())
+    pool = replace(pool, about="", review_days=0, notify=(), blocked=())
     return replace(pool, lend_to=(), move_to=None, tokens_per_day=0, usd_per_day=0, unpriced_quota=0, available="")

@@ -33,6 +33,7 @@ HISTORY_SHARE = 4  # histories, changes, results and sent files get 1/4 of `keep
 _SHELLS = ("sh", "bash", "dash", "zsh")
 MAX_CHECK_OUTPUT = 8000  # characters: the end of what a check has printed
 MAX_CHECK_ROUNDS = 20
+MAX_RECORDED = 500  # commands, and changed files, that the lender's record names for one run
 
 Command = Annotated[str, Meta(max_length=4096, pattern=r"^[^\x00]*\Z")]
 Patterns = Annotated[tuple[Annotated[str, Meta(min_length=1, max_length=256)], ...], Meta(max_length=64)]
@@ -111,6 +112,8 @@ class Pool:
     index_tokens: tuple[str, ...] = ()  # "KIND=URL,FILE": the gateway adds the file's token when that index is read
     images: tuple[str, ...] = ()  # the registries, repositories and digests that a project may take its image from
     images_mib: int = IMAGES_MIB  # for all images of the node, while this pool pulls one
+    blocked: tuple[str, ...] = ()  # swarms that get no agent of this node, whatever `lend_to` says
+    price_table: str = ""  # the directory of a fetched `genai-prices`; empty: the one that zenmesh came with
 
     @property
     def confined(self) -> bool:
@@ -327,6 +330,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True):
     commits: int = 0  # how many of the agent's commits its branch keeps
     notes: tuple[str, ...] = ()  # sentences on what it leaves out, what was not checked, and what only commits have
     missing: str = ""  # a sentence that names the files that a cut `diff` lacks
+    added_tests: tuple[str, ...] = ()  # those of `tests` that only gain new tests
 
 
 class Words(msgspec.Struct, frozen=True, array_like=True):
@@ -605,6 +609,8 @@ class RunUsage(msgspec.Struct, frozen=True, kw_only=True):
     micro_usd: int = 0
     models: tuple[str, ...] = ()
     hosts: tuple[str, ...] = ()  # that it has reached, as HOST:PORT
+    refused_hosts: tuple[str, ...] = ()
+    by_model: tuple[tuple[str, Usage], ...] = ()  # what this report adds to the one before
 
     @property
     def usage(self) -> Usage:
@@ -667,3 +673,5 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     change: Change | None = None  # with `works_on` and an answer, if `files` changes anything
     files_size: int = 0  # bytes of `files` and `output_files`
     packed: tuple[bytes, ...] = ()  # the roots of all changes and histories that the run has stored on its way
+    changed: tuple[str, ...] = ()  # with a gateway: the first `MAX_RECORDED` paths that this run has changed
+    changed_count: int = 0

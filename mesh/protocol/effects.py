@@ -57,6 +57,8 @@ class RecordKind(IntEnum):
     OFFERED = 40
     COPIED = 41
     ABSENCE = 45
+    MONTH_USAGE = 50
+    LENT_ACTIVITY = 51
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

@@ -12,7 +12,9 @@ from pathlib import Path
 from typing import Literal, NotRequired, TypedDict
 
 from bootstrap.pulls.pull import PullRequest
+from frontends.cli.lending.blocking import Blocked
 from frontends.cli.lending.lend_change import Lent
+from frontends.cli.lending.update_steps import Updated
 from frontends.cli.programs.hive import Attached
 from mesh.api.routes import OPERATIONS
 from mesh.api.schemas import Schema, request_schema, result_schema, schema_of
@@ -191,7 +193,9 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     **dict.fromkeys(("migrate", "migration show", "migration cancel", "migration reclaim"), (results.Move,)),
     "migration list": (results.Moves,),
     "drain": (results.Drain,),
-    "usage": (results.Spending,),
+    "usage": (results.Spending, results.MonthSpending),
+    **dict.fromkeys(("lent block", "lent unblock"), (Blocked,)),
+    "lent update": (Updated,),
     **dict.fromkeys(("lent list", "lent show"), (results.LentRuns,)),
     "lent stop": (results.LentRun,),
     "review list": (results.Reviews,),

@@ -15,46 +15,45 @@ The model is strict: it refuses the requests that real servers refuse (`vendor_r
 from __future__ import annotations
 
 import json
-import re
-import socketserver
 import ssl
 import tempfile
-import threading
-import uuid
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack, suppress
-from dataclasses import dataclass, field
-from http.server import BaseHTTPRequestHandler
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
 
+from mesh.agents.gateway.scripted.answers import (
+    CACHED_TOKENS,
+    INPUT_TOKENS,
+    OUTPUT_TOKENS,
+    THOUGHT_TOKENS,
+    Call,
+    Raw,
+    Request,
+    Say,
+    encoded,
+    shell_call,
+    stream_of,
+    token_count,
+)
+from mesh.agents.gateway.scripted.server import serving
 from tests.support.vendor_rules import account_of, refusals
 
-INPUT_TOKENS, CACHED_TOKENS = 1200, 200  # per answer; the cached tokens are part of the input tokens
-OUTPUT_TOKENS, THOUGHT_TOKENS = 40, 10  # per answer; the thought tokens are part of the output tokens
-
-Json = dict[str, Any]
-
-_STOPS = {  # the stop reason for each flaw, in the APIs Messages, Chat, Responses and Gemini
-    "": ("end_turn", "stop", "", "STOP"),
-    "cut": ("max_tokens", "length", "max_output_tokens", "MAX_TOKENS"),
-    "blocked": ("refusal", "content_filter", "content_filter", "SAFETY"),
-}
-
-
-@dataclass(frozen=True)
-class Say:
-    """Answer with text, which ends the turn. `flaw` is "cut" or "blocked" for an answer that the model stopped."""
-
-    text: str
-    flaw: str = ""
-
-
-@dataclass(frozen=True)
-class Call:
-    tool: str
-    arguments: Mapping[str, object]
+__all__ = [
+    "CACHED_TOKENS",
+    "INPUT_TOKENS",
+    "OUTPUT_TOKENS",
+    "THOUGHT_TOKENS",
+    "Call",
+    "Raw",
+    "Request",
+    "Say",
+    "ScriptedModel",
+    "Shell",
+    "Step",
+    "stream_of",
+]
 
 
 @dataclass(frozen=True)
@@ -64,60 +63,8 @@ class Shell:
     command: str
 
 
-@dataclass(frozen=True)
-class Raw:
-    """Answer with this HTTP response. `parts` is streamed; if it raises ConnectionError, the response is cut off."""
-
-    status: int
-    parts: Iterable[bytes] = (b'{"error": {"message": "scripted failure"}}',)
-    headers: Mapping[str, str] = field(default_factory=dict)
-
-
-@dataclass(frozen=True)
-class Request:
-    """A request to the model. Header names are in lower case."""
-
-    path: str
-    headers: Mapping[str, str]
-    body: Json
-
-    @property
-    def text(self) -> str:
-        """The whole conversation, as JSON."""
-        return json.dumps([self.body.get(name) for name in ("messages", "input", "contents")], ensure_ascii=False)
-
-    @property
-    def tools(self) -> list[str]:
-        """The names of the tools on offer."""
-        offers = [part["tools"] for part in _objects(self.body) if "tools" in part]
-        return [part["name"] for part in _objects(offers) if isinstance(part.get("name"), str)]
-
-    @property
-    def results(self) -> list[str]:
-        """The results of the tool calls so far, oldest first."""
-        found = []
-        for part in _objects(self.body):
-            if part.get("type") == "tool_result" or part.get("role") == "tool":
-                found.append(part.get("content"))
-            elif str(part.get("type")).endswith("_call_output"):
-                found.append(part["output"])
-            elif "functionResponse" in part:
-                found.append(json.dumps(part["functionResponse"]["response"]))
-        return [
-            one if isinstance(one, str) else "\n".join(part.get("text", "") for part in _objects(one))
-            for one in found
-        ]
-
-
 Answer = Say | Call | Shell | Raw
 Step = Answer | Callable[[Request], Answer]
-
-
-def _objects(value: object) -> Iterator[Json]:
-    if isinstance(value, dict):
-        yield value
-    for inner in value.values() if isinstance(value, dict) else value if isinstance(value, list) else ():
-        yield from _objects(inner)
 
 
 class ScriptedModel(ExitStack):
@@ -131,9 +78,9 @@ class ScriptedModel(ExitStack):
         self.queue: deque[Step] = deque()
         self._scripts: list[tuple[str, deque[Step]]] = []
         self.socket = Path(self.enter_context(tempfile.TemporaryDirectory()), "model")
-        self.port = self._serve(socketserver.ThreadingTCPServer, ("127.0.0.1", 0), tls)[1]
+        self.port = self.enter_context(serving(self._respond, tls=tls))[1]
         self.url = f"http://127.0.0.1:{self.port}"
-        self._serve(socketserver.ThreadingUnixStreamServer, str(self.socket))
+        self.enter_context(serving(self._respond, str(self.socket)))
 
     def prompt(self, text: str, *steps: Step) -> str:
         """Return `text` with a mark that makes the model take these steps."""
@@ -149,192 +96,22 @@ class ScriptedModel(ExitStack):
         """Return the response to a request: a refusal, a token count, or the next step of its script."""
         if self.key and not {self.key, f"Bearer {self.key}"} & set(request.headers.values()):
             return Raw(401)
-        if re.search("count_tokens|countTokens|input_tokens", request.path):
-            return Raw(200, [json.dumps({"input_tokens": INPUT_TOKENS, "totalTokens": INPUT_TOKENS}).encode()])
+        if counted := token_count(request):
+            return counted
         for status, error in refusals(request.path, request.headers, request.body):
             self.refused.append((request, error["message"]))
             return Raw(status, [json.dumps({"error": error}).encode()])
         self.requests.append(request)
         text = request.text
         marked = [steps for mark, steps in self._scripts if mark in text]
-        works = request.tools and "format" not in request.body.get("text", {})  # Codex asks for titles with tools
-        steps = self.queue or (marked[-1] if marked and works else None)
+        steps = self.queue or (marked[-1] if marked and request.is_work else None)
         step = steps.popleft() if steps else Say("ok")
         step = step(request) if callable(step) else step
         if isinstance(step, Raw):
             return step
-        return _encoded(request, _shell_call(request, step.command) if isinstance(step, Shell) else step)
+        step = shell_call(request, step.command) if isinstance(step, Shell) else step
+        assert step is not None, f"the agent offers no shell: {request.tools}"
+        return encoded(request, step)
 
-    def _serve(self, kind: type, address: object, tls: ssl.SSLContext | None = None) -> Any:
-        handler = type("Handler", (_Handler,), {"model": self, "disable_nagle_algorithm": isinstance(address, tuple)})
-        settings = {"daemon_threads": True, "request_queue_size": 128}
-        server = self.enter_context(type("Server", (kind,), settings)(address, handler))
-        if tls:
-            server.socket = tls.wrap_socket(server.socket, server_side=True)
-        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
-        self.callback(server.shutdown)
-        return server.server_address
-
-
-class _Handler(BaseHTTPRequestHandler):
-    protocol_version = "HTTP/1.1"
-    model: ScriptedModel
-
-    def handle(self) -> None:
-        with suppress(ConnectionError):
-            super().handle()
-
-    def log_message(self, *_: object) -> None:
-        """Log nothing. Tests read `ScriptedModel.requests` instead."""
-
-    def do_POST(self) -> None:
-        headers = {name.lower(): value for name, value in self.headers.items()}
-        body = self.rfile.read(int(headers.get("content-length", 0)))
-        while "transfer-encoding" in headers and (chunk := self._chunk()):
-            body += chunk
-        answer = self.model.answer(Request(self.path, headers, json.loads(body)))
-        self.send_response(answer.status)
-        for header in {"content-type": "application/json", "transfer-encoding": "chunked", **answer.headers}.items():
-            self.send_header(*header)
-        self.end_headers()
-        for part in answer.parts:
-            self.wfile.write(b"%x\r\n%b\r\n" % (len(part), part))
-        self.wfile.write(b"0\r\n\r\n")
-
-    def _chunk(self) -> bytes:
-        chunk = self.rfile.read(int(self.rfile.readline(), 16))
-        self.rfile.readline()
-        return chunk
-
-
-def _shell_call(request: Request, command: str) -> Call:
-    of_codex = {"cmd": command, "yield_time_ms": 30_000}
-    if "exec_command" in request.tools:
-        return Call("exec_command", of_codex)
-    if "exec" in request.tools:  # the default model of Codex calls its tools from JavaScript
-        return Call("exec", {"input": f"text(await tools.exec_command({json.dumps(of_codex)}))"})
-    [tool] = [name for name in request.tools if re.fullmatch("bash|(run_)?shell_command", name, re.IGNORECASE)]
-    return Call(tool, {"command": command, "description": "scripted"})
-
-
-def stream_of(events: Iterable[Json | str]) -> Raw:
-    """Return a response that streams `events` as server-sent events."""
-
-    def encode(event: Json | str) -> bytes:
-        if isinstance(event, str):
-            return f"data: {event}\n\n".encode()
-        name = f"event: {event['type']}\n" if "type" in event else ""
-        return f"{name}data: {json.dumps(event)}\n\n".encode()
-
-    return Raw(200, map(encode, events), {"content-type": "text/event-stream"})
-
-
-def _encoded(request: Request, step: Say | Call) -> Raw:
-    forms = {"/messages": _anthropic, "/chat/completions": _chat, "/responses": _responses, "Content": _gemini}
-    [form] = [form for end, form in forms.items() if request.path.partition("?")[0].endswith(end)]
-    whole, events = form(request, step, uuid.uuid4().hex)
-    if request.body.get("stream") or "alt=sse" in request.path:
-        return stream_of(events)
-    return Raw(200, [json.dumps(whole).encode()])
-
-
-def _anthropic(request: Request, step: Say | Call, name: str) -> tuple[Json, list[Any]]:
-    if isinstance(step, Say):
-        block, empty, stop = {"type": "text", "text": step.text}, {"text": ""}, _STOPS[step.flaw][0]
-        delta = {"type": "text_delta", "text": step.text}
-    else:
-        block = {"type": "tool_use", "id": f"toolu_{name}", "name": step.tool, "input": step.arguments}
-        empty, stop = {"input": {}}, "tool_use"
-        delta = {"type": "input_json_delta", "partial_json": json.dumps(step.arguments)}
-    read = {
-        "input_tokens": INPUT_TOKENS - CACHED_TOKENS,
-        "cache_read_input_tokens": CACHED_TOKENS - 50,
-        "cache_creation_input_tokens": 50,
-    }
-    written = {"output_tokens": OUTPUT_TOKENS}
-    head = {"id": f"msg_{name}", "type": "message", "role": "assistant", "model": request.body.get("model")}
-    return {**head, "content": [block], "stop_reason": stop, "usage": read | written}, [
-        {"type": "message_start", "message": {**head, "content": [], "usage": {**read, "output_tokens": 1}}},
-        {"type": "content_block_start", "index": 0, "content_block": block | empty},
-        {"type": "content_block_delta", "index": 0, "delta": delta},
-        {"type": "content_block_stop", "index": 0},
-        {"type": "message_delta", "delta": {"stop_reason": stop}, "usage": written},
-        {"type": "message_stop"},
-    ]
-
-
-def _chat(request: Request, step: Say | Call, name: str) -> tuple[Json, list[Any]]:
-    if isinstance(step, Say):
-        message, stop = {"role": "assistant", "content": step.text}, _STOPS[step.flaw][1]
-    else:
-        function = {"name": step.tool, "arguments": json.dumps(step.arguments)}
-        call = {"index": 0, "id": f"call_{name}", "type": "function", "function": function}
-        message, stop = {"role": "assistant", "tool_calls": [call]}, "tool_calls"
-    usage = {
-        "prompt_tokens": INPUT_TOKENS,
-        "prompt_tokens_details": {"cached_tokens": CACHED_TOKENS},
-        "completion_tokens": OUTPUT_TOKENS,
-        "completion_tokens_details": {"reasoning_tokens": THOUGHT_TOKENS},
-    }
-    head = {"id": name, "created": 0, "model": request.body.get("model")}
-    return {**head, "choices": [{"index": 0, "message": message, "finish_reason": stop}], "usage": usage}, [
-        {**head, "choices": [{"index": 0, "delta": message}]},
-        {**head, "choices": [{"index": 0, "delta": {}, "finish_reason": stop}]},
-        *(
-            [{**head, "choices": [], "usage": usage}]
-            if request.body.get("stream_options", {}).get("include_usage")
-            else []
-        ),
-        "[DONE]",
-    ]
-
-
-def _responses(request: Request, step: Say | Call, name: str) -> tuple[Json, list[Any]]:
-    head = {"id": name, "created_at": 0, "model": request.body.get("model"), "error": None}
-    events: list[Json] = [{"type": "response.created", "response": {**head, "usage": None}}]
-    output: list[Json] = []
-    if "reasoning.encrypted_content" in request.body.get("include", ()):
-        secret = f"{account_of(request.headers)}:{name}"
-        output.append({"type": "reasoning", "id": f"rs_{name}", "summary": [], "encrypted_content": secret})
-    call = {"id": f"fc_{name}", "call_id": name, "status": "completed"}
-    if isinstance(step, Say):
-        content = [{"type": "output_text", "text": step.text}]
-        output.append({"type": "message", "id": f"msg_{name}", "role": "assistant", "content": content})
-    elif step.tool == "exec":
-        output.append({"type": "custom_tool_call", **call, "name": step.tool, **step.arguments})
-    else:
-        output.append({"type": "function_call", **call, "name": step.tool, "arguments": json.dumps(step.arguments)})
-    for index, item in enumerate(output):
-        begun = item | {"content": []} if "content" in item else item
-        events.append({"type": "response.output_item.added", "output_index": index, "item": begun})
-        for part in item.get("content", ()):
-            events.append({"type": "response.output_text.delta", "item_id": item["id"], "delta": part["text"]})
-        events.append({"type": "response.output_item.done", "output_index": index, "item": item})
-    usage = {
-        "input_tokens": INPUT_TOKENS,
-        "input_tokens_details": {"cached_tokens": CACHED_TOKENS},
-        "output_tokens": OUTPUT_TOKENS,
-        "output_tokens_details": {"reasoning_tokens": THOUGHT_TOKENS},
-        "total_tokens": INPUT_TOKENS + OUTPUT_TOKENS,
-    }
-    whole = {**head, "status": "completed", "output": output, "usage": usage}
-    if isinstance(step, Say) and step.flaw:
-        whole |= {"status": "incomplete", "incomplete_details": {"reason": _STOPS[step.flaw][2]}}
-    return whole, [*events, {"type": f"response.{whole['status']}", "response": whole}]
-
-
-def _gemini(request: Request, step: Say | Call, name: str) -> tuple[Json, list[Any]]:
-    if isinstance(step, Say):
-        part: Json = {"text": step.text}
-    else:
-        part = {"functionCall": {"name": step.tool, "args": step.arguments}}
-    usage = {
-        "promptTokenCount": INPUT_TOKENS,
-        "cachedContentTokenCount": CACHED_TOKENS,
-        "candidatesTokenCount": OUTPUT_TOKENS - THOUGHT_TOKENS,
-        "thoughtsTokenCount": THOUGHT_TOKENS,
-        "totalTokenCount": INPUT_TOKENS + OUTPUT_TOKENS,
-    }
-    candidate = {"content": {"role": "model", "parts": [part]}, "finishReason": _STOPS[getattr(step, "flaw", "")][3]}
-    whole = {"responseId": name, "candidates": [candidate], "usageMetadata": usage}
-    return whole, [whole]
+    def _respond(self, request: Request) -> Raw:
+        return self.answer(replace(request, account=account_of(request.headers)))

@@ -37,7 +37,7 @@ def lend(
     type_: Annotated[str, typer.Argument(metavar="TYPE", help="The name that borrowers ask for, such as coder.")],
     command: Annotated[Texts, typer.Argument(metavar="-- COMMAND...", help="The program and its arguments.")] = None,
     preset: Annotated[Text, _option("--preset NAME", "A coding agent: claude, codex, gemini or opencode.")] = None,
-    to: Annotated[Texts, _option("--to SWARM", "A swarm that may borrow it. Repeatable.")] = None,
+    to: Annotated[Texts, _option("--to SWARM", "A borrower. Repeatable; it replaces the list.")] = None,
     count: Annotated[Number, _option("--count N", "How many tasks run at once. Default: 1.")] = None,
     key_file: Annotated[Text, _option("--key-file FILE", "The file with your API key. No agent sees it.")] = None,
     key_env: Annotated[Text, _option("--key-env NAME", "Or the node's environment variable with the key.")] = None,
@@ -81,7 +81,8 @@ def lend(
         float | None, _option("--usd-per-day N", "Dollars for each borrower. Default: 10. 0 means no limit.")
     ] = None,
     price: Annotated[
-        Texts, _option("--price MODEL=IN,OUT", "A model's dollars for a million tokens. Repeatable.")
+        Texts,
+        _option("--price MODEL=RATES", "Dollars for a million tokens: IN,OUT,CACHE_READ,CACHE_WRITE. Repeatable."),
     ] = None,
     premium_tiers: Annotated[
         Switch, _option("--premium-tiers/--no-premium-tiers", "Allow the vendor's faster, more expensive tiers.")
@@ -119,6 +120,8 @@ def lend(
         Texts, _option("--allow-image NAME", "A registry or image that projects may run on. Repeatable.")
     ] = None,
     images_mib: Annotated[Number, _option("--images-mib N", "Disk for all images. Default: 20480.")] = None,
+    add: Annotated[Texts, _option("--add SWARM", "One more borrower. Repeatable.")] = None,
+    remove: Annotated[Texts, _option("--remove SWARM", "One borrower less. Repeatable.")] = None,
 ) -> None:
     """Lend a coding agent or any other program.
 
@@ -175,15 +178,19 @@ def lend(
         "tags": tag or None,
     }
     given = {name: value for name, value in fields.items() if value is not None}
-    if stop and (given or try_):
+    if to and (add or remove):
+        raise UsageError("--to replaces all borrowers, so it goes with neither --add nor --remove")
+    if stop and (given or try_ or add or remove):
         raise UsageError("--stop removes all agents of the type, and takes no other options")
     if install:
         _install(home, preset)
     if stop:
         removed = remove_pool(home_of(home), type_)
-        hand_over(removed, as_json, lambda _: console.say(f"{type_} is no longer lent; running tasks finish"))
+        hand_over(removed, as_json, _show_removed)
     else:
-        pool, lent = change_pool(home_of(home), type_, given, with_trial=bool(try_))
+        pool, lent = change_pool(
+            home_of(home), type_, given, with_trial=bool(try_), add=add or (), remove=remove or ()
+        )
         hand_over(lent, as_json, lambda result: _show_pool(pool, result))
         if try_ is None and not as_json and pool.model_api and _TRIED & given.keys():
             _offer_trial(home_of(home), pool)
@@ -247,6 +254,7 @@ def _show_pool(pool: Pool, result: Result) -> None:
             "reviews": f"wait {pool.review_days} days in `zenmesh review`" if pool.works_on else None,
             "notifies": shlex.join(pool.notify) or None,
             "lent to": borrowers or "only your own swarm; add others with --to SWARM",
+            "blocked": ", ".join(pool.blocked) or None,
             "terms": _TERMS if pool.lend_to and (pool.key_file or pool.key_env) else None,
             "available": pool.available or None,
             "model": f"{', '.join(pool.models) or 'any'} at {pool.model_url}" if pool.model_api else None,
@@ -268,6 +276,12 @@ def _show_pool(pool: Pool, result: Result) -> None:
         }
     )
     sys.stdout.flush()
+    for warning in result["warnings"]:
+        warn(warning)
+
+
+def _show_removed(result: Result) -> None:
+    console.say(f"{result['type']} is no longer lent; running tasks finish")
     for warning in result["warnings"]:
         warn(warning)
 

@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypedDict
 
 from bootstrap.daemon.pools import BUILT_IN, pools_of, sandbox_of
-from bootstrap.home.config import ANY_SWARM, Config
+from bootstrap.home.config import Config
 from bootstrap.home.config_edit import ConfigFile, editing
 from bootstrap.home.home import Home
+from bootstrap.system.agents import newest_of
 from frontends.cli.asking import ask
+from frontends.cli.lending.borrowers import Members, access_warnings, edited, losing
 from frontends.cli.lending.lend_indexes import index_hints, token_entry
 from frontends.cli.lending.lend_program import find_command, find_preset
 from frontends.cli.lending.lend_project import project_fields, project_warnings
-from frontends.cli.lending.lend_quota import price_warnings, with_quota
+from frontends.cli.lending.lend_quota import cache_warnings, price_warnings, with_quota
 from frontends.cli.lending.lend_tools import find_tools, read_warnings, try_tools
 from frontends.cli.lending.lend_trial import try_pool
 from frontends.cli.lending.model_trial import try_model
@@ -67,13 +70,27 @@ class Lent(TypedDict):
     running: bool
     warnings: list[str]
     trial: str | None  # the outcome of --try
+    lost: list[str]  # the swarms that can no longer borrow it
 
 
-def change_pool(home: Home, type_: str, given: Mapping[str, Any], *, with_trial: bool = False) -> tuple[Pool, Lent]:
-    """Add the pool, or change the `given` fields of it. If this raises, config.toml is as it was."""
-    if type_ == CHECKER and any(given.get("lend_to", ())):
+def change_pool(
+    home: Home,
+    type_: str,
+    given: Mapping[str, Any],
+    *,
+    with_trial: bool = False,
+    add: Sequence[str] = (),
+    remove: Sequence[str] = (),
+) -> tuple[Pool, Lent]:
+    """Add the pool, or change the `given` fields and borrowers of it. If this raises, config.toml is as it was."""
+    if type_ == CHECKER and any(given.get("lend_to", add)):
         raise UsageError(f"{CHECKER} runs your own checks, and cannot be lent: leave out --to")
+    members = Members(home)
     with editing(home.config_file) as file:
+        old = _configured(file, type_)
+        if add or remove:
+            listed = old.lend_to if old else file.pool(type_).get("lend_to", ())
+            given = {**given, "lend_to": edited(listed, add, remove, members)}
         new = {"type": type_, "closed": True, **(LIMITS if given.get("closed", True) else {})}
         if type_ == CHECKER:
             new |= {"command": list(BUILT_IN.command), "runs_code": True, "max_duration_s": BUILT_IN.max_duration_s}
@@ -91,7 +108,7 @@ def change_pool(home: Home, type_: str, given: Mapping[str, Any], *, with_trial:
             if "command" in given or not pool.preset:
                 found = find_command(pool.command, scripts=None if pool.runs_code else home.agents)
             else:
-                found = find_preset(PRESETS[pool.preset])
+                found = find_preset(newest_of(PRESETS[pool.preset], pool.command))
             table["command"] = found.command
             if found.readable:
                 table["readable"] = list(dict.fromkeys([*found.readable, *pool.readable]))
@@ -109,12 +126,14 @@ def change_pool(home: Home, type_: str, given: Mapping[str, Any], *, with_trial:
         pools_of(home, config, sandbox)  # raises if the node could not start with this configuration
         warnings = [*_warnings(pool, sandbox), *(try_pool(home, config, pool) if pool.engine is Engine.LOCAL else ())]
         warnings += read_warnings(table.get("readable", ()) if "readable" in given else ())
+        warnings += cache_warnings(given.get("prices", ()))
         if "tools" in given and pool.engine is Engine.LOCAL:
             warnings += try_tools(home, config, pool)
         trial = _trial(home, config, pool) if with_trial else None
-        running = _save(home, file)
-    warnings += _strangers(home, pool) if running else []
-    return pool, {"type": type_, "pool": table, "running": running, "warnings": warnings, "trial": trial}
+        running = save_and_reload(home, file)
+    lost = losing(old, pool, members)
+    warnings += [*access_warnings(type_, lost, pool, members), *(_strangers(home, pool) if running else ())]
+    return pool, Lent(type=type_, pool=table, running=running, warnings=warnings, trial=trial, lost=lost)
 
 
 def remove_pool(home: Home, type_: str) -> Lent:
@@ -122,8 +141,17 @@ def remove_pool(home: Home, type_: str) -> Lent:
     with editing(home.config_file) as file:
         if not file.pool(type_):
             raise UsageError(f"this swarm has no agents of type {type_}; `zenmesh agents` lists them")
+        lost = losing(_configured(file, type_), None, members := Members(home))
         file.set_pool(type_, {})
-        return {"type": type_, "pool": None, "running": _save(home, file), "warnings": [], "trial": None}
+        running = save_and_reload(home, file)
+    warnings = list(access_warnings(type_, lost, None, members))
+    return Lent(type=type_, pool=None, running=running, warnings=warnings, trial=None, lost=lost)
+
+
+def _configured(file: ConfigFile, type_: str) -> Pool | None:
+    with suppress(ConfigError):  # the change may mend the file
+        return next((pool for pool in file.checked().agents if pool.type == type_), None)
+    return None
 
 
 def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
@@ -217,7 +245,7 @@ def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
         yield "the vendor's tools can reach the internet, and their fees are not counted"
 
 
-def _save(home: Home, file: ConfigFile) -> bool:
+def save_and_reload(home: Home, file: ConfigFile) -> bool:
     """Save the file and tell the node to reload it. Return False if no node runs. Undo the save if that fails."""
     file.save()
     try:
@@ -233,7 +261,4 @@ def _save(home: Home, file: ConfigFile) -> bool:
 def _strangers(home: Home, pool: Pool) -> list[str]:
     """Warn of each name that means no member. A typo would lend to nobody, or to whoever takes that name."""
     status = ask(str(home.path), "status")
-    members = {row[field] for row in status.get("members", ()) for field in ("swarm", "swarm_id")}
-    unknown = {*pool.lend_to, *(pool.move_to or ())} - {ANY_SWARM, *members}
-    reused = [line for line in status.get("warnings", ()) if line.startswith(f"the pool {pool.type} names ")]
-    return [*(f"no member of the federation is called {name} yet" for name in sorted(unknown)), *reused]
+    return [line for line in status.get("warnings", ()) if line.startswith(f"the pool {pool.type} names ")]

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
+from mesh.agents.gateway.named_prices import named_price
+from mesh.agents.gateway.price_table import use_table
 from mesh.protocol.agent_io import TOKENS_PER_DAY, USD_PER_DAY, Pool
 from mesh.protocol.spending import dollars, micro_usd
 from wire.errors import UsageError
@@ -34,13 +36,32 @@ def quota_text(pool: Pool) -> str:
 
 def price_warnings(pool: Pool) -> Iterator[str]:
     """Yield a warning for each model that has no price. Raises UsageError if the gateway would refuse the model."""
-    if not pool.usd_per_day:
-        return
-    from mesh.agents.gateway.prices import Prices  # slow to load
-
-    prices = Prices(pool.model_url, pool.prices)
-    for model in (model for model in pool.models if prices.of(model) is None):
-        remedy = f"name its dollars for a million tokens with --price {model}=INPUT,OUTPUT"
+    for model in unpriced_models(pool) if pool.usd_per_day else ():
+        remedy = (
+            "fetch newer prices with `zenmesh lent update`, "
+            f"or name its dollars for a million tokens with --price {model}=INPUT,OUTPUT,CACHE_READ,CACHE_WRITE"
+        )
         if not pool.unpriced_quota:
             raise UsageError(f"--usd-per-day: no price is known for the model {model}; {remedy}")
         yield f"no price is known for {model}, so its quota is in tokens; to count dollars, {remedy}"
+
+
+def unpriced_models(pool: Pool) -> list[str]:
+    if not pool.models:
+        return []
+    use_table(pool.price_table)
+    from mesh.agents.gateway.prices import Prices  # slow to load
+
+    prices = Prices(pool.model_url, pool.prices)
+    return [model for model in pool.models if prices.of(model) is None]
+
+
+def cache_warnings(prices: Iterable[str]) -> Iterator[str]:
+    """Say which rates are assumed where a price lacks those of the cache. Most input of an agent comes from there."""
+    for price in (named_price(text) for text in prices if text.rpartition("=")[2].count(",") == 1):
+        if price.input:
+            yield (
+                f"{price.model} counts ${price.cache_read.normalize():f} for a million cache reads, and "
+                f"${price.cache_write.normalize():f} for cache writes. If your vendor bills other rates, use "
+                f"--price {price.model}={price.input},{price.output},CACHE_READ,CACHE_WRITE"
+            )

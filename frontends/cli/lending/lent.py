@@ -11,7 +11,7 @@ from frontends.cli.asking import Result, hand_over, node_of, warn
 from frontends.cli.console import facts, say, table
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work.usage import cost_text, usd_cell
-from wire.errors import UsageError
+from wire.errors import Rejected, UsageError
 from wire.text import shortened
 
 BRIEF = 40  # characters of an input in the list
@@ -39,8 +39,12 @@ def list_(
 def show(
     task: TaskArgument, home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None
 ) -> None:
-    """Show a task's runs on your agents, with models and hosts."""
-    result = node_of(home, credentials).call("lent/list", {"task": task})
+    """Show a task's runs on your agents, with commands and files."""
+    node = node_of(home, credentials)
+    try:
+        result = node.call("lent/show", {"task": task})
+    except (Rejected, UsageError):  # a login without the scope admin, or an older node; any other error recurs
+        result = node.call("lent/list", {"task": task})
     if not result["runs"]:
         raise UsageError(f"no task {task} is recorded here: see `zenmesh lent list`")
     hand_over(result, as_json, _show_runs)
@@ -80,7 +84,7 @@ def _row(run: Result) -> list[object]:
         run["state"],
         ", ".join(run["models"]) or None,
         usd_cell(run["cost"]),
-        len(run["hosts"]) or None,
+        run.get("counts", {}).get("hosts", len(run["hosts"])) or None,
         shortened(" ".join(run["summary"].split()), BRIEF),
     ]
 
@@ -104,9 +108,24 @@ def _show_runs(result: Result) -> None:
                 "models": run["models"] or None,
                 "tokens": tokens(run),
                 "cost": cost_text(run["cost"]),
-                "hosts": run["hosts"] or None,
+                "commands": _listed(run, "commands", "$ "),
+                "changed": _listed(run, "files"),
+                "hosts": _listed(run, "hosts"),
+                "refused": _listed(run, "refused_hosts"),
+                "deleted": "its borrower has removed it or has left; only counts remain"
+                if run.get("deleted")
+                else None,
             }
         )
+
+
+def _listed(run: Result, kind: str, mark: str = "") -> list[str] | None:
+    """Return the lines of a list, and the number of its items that are not kept. Later lines are indented."""
+    texts = run.get(kind, ())
+    lines = [line for text in texts for line in (mark + text).expandtabs(4).replace("\n", "\n  ").split("\n")]
+    if (more := run.get("counts", {}).get(kind, 0) - len(texts)) > 0:
+        lines.append(f"and {more:,} more" if texts else f"{more:,}")
+    return lines or None
 
 
 def _time(wall_ms: int) -> str:

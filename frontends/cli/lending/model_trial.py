@@ -2,6 +2,7 @@
 
 A coding agent takes the turn itself, in its sandbox, so the server gets the requests that a borrower's task causes.
 The input of another program is unknown, so its pool is tried with the smallest request of its API.
+`lent update` tries a new agent in the same way, with a scripted model in place of the server.
 """
 
 from __future__ import annotations
@@ -23,6 +24,8 @@ from mesh.agents.context import LOGGER
 from mesh.agents.gateway.apis import smallest_request
 from mesh.agents.gateway.control import key_problem
 from mesh.agents.gateway.failures import LARGER_CONTEXT, is_too_long
+from mesh.agents.gateway.scripted.answers import Raw, Request, Say, encoded, shell_call, token_count
+from mesh.agents.gateway.scripted.server import serving
 from mesh.agents.pool import Agents
 from mesh.agents.sandbox.sandbox import Sandbox
 from mesh.protocol.agent_io import AgentGone, AgentReady, Engine, Mode, Pool, RunEnded, RunTask, RunUsage
@@ -34,6 +37,7 @@ PROMPT = "This is a test of the connection. Use no tools. Answer with the word O
 TURN_S = 300  # a model on a CPU needs minutes to read an agent's instructions
 START_S = 60
 MAX_TOKENS = 100_000
+COMMAND, OUTPUT, ANSWER = "echo trial-$((6 * 7))", "trial-42", "The command has run."  # of the scripted turn
 
 _PATHS = {
     "anthropic": "/v1/messages",
@@ -58,6 +62,7 @@ class Tried:
     problem: str = ""
     remedy: str = ""
     usage: Usage = NO_USAGE
+    answer: str = ""
 
     @property
     def cost(self) -> str:
@@ -87,6 +92,27 @@ def try_model(home: Home, config: Config, type_: str) -> Tried:
         if not pool.models:
             return Tried(problem="the pool names no model to try", remedy="name one with --model")
         pool = replace(pool, mode=Mode.ONCE, command=_one_request(pool), runs_code=False)
+    return _try(pool, sandbox)
+
+
+def try_agent(home: Home, config: Config, type_: str) -> str:
+    """Have a coding agent run a command for a scripted model, without key or hosts. Return its problem, or ""."""
+    sandbox = sandbox_of(home, config)
+    pool = next(pool for pool in pools_of(home, config, sandbox) if pool.type == type_)
+    pool = replace(pool, key_file="", key_env="", model_headers=(), allow_hosts=(), indexes=(), index_tokens=())
+    with serving(_scripted) as (host, port):
+        tried = _try(replace(pool, count=1, knows="", model_url=f"http://{host}:{port}"), sandbox)
+    return tried.problem or ("" if ANSWER in tried.answer else "the agent did not run the model's command")
+
+
+def _scripted(request: Request) -> Raw:
+    if any(OUTPUT in result for result in request.results):
+        return token_count(request) or encoded(request, Say(ANSWER))
+    call = shell_call(request, COMMAND) if request.is_work and not request.results else None
+    return token_count(request) or encoded(request, call or Say("OK"))
+
+
+def _try(pool: Pool, sandbox: Sandbox) -> Tried:
     scratch = Path(tempfile.mkdtemp(prefix="zenmesh-trial-"))
     level = LOGGER.level
     LOGGER.setLevel(logging.CRITICAL)  # the result reports the error
@@ -137,7 +163,7 @@ async def _take_turn(pool: Pool, sandbox: Sandbox, scratch: Path) -> Tried:
 
 def _result(ended: RunEnded, agents: Agents, pool: Pool) -> Tried:
     if not ended.error:
-        return Tried()
+        return Tried(answer=(ended.value or b"").decode(errors="replace"))
     if failure := agents.upstream_errors().get(pool.type):
         return Tried(problem=failure.told, remedy=failure.remedy)
     if is_too_long({"message": ended.error}):

@@ -56,6 +56,7 @@ def show_review(row: Result) -> None:
             "type": row["type"],
             "project": row["repo"],
             "change": size_text(row),
+            "new tests": ", ".join(row.get("added_tests", ())) or None,
             "builds on": [
                 f"{one['branch']} ({one['commit'][:8]}), which you accepted" for one in row.get("builds_on", ())
             ]
@@ -106,8 +107,8 @@ def warnings_of(row: Result) -> list[str]:
     warnings = []
     if row["project_file"]:
         warnings.append(f"it changes {FILE}. Your own set-up and check ran, not the new ones")
-    if row["tests"]:
-        warnings.append(f"it changes tests, or how they run: {', '.join(row['tests'])}")
+    if changed := [path for path in row["tests"] if path not in row.get("added_tests", ())]:
+        warnings.append(f"it changes tests, or how they run: {', '.join(changed)}")
     return [*warnings, *row.get("warnings", ()), *(row["check"] or {}).get("warnings", ())]
 
 

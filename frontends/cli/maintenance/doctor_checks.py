@@ -27,6 +27,7 @@ from bootstrap.home.ownership import out_of_reach
 from bootstrap.identity.identity import Outsider, load_membership
 from frontends.cli.asking import client_of
 from frontends.cli.lending.model_trial import try_model
+from frontends.cli.maintenance.doctor_lending import lending_findings
 from frontends.cli.maintenance.doctor_machine import Finding, platform_findings, service_findings
 from frontends.cli.maintenance.doctor_reach import reach_finding, relay_findings
 from mesh.agents.gateway.control import key_problem
@@ -254,6 +255,10 @@ def _images(subject: _Subject) -> Iterator[Check]:
             yield Check(name="images", state=State.OK, found=f"{found}; {len(row['stored'])} on this disk, in {size}")
 
 
+def _lending(subject: _Subject) -> Iterator[Check]:
+    return (_check_of("lending", one) for one in lending_findings(subject.home.config(), subject.status or {}))
+
+
 def _models(subject: _Subject) -> Iterator[Check]:
     config = subject.home.config()
     pools = [pool for pool in config.agents if pool.model_api]
@@ -369,6 +374,7 @@ EXAMINATIONS: tuple[Callable[[_Subject], Iterator[Check]], ...] = (
     _node,
     _agents,
     _images,
+    _lending,
     _clock,
     _ports,
     _reach,

@@ -110,6 +110,8 @@ def _show_agents(result: Result) -> None:
         for pool in pools:
             for refused in pool.get("refused_hosts", ()):
                 say(f"{pool['type']}: a task was refused {refused['host']}. To allow it: {refused['command']}")
+            for note in pool.get("notes", ()):
+                say(f"{pool['type']}: {note}")
         if result.get("draining"):
             say("this node drains, and takes no new work: `zenmesh drain --undo` ends that")
     else:
@@ -121,6 +123,7 @@ def _show_agents(result: Result) -> None:
             for row in result["offers"]
         ]
         table(["lent by", "type", "free", "cost an hour", "tags", "hosts", "tools"], rows)
+        say("a lender can read what you send, and sees your tasks' commands, changed files and hosts")
     pools = {(row["swarm"], row["type"]): row for row in (*result["agents"], *result["offers"])}
     if described := [row for row in pools.values() if row.get("about") or row.get("works_on")]:
         say("")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from typing import Annotated
 
@@ -9,17 +10,38 @@ import typer
 
 from frontends.cli.asking import Result, hand_over, node_of
 from frontends.cli.console import say, table
+from frontends.cli.lending.usage_csv import print_csv
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from wire.errors import UsageError
 
 
 def usage(
-    days: Annotated[int, typer.Option("--days", min=1, max=90, metavar="N", help="Show the last N days.")] = 30,
+    days: Annotated[
+        int | None, typer.Option("--days", min=1, max=90, metavar="N", help="Show the last N days. Default: 30.")
+    ] = None,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
+    monthly: Annotated[
+        bool, typer.Option("--month", help="Show a month's totals for each swarm, type and model.")
+    ] = False,
+    month: Annotated[
+        str | None, typer.Argument(metavar="MONTH", help="After --month: last, or such as 2026-03. Default: this.")
+    ] = None,
+    as_csv: Annotated[bool, typer.Option("--csv", help="Print the month as CSV, for a spreadsheet.")] = False,
 ) -> None:
     """Show tokens and their cost, as lender and as borrower."""
-    hand_over(node_of(home, credentials).call("usage", {"days": days}), as_json, _show)
+    if not (monthly or as_csv) and month is None:
+        hand_over(node_of(home, credentials).call("usage", {"days": days or 30}), as_json, _show)
+        return
+    if days is not None:
+        raise UsageError("--days goes with neither --month nor --csv")
+    if as_csv and as_json:
+        raise UsageError("give --csv or --json, not both")
+    if month is not None and not re.fullmatch(r"this|last|[0-9]{4}-(0[1-9]|1[0-2])", month):
+        raise UsageError(f"--month {month}: write this, last, or a month such as 2026-03")
+    result = node_of(home, credentials).call("usage/month", {"month": month or "this"})
+    hand_over(result, as_json, print_csv if as_csv else _show_month)
 
 
 def usd_text(usd: float | None) -> str | None:
@@ -45,7 +67,7 @@ def cost_text(cost: Result | None) -> str | None:
 
 def _show(result: Result) -> None:
     rows = [_row(f"lent to {row['swarm']}", row) for row in result["lent"]]
-    rows += [_row(f"borrowed from {row['swarm']}", row) for row in result["borrowed"]]
+    rows += [_row(f"borrowed from {row['swarm']}", row) for row in result["borrowed"] if not row.get("own")]
     if rows:
         table(
             ["day (UTC)", "swarm", "type", "input tokens", "from cache", "output tokens", "est. cost", "quota"], rows
@@ -56,8 +78,7 @@ def _show(result: Result) -> None:
 
 def _row(who: str, row: Result) -> list[str | None]:
     day, cost = time.strftime("%Y-%m-%d", time.gmtime(row["day_ms"] // 1000)), row.get("cost", {})
-    tokens = row["input_tokens"], cost.get("cache_read_tokens", 0), row["output_tokens"]
-    return [day, who, row["type"], *(f"{count:,}" for count in tokens), usd_cell(cost), _used(row, cost)]
+    return [day, who, row["type"], *_amounts(row), _used(row, cost)]
 
 
 def _used(row: Result, cost: Result) -> str | None:
@@ -69,3 +90,34 @@ def _used(row: Result, cost: Result) -> str | None:
     ]
     shares = [(spent / most, text(most)) for spent, most, text in quotas if most]
     return "{:.0%} of {}".format(*max(shares)) if shares else None
+
+
+def _show_month(result: Result) -> None:
+    month, lent, borrowed = result["month"], result["lent"], result["borrowed"]
+    if lent["rows"]:
+        say(f"{month} (UTC), on your agents: {cost_text(lent['total']['cost']) or 'no price is known'}")
+        _show_totals(lent, "swarm", "type", "model")
+    if lent["rows"] and borrowed["rows"]:
+        say("")
+    if borrowed["rows"]:
+        say(f"{month} (UTC), borrowed from others: {cost_text(borrowed['total']['cost']) or 'no price is known'}")
+        _show_totals(borrowed, "swarm", "type")
+    if not (lent["rows"] or borrowed["rows"]):
+        others = f"; there are totals for {', '.join(result['months'])}" if result["months"] else ""
+        say(f"no tokens are recorded for {month}{others}")
+
+
+def _show_totals(side: Result, *fields: str) -> None:
+    rows = [
+        ["" if number else field, row[field] or "(unknown)", *_amounts(row)]
+        for field in fields
+        for number, row in enumerate(side[f"by_{field}"])
+    ]
+    columns = ["by", "name", "input tokens", "from cache", "output tokens", "est. cost"]
+    table(columns, [*rows, ["total", "", *_amounts(side["total"])]])
+
+
+def _amounts(row: Result) -> list[str | None]:
+    cost = row.get("cost", {})
+    tokens = row["input_tokens"], cost.get("cache_read_tokens", 0), row["output_tokens"]
+    return [*(f"{count:,}" for count in tokens), usd_cell(cost)]

@@ -43,6 +43,10 @@ class Billing:
 
     def cost(self, upstream: Upstream, meter: Meter, took_s: float, *, cut: bool) -> Usage:
         """Return the usage of an accepted request. If it was `cut` (interrupted), estimate the unseen output too."""
+        return sum((part for _, part in self.by_model(upstream, meter, took_s, cut=cut)), NO_USAGE)
+
+    def by_model(self, upstream: Upstream, meter: Meter, took_s: float, *, cut: bool) -> list[tuple[str, Usage]]:
+        """Return the parts of `cost`: that of the request's model, then those of the models that advised it."""
         unseen_s = took_s if cut and not (meter.ending.reason or meter.error) else 0
         usage = meter.usage(min(upstream.size.answer, int(unseen_s * self._pace.tokens_per_s)))
         if not meter.has_counts:
@@ -52,11 +56,12 @@ class Billing:
             pace = min(TOKENS_PER_SECOND, usage.output_tokens / max(took_s, 0.001))
             self._pace.tokens_per_s = max(self._pace.tokens_per_s, pace)
         price = self._prices.of(upstream.model, {**upstream.tier, **meter.tier})
-        advice = sum((priced(part, self._prices.of(model) or price) for model, part in meter.advice), NO_USAGE)
+        advice = [(model, priced(part, self._prices.of(model) or price)) for model, part in meter.advice]
         if not usage.total:
-            return NO_USAGE
-        own = _possible(usage - advice)
-        return advice + priced(own, price, meter.cached_for_an_hour, meter.media, meter.cached_for_12_hours)
+            return []
+        own = _possible(usage - sum((part for _, part in advice), NO_USAGE))
+        own = priced(own, price, meter.cached_for_an_hour, meter.media, meter.cached_for_12_hours)
+        return [(upstream.model, own), *advice]
 
 
 def _possible(usage: Usage) -> Usage:

@@ -27,6 +27,7 @@ from mesh.agents.gateway.messages import (
     HostRefused,
     Learned,
     Limit,
+    Omitted,
     Open,
     Opened,
     Order,
@@ -35,6 +36,7 @@ from mesh.agents.gateway.messages import (
     UpstreamError,
     Waiting,
 )
+from mesh.agents.gateway.omissions import Omissions
 from mesh.agents.gateway.private.tokens import IndexToken
 from mesh.agents.gateway.refused import RefusedHosts
 from mesh.protocol.agent_io import Mode, Pool, RunUsage
@@ -96,6 +98,7 @@ class Gateway:
         # the last upstream error that the lender must fix; cleared when the model answers a later run
         self.trouble: UpstreamError | None = None
         self.refused = RefusedHosts(pool)
+        self.omissions = Omissions()
         self._pool = pool
         self._runs: dict[str, _Run] = {}
         self._expected: set[str] = set()  # runs that are not open yet
@@ -252,7 +255,7 @@ class Gateway:
     async def _run_process(self, running: trio.CancelScope) -> None:
         """Run the gateway process until it exits. It exits when its stdin closes, so it never outlives the node."""
         process = await trio.lowlevel.open_process(
-            _launch.command("mesh.agents.gateway"),
+            _launch.command("mesh.agents.gateway", *filter(None, [self._pool.price_table])),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             start_new_session=True,
@@ -306,6 +309,8 @@ class Gateway:
                 run.on_trouble(report.trouble)
             case HostRefused() if self.refused.add(report.host):
                 run.on_refused(report.host)
+            case Omitted():
+                self.omissions.tell(self._pool.type, report.kind, report.name)
             case Closed():
                 run.trouble = report.trouble
                 self._remember(report)

@@ -42,6 +42,11 @@ REFUSES_ALL = UpstreamError(
     retry_after_s=REPAIR_S,
     remedy="check --model, --model-api and --model-header",
 )
+TOO_OLD = UpstreamError(
+    reason="the lender's coding agent is too old for this model",
+    retry_after_s=REPAIR_S,
+    remedy="run `zenmesh lent update`; the agent's own updater does not reach the copy that zenmesh runs",
+)
 UNREACHABLE = UpstreamError(
     reason="the lender's model server cannot be reached", remedy="start the server, or correct --model-url"
 )
@@ -88,6 +93,7 @@ _NO_CREDIT = re.compile(
     r"|Your \w+( \w+)? has exceeded its (monthly )?spending cap"
 )
 _NO_HEADER = re.compile(r"anthropic-workspace-id\b|OpenAI-(Organization|Project) header")
+_TOO_OLD = re.compile(r"The \S+ model requires a newer version of Codex")
 _TOO_LONG = re.compile(r"too (long|large)|context.(size|length|window)|maximum number of tokens", re.IGNORECASE)
 
 
@@ -112,6 +118,8 @@ def upstream_error_of(status: int, error: Mapping[str, Any], headers: Mapping[st
     codes = {str(one) for one in (code, error.get("type"), *(detail.get("error_code") for detail in details))}
     if status == 402 or any(map(_NO_CREDIT_CODE.fullmatch, codes)) or _NO_CREDIT.match(message):
         return NO_CREDIT
+    if any(one.endswith("_version_too_old") for one in codes) or _TOO_OLD.match(message):
+        return TOO_OLD
     if _NO_HEADER.search(message):
         return NO_HEADER
     if status in (404, 405) or 300 <= status < 400 or "model_not_found" in codes:

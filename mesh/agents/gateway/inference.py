@@ -20,9 +20,11 @@ from mesh.agents.gateway.failures import REFUSES_ALL, REPAIR_S, error_in, failur
 from mesh.agents.gateway.messages import Access, UpstreamError
 from mesh.agents.gateway.meter import BYTES_PER_TOKEN, Meter
 from mesh.agents.gateway.model_server import KeyHeader, ModelServer
+from mesh.agents.gateway.named_prices import NAME_A_PRICE
+from mesh.agents.gateway.omissions import Omission
 from mesh.agents.gateway.prices import MAX_NAME, Prices
 from mesh.agents.gateway.progress import Progress
-from mesh.agents.gateway.requests import Upstream, check_request
+from mesh.agents.gateway.requests import OnOmitted, Upstream, check_request
 from mesh.agents.gateway.waits import Waits
 from mesh.protocol.spending import NO_USAGE, Usage
 from mesh.protocol.task_events import Wait
@@ -52,8 +54,11 @@ class Inference:
         pace: OutputRate | None = None,
         on_wait: Callable[[Wait], None] = lambda _: None,
         key_header: KeyHeader | None = None,
+        on_omitted: OnOmitted = lambda kind, name: None,
     ) -> None:
         self.models: list[str] = []  # the models that the run has spent tokens on
+        self.unreported: list[tuple[str, Usage]] = []  # by model: what the next report of the budget adds
+        self._on_omitted = on_omitted
         self.progress = Progress(access, on_failed)
         self.waits = Waits(on_wait)
         self._access = access
@@ -72,7 +77,7 @@ class Inference:
         """Answer one request. Raises Refused."""
         async with self._under_way:
             try:
-                upstream = check_request(request, await connection.body(), self._access)
+                upstream = check_request(request, await connection.body(), self._access, self._on_omitted)
             except Refused as refused:
                 if refused.status != 404:  # a 404 is no failure: agents probe for optional features
                     self.progress.refused(str(refused))
@@ -99,13 +104,14 @@ class Inference:
         unknown = f"the lender knows no price for the model {model[:MAX_NAME]!r}"
         if self._prices.of(model) is not None:
             return None
+        self._on_omitted(Omission.PRICE, model)
         if self._budget.account.limits.need_a_price:
-            remedy = "name it with `zenmesh lend TYPE --price MODEL=INPUT,OUTPUT`"
             return UpstreamError(
-                reason=f"{unknown}, and has a quota in dollars", remedy=remedy, retry_after_s=REPAIR_S
+                reason=f"{unknown}, and has a quota in dollars", remedy=NAME_A_PRICE, retry_after_s=REPAIR_S
             )
         if self._budget.limit.need_a_price:
-            return UpstreamError(reason=f"{unknown}, so --max-usd cannot hold; use --max-tokens", of_task=True)
+            advice = "use --max-tokens, or ask the lender to run `zenmesh lent update`"
+            return UpstreamError(reason=f"{unknown}, so --max-usd cannot hold; {advice}", of_task=True)
         return None
 
     async def _forward(self, upstream: Upstream, reserved: Usage, connection: Connection) -> None:
@@ -145,12 +151,18 @@ class Inference:
             if awaited:
                 self.waits.end(None if self.progress.final else failure)
             meter.finish()
-            used = self._billing.cost(upstream, meter, trio.current_time() - began, cut=cut) if billed else NO_USAGE
-            if used.total:
-                names = (name[:MAX_NAME] for name in (upstream.model, *dict(meter.advice)))
-                self.models = [*dict.fromkeys((*self.models, *names))][:MAX_MODELS]
-            self._budget.settle(reserved, used)
+            parts = self._billing.by_model(upstream, meter, trio.current_time() - began, cut=cut) if billed else []
+            self._settle(reserved, [(model[:MAX_NAME], part) for model, part in parts])
+            for name in meter.uncounted:
+                self._on_omitted(Omission.TOKENS, name)
+            if parts and meter.ending.reason and not (cut or meter.has_counts):
+                self._on_omitted(Omission.COUNTS, upstream.model)
         await connection.end()
+
+    def _settle(self, reserved: Usage, parts: list[tuple[str, Usage]]) -> None:
+        self.models = [*dict.fromkeys((*self.models, *dict(parts)))][:MAX_MODELS]
+        self.unreported += parts
+        self._budget.settle(reserved, sum((part for _, part in parts), NO_USAGE))
 
     async def _pass_answer(self, answer: httpx.Response, meter: Meter, connection: Connection, note: _Note) -> None:
         def result() -> UpstreamError | Ending:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from mesh.agents.gateway.omissions import Omission
 from mesh.protocol.agent_io import RunUsage
 from mesh.protocol.spending import NO_LIMITS, NO_USAGE, Limits, Quota, Usage
 from mesh.protocol.task_events import Wait
@@ -128,6 +129,14 @@ class HostRefused(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     host: str
 
 
+class Omitted(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """The gateway has removed something from a request, or could not count it. Each is reported once."""
+
+    run: str
+    kind: Omission
+    name: str
+
+
 class Closed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """The last report about a run. `trouble` is a failure that no later request recovered from."""
 
@@ -138,4 +147,4 @@ class Closed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 Order = Open | Limit | Close
-Report = Opened | Spent | Waiting | Failed | HostRefused | Closed
+Report = Opened | Spent | Waiting | Failed | HostRefused | Omitted | Closed

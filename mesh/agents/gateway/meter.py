@@ -35,6 +35,8 @@ _INPUT = (
 _OUTPUT = (("output_tokens",), ("completion_tokens",), ("candidatesTokenCount", "thoughtsTokenCount"))
 _CACHE_READ = ("cache_read_input_tokens", "cached_tokens", "prompt_cache_hit_tokens", "cachedContentTokenCount")
 _CACHE_WRITE = ("cache_creation_input_tokens", "cache_write_tokens")
+_INCLUDED = ("totalTokenCount", "prompt_cache_miss_tokens", "reasoning_tokens")  # other counts cover these
+_KNOWN = frozenset(_INCLUDED).union(*_INPUT, *_OUTPUT, _CACHE_READ, _CACHE_WRITE)
 _DETAILS = ("cache_creation", "input_tokens_details", "prompt_tokens_details")
 _MEDIA = ("image", "audio")  # as output, they cost up to ten times as much as text
 _REPEATS = re.compile(r"response\.(.+\.done|completed|incomplete|failed)")  # events with the text of earlier ones
@@ -54,6 +56,7 @@ class Meter:
         self.tier: dict[str, str] = {}  # the price tier that served the request, if the answer reports it
         self.advice: list[tuple[str, Usage]] = []  # the usage of other models within this answer, by model name
         self.media: dict[str, int] = {}  # the part of the output that is not text, by its kind
+        self.uncounted: set[str] = set()  # the names of unknown kinds of tokens
         self._prompt_bytes = prompt_bytes
         self._hide_usage = hide_usage
         self._unread = bytearray()
@@ -143,6 +146,10 @@ class Meter:
             for counts in (usage, *details, *(as_object(one.get("cache_write_tokens_details")) for one in details)):
                 self._count(counts)
             self._count_dearer_parts(usage)
+            if "total_tokens" not in usage:
+                self.uncounted |= {
+                    one for one in usage.keys() - _KNOWN if "token" in one.lower() and _tokens(usage, one)
+                }
             self.tier |= tier_in(answer) | tier_in(usage)
             if answer.get("error") or event.get("type") == "error":
                 self.error = as_object(answer.get("error")) or {"message": answer.get("error"), **event}

@@ -8,7 +8,10 @@ from typing import NamedTuple
 
 ANY_MODEL = "*"
 PRICE_FORM = "MODEL=INPUT,OUTPUT[,CACHE_READ[,CACHE_WRITE]] in dollars for a million tokens, such as my-model=0.5,2"
+NAME_A_PRICE = "run `zenmesh lent update`, or `zenmesh lend TYPE --price MODEL=INPUT,OUTPUT,CACHE_READ,CACHE_WRITE`"
 
+# The cost of a cache read and of a cache write, as multiples of other input, in the present families of models.
+_CACHE_RATES = {r"claude": ("0.1", "1.25"), r"gpt-([5-9]|[12]\d)|gemini": ("0.1", "1")}
 _PRICE = re.compile(r"(\S{1,200})=((?:\d{1,6}(?:\.\d{1,9})?(?:, ?(?=\d)|\Z)){2,4})", re.ASCII)
 
 
@@ -23,8 +26,10 @@ class NamedPrice(NamedTuple):
 
 
 def named_price(text: str) -> NamedPrice:
-    """Read `PRICE_FORM`. Cached tokens cost as much as other input unless it says otherwise. Raises ValueError."""
+    """Read `PRICE_FORM`. Missing rates are those of the model's family, or that of input. Raises ValueError."""
     if not (found := _PRICE.fullmatch(text)):
         raise ValueError(PRICE_FORM)
     rates = [Decimal(rate) for rate in found[2].split(",")]
-    return NamedPrice(found[1], *(rates + [rates[0]] * 2)[:4])
+    shares = next((pair for family, pair in _CACHE_RATES.items() if re.search(family, found[1])), ("1", "1"))
+    usual = [rates[0] * Decimal(share) for share in shares]
+    return NamedPrice(found[1], *rates, *usual[len(rates) - 2 :])

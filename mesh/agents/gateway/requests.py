@@ -7,7 +7,7 @@ without case and underscores: Gemini takes both `fileData` and `file_data`, and 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -18,14 +18,18 @@ from mesh.agents.gateway.addresses import key_headers, request_url
 from mesh.agents.gateway.apis import APIS
 from mesh.agents.gateway.connection import Refused
 from mesh.agents.gateway.messages import Access
+from mesh.agents.gateway.omissions import Omission
 from mesh.agents.gateway.reservations import Size, longest_answer, size_of
 from mesh.agents.gateway.tiers import dearer_tier_in, remove_dearer_tiers
 
 MAX_VALUES = 1_000_000  # in one body; decoded, each takes about 100 bytes
 
 Json = dict[str, Any]
+OnOmitted = Callable[[Omission, str], None]
 
 _HEADERS = (b"accept", b"user-agent", b"anthropic-version", b"anthropic-beta", b"openai-beta")
+# The headers of the vendors' APIs, without those that only identify the client.
+_OF_A_VENDOR = re.compile(rb"(anthropic|openai|x-goog)-(?!api-key$|api-client$|dangerous-direct-browser-access$).+")
 
 # Request fields that use data stored in the lender's account, choose other models, or avoid the token count.
 _ACCOUNT = ("previousresponseid", "conversation", "prompt", "cachedcontent", "container", "thread", "resumption")
@@ -65,7 +69,9 @@ class Upstream:
     other_headers: dict[bytes, bytes] | None = None  # `headers` with the key in another place
 
 
-def check_request(request: h11.Request, content: bytes, access: Access) -> Upstream:
+def check_request(
+    request: h11.Request, content: bytes, access: Access, on_omitted: OnOmitted = lambda kind, name: None
+) -> Upstream:
     """Return what to send for `request`. Raises Refused."""
     if not access.api:
         raise Refused("this agent has no model", 404)
@@ -74,16 +80,19 @@ def check_request(request: h11.Request, content: bytes, access: Access) -> Upstr
     counting = re.fullmatch(api.counting, path)
     route = counting or re.fullmatch(api.inference, path)
     if request.method != b"POST" or route is None:
+        if request.method == b"POST":  # with other methods, agents only probe
+            on_omitted(Omission.PATH, path)
         raise Refused(f"only requests for inference of the {access.api} API are lent", 404)
     body = _decode(content)
     model = route.groupdict().get("model", body.get("model"))
     if access.preset and access.models and model not in access.models:
         model, path = access.models[0], _with_model(access.models[0], route, body)
     _check_model(model, access)
-    answer = longest_answer(path, body, _check_options(body, access))
-    _check_content(body, access)
+    answer = longest_answer(path, body, _check_options(body, access, on_omitted))
+    _check_content(body, access, on_omitted)
     if not access.premium_tiers:
-        remove_dearer_tiers(body)
+        for tier in remove_dearer_tiers(body):
+            on_omitted(Omission.TIER, tier)
     hide_usage = False
     if path.endswith("/chat/completions") and _fields(body).get("stream"):
         options = body.get("stream_options")
@@ -95,6 +104,9 @@ def check_request(request: h11.Request, content: bytes, access: Access) -> Upstr
     headers = {name: value for name, value in request.headers if name in _HEADERS}
     headers |= {b"content-type": b"application/json", b"accept-encoding": b"identity"}
     likely, *others = (headers | lenders for lenders in _lenders_headers(access))
+    for name, _ in request.headers:
+        if name not in likely and _OF_A_VENDOR.fullmatch(name):
+            on_omitted(Omission.HEADER, name.decode())
     try:
         url = request_url(access.api, access.url, f"{path}?{query}", str(model or ""))
     except ValueError as error:
@@ -178,11 +190,12 @@ def _fields(value: object) -> Json:
     return fields
 
 
-def _check_options(body: Json, access: Access) -> Json:
+def _check_options(body: Json, access: Access, on_omitted: OnOmitted) -> Json:
     """Check the fields at the top of a request. Return them with Gemini's options, by their plain names."""
     forbidden = (*_ACCOUNT, *_UNCOUNTED, *(() if access.vendor_tools else _VENDOR_TOOLS))
     for name, value in body.items():
         if (_plain(name) in forbidden or _OF_A_PROXY.fullmatch(_plain(name))) and (value or value == {}):
+            on_omitted(Omission.FIELD, name)
             raise Refused(f"the lender does not allow the field {name}")
     fields = _fields(body)
     options = [*fields.items(), *_fields(fields.get("generationconfig")).items()]
@@ -191,7 +204,7 @@ def _check_options(body: Json, access: Access) -> Json:
     return dict(options)
 
 
-def _check_content(body: Json, access: Access) -> None:
+def _check_content(body: Json, access: Access, on_omitted: OnOmitted) -> None:
     """Refuse a request that makes the server fetch something, and remove tools that would run at the vendor."""
     for fields in _objects(body):
         if _names_stored(fields):
@@ -207,6 +220,9 @@ def _check_content(body: Json, access: Access) -> None:
         if fields.get("type") == "tool_definition" and not _runs_at_the_agent(fields.get("definition")):
             raise Refused(_NO_VENDOR_TOOLS)
         if tools := fields.get("tools"):
+            for tool in map(_fields, tools if isinstance(tools, list) else ()):
+                if not _runs_at_the_agent(tool):
+                    on_omitted(Omission.TOOL, str(tool.get("type") or next(iter(tool))))
             if not isinstance(tools, list) or not any(map(_runs_at_the_agent, tools)):
                 raise Refused(_NO_VENDOR_TOOLS)
             tools[:] = filter(_runs_at_the_agent, tools)

@@ -29,6 +29,7 @@ from mesh.agents.gateway.messages import (
     HostRefused,
     Learned,
     Limit,
+    Omitted,
     Open,
     Opened,
     Order,
@@ -37,6 +38,7 @@ from mesh.agents.gateway.messages import (
     Waiting,
 )
 from mesh.agents.gateway.model_server import KeyHeader
+from mesh.agents.gateway.omissions import Omission, Omissions
 from mesh.protocol.spending import Limits, Quota, Usage
 
 if TYPE_CHECKING:
@@ -55,15 +57,31 @@ class _Run:
         self.budget.allow(order.allowed)
         self.model: Inference | None = None
         self._hosts: list[str] = []  # the hosts that the run reached; bounded, since only allowed ones are added
+        self._refused: list[str] = []  # the proxy bounds them
+        self._omissions = Omissions()
 
     def reached(self, host: str) -> None:
         if host not in self._hosts:
             self._hosts.append(host)
             self.report(self.budget.spent)
 
+    def refused(self, host: str) -> None:
+        self._refused.append(host)
+        _report(HostRefused(run=self.order.run, host=host))
+        self.report(self.budget.spent)
+
+    def omitted(self, kind: Omission, name: str) -> None:
+        if name := self._omissions.add(kind, name):
+            _report(Omitted(run=self.order.run, kind=kind, name=name))
+
     def report(self, spent: Usage) -> None:
-        models = tuple(self.model.models) if self.model else ()
-        _report(Spent(run=self.order.run, models=models, hosts=tuple(self._hosts), **asdict(spent)))
+        report = Spent(
+            run=self.order.run, hosts=tuple(self._hosts), refused_hosts=tuple(self._refused), **asdict(spent)
+        )
+        if self.model:
+            report = replace(report, models=tuple(self.model.models), by_model=tuple(self.model.unreported))
+            self.model.unreported.clear()
+        _report(report)
 
 
 async def serve() -> None:
@@ -114,7 +132,7 @@ async def _serve_run(state: _Run, pace: OutputRate, key_header: KeyHeader) -> No
         LOGGER.error("the gateway cannot open: %s", error)
         _report(Opened(run=run, error="the lender's model gateway cannot open; the lender's log says why"))
         return
-    proxy = Proxy(order.access.hosts, lambda host: _report(HostRefused(run=run, host=host)), state.reached)
+    proxy = Proxy(order.access.hosts, state.refused, state.reached)
     model = state.model = Inference(
         order.access,
         state.budget,
@@ -123,6 +141,7 @@ async def _serve_run(state: _Run, pace: OutputRate, key_header: KeyHeader) -> No
         pace,
         lambda wait: _report(Waiting(run=run, wait=wait)),
         key_header,
+        state.omitted,
     )
     _report(Opened(run=run))
     free = trio.Semaphore(MAX_CONNECTIONS)

@@ -14,11 +14,12 @@ _NOT_DEARER = ("default", "standard", "standard_only", "flex", "global")
 _ROUTING = "provider"  # OpenRouter has several sellers of one model, each with its own price
 
 
-def remove_dearer_tiers(body: dict[str, Any]) -> None:
-    """Remove the fields of a request that may raise its price."""
-    for name in [name for name, value in body.items() if _choice(name) and value not in _NOT_DEARER]:
+def remove_dearer_tiers(body: dict[str, Any]) -> list[str]:
+    """Remove the fields of a request that may raise its price, and return their names."""
+    names = [name for name, value in body.items() if name == _ROUTING or (_choice(name) and value not in _NOT_DEARER)]
+    for name in names:
         del body[name]
-    body.pop(_ROUTING, None)
+    return names
 
 
 def dearer_tier_in(body: Mapping[str, Any]) -> dict[str, str]:

@@ -15,6 +15,8 @@ import shutil
 from contextlib import suppress
 from functools import partial
 
+from msgspec.structs import replace
+
 from mesh.agents.context import SPARE_DISK, AgentContext
 from mesh.agents.run.git_steps import GitSteps
 from mesh.agents.sandbox.packages import is_installed
@@ -26,10 +28,10 @@ from mesh.agents.workspaces.kept_trees import Key as TreeKey
 from mesh.agents.workspaces.kept_workspaces import EntryInfo, Key
 from mesh.agents.workspaces.warm import Hold
 from mesh.agents.workspaces.workspace import Tell
-from mesh.protocol.agent_io import Mode, RunEnded, RunTask
+from mesh.protocol.agent_io import MAX_RECORDED, Mode, RunEnded, RunTask
 from wire.errors import ZenmeshError
 from zenmesh import files
-from zenmesh._manifest import FILES, ManifestError, hashes_of, read_page, read_root
+from zenmesh._manifest import FILES, ManifestError, hashes_of, read_page, read_root, shown
 from zenmesh.files.git.returned import edits_of
 from zenmesh.files.git.sent_tree import SentTree
 from zenmesh.files.lender.inventory import await_tick
@@ -246,6 +248,27 @@ class RunFiles:
             for entry in files.entries_of(changes, self._store)
             if Blob.stored(entry, contents) != Blob.stored(sent.get(entry.path), contents)
         ]
+
+    def with_changed_paths(self, ended: RunEnded) -> RunEnded:
+        """Add the paths that this run has changed, without those of earlier turns. This blocks."""
+        before, after = self._versions(self._order.changes), self._versions(ended.files)
+        paths = sorted({*before, *after})
+        if paths and self._order.files is not None:
+            with suppress(ZenmeshError, ManifestError):  # a run that has moved here lacks the sent files
+                entries, contents = Entries(self._order.files, self._store), Contents(self._store)
+                sent = {path: Blob.stored(entries.get(path), contents) for path in paths}
+                paths = [one for one in paths if before.get(one, sent[one]) != after.get(one, sent[one])]
+        return replace(ended, changed=tuple(map(shown, paths[:MAX_RECORDED])), changed_count=len(paths))
+
+    def _versions(self, changes: bytes | None) -> dict[bytes, Blob | None]:
+        """Return the files in `changes`. A deleted one is None."""
+        versions: dict[bytes, Blob | None] = {}
+        if changes is not None:
+            with suppress(ZenmeshError, ManifestError):
+                contents, entries = Contents(self._store), files.entries_of(changes, self._store)
+                versions |= dict.fromkeys(map(os.fsencode, files.deleted(changes, self._store)))
+                versions |= {one.path: blob for one in entries if (blob := Blob.stored(one, contents))}
+        return versions
 
     def describe(self) -> EntryInfo:
         """Bring `about` up to date with this run's files. This blocks."""

@@ -13,6 +13,7 @@ import trio
 from msgspec.structs import astuple, replace
 
 from mesh.agents.threads import in_thread
+from mesh.agents.workspaces.added_tests import only_adds_tests
 from mesh.protocol.agent_io import (
     MAX_DIFF,
     MAX_TESTS,
@@ -143,6 +144,8 @@ def change_of(
         return None
     diff, (added, removed) = proposal.diff(MAX_DIFF + 1), proposal.lines()
     tests = [path for path in touched_tests(paths, check) if path != FILE]
+    new = {path for path in tests if only_adds_tests(path, proposal.edits[os.fsencode(path)], check)}
+    tests.sort(key=new.__contains__)  # so that new tests push no changed one out of the list
     start = diff[:MAX_DIFF].decode(errors="replace").encode()[:MAX_DIFF].decode(errors="ignore")
     cut = len(diff.decode(errors="replace").encode()) > MAX_DIFF
     return Change(
@@ -152,6 +155,7 @@ def change_of(
         added=added,
         removed=removed,
         tests=tuple(shown(os.fsencode(path)) for path in tests[:MAX_TESTS]),
+        added_tests=tuple(shown(os.fsencode(path)) for path in tests[:MAX_TESTS] if path in new),
         project_file=any(path.casefold() == FILE for path in paths),
         check=check,
         commits=len(proposal.commits),

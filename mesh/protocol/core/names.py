@@ -7,7 +7,9 @@ id is never a name, or a swarm could call itself by the id of another.
 
 from __future__ import annotations
 
+import difflib
 import re
+from collections.abc import Collection
 
 from consensus.chain import Chain
 from consensus.membership import Member, MemberState
@@ -51,6 +53,13 @@ def no_member(chain: Chain, text: str) -> Failure | None:
     why = "" if former is None else f": that swarm {_standing(chain, former)}"
     message = f"no member of the federation is called {text!r}{why}; there are: {', '.join(names)}"
     return ambiguity(chain, text) or Failure(kind=FailureKind.USAGE, message=message)
+
+
+def near_miss(text: str, names: Collection[str]) -> str:
+    """Return a clause that suggests similar names, such as "; did you mean eli-vm?". Empty if there are none."""
+    similar = [name for name in sorted(names) if name.startswith(text) or text.startswith(name)]
+    similar = similar[:3] or difflib.get_close_matches(text, names)
+    return f"; did you mean {' or '.join(similar)}?" if similar else ""
 
 
 def _standing(chain: Chain, member: Member) -> str:

@@ -2,10 +2,12 @@
 
 There is one row for each day (UTC), side, swarm and type of agent. A row is written whenever it grows, so a restart
 gives nobody a fresh quota. The lender counts at its gateway; the borrower trusts the lender's reports.
+Each amount also goes into the totals of its month, which outlive the rows.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Annotated
@@ -21,6 +23,7 @@ from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import NO_USAGE, USD, Limits, Usage
+from mesh.protocol.work.monthly_usage import ByModel, MonthAccount, MonthlyUsage, month_named, month_of
 from wire import cbor
 from wire.ids import PeerId
 from wire.time import Instant
@@ -37,6 +40,14 @@ class GetUsage(ServiceOperation):
     days: Annotated[int, Meta(ge=1, le=KEEP_DAYS)] = 30
 
 
+@operation("usage/month")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GetMonthUsage(ServiceOperation):
+    """The totals of a month (UTC) by swarm, type and model. `month` is `this`, `last`, or such as `2026-03`."""
+
+    month: Annotated[str, Meta(pattern=r"^(this|last|[0-9]{4}-(0[1-9]|1[0-2]))\Z")] = "this"
+
+
 class Account(Struct, frozen=True, array_like=True, order=True):
     """The key of a ledger row. `swarm` is the other party."""
 
@@ -44,6 +55,10 @@ class Account(Struct, frozen=True, array_like=True, order=True):
     lent: bool
     swarm: bytes
     type: str
+
+    @property
+    def of_month(self) -> MonthAccount:
+        return MonthAccount(month_of(self.day), self.lent, self.swarm, self.type)
 
 
 class Spent(Struct, frozen=True, array_like=True):
@@ -65,23 +80,44 @@ class Ledger(Service):
     def __init__(self, context: Context) -> None:
         self._context = context
         self._rows: dict[Account, Spent] = {}
+        self._months = MonthlyUsage()
 
     def commands(self) -> Mapping[type, OnCommand]:
-        return {GetUsage: self._show}
+        return {GetUsage: self._show, GetMonthUsage: self._show_month}
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
-        if kind is not RecordKind.USAGE:
-            return False
-        row = cbor.decode_as(body, Spent)
-        self._rows[row.account] = row
-        return True
+        if kind is RecordKind.USAGE:
+            row = cbor.decode_as(body, Spent)
+            self._rows[row.account] = row
+        elif kind is RecordKind.MONTH_USAGE:
+            self._months.restore(body)
+        return kind in (RecordKind.USAGE, RecordKind.MONTH_USAGE)
 
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:
-        return [(RecordKind.USAGE, cbor.encode_struct(row)) for row in self._rows.values()]
+        return [(RecordKind.USAGE, cbor.encode_struct(row)) for row in self._rows.values()] + self._months.records()
 
-    def lent(self, borrower: PeerId, type_: str, more: Usage, quota: Limits, now: Instant, out: Outbox) -> None:
+    def begin(self, now: Instant, out: Outbox) -> None:
+        """Add to the months what only the days have: an older version wrote it, or a crash came between both."""
+        days = defaultdict[MonthAccount, list[Spent]](list)
+        for account, row in self._rows.items():
+            if not self._is_duplicate(account):
+                days[account.of_month].append(row)
+        for month, rows in days.items():
+            if (lacking := sum((row.usage for row in rows), NO_USAGE) - self._months.usage(month)).total:
+                self._months.add(month, rows[-1].name, lacking, (), out)
+
+    def lent(
+        self,
+        borrower: PeerId,
+        type_: str,
+        more: Usage,
+        quota: Limits,
+        now: Instant,
+        out: Outbox,
+        by_model: ByModel = (),
+    ) -> None:
         """Book tokens that `borrower` spent here."""
-        self._book(self._account(True, borrower, type_, now), borrower, more, quota, out)
+        self._book(self._account(True, borrower, type_, now), borrower, more, quota, out, by_model)
 
     def borrowed(self, lender: PeerId, type_: str, more: Usage, now: Instant, out: Outbox) -> None:
         """Book tokens that this node spent at `lender`."""
@@ -99,9 +135,20 @@ class Ledger(Service):
         }
 
     def _account(self, lent: bool, peer: PeerId, type_: str, now: Instant) -> Account:
-        return Account(self._context.wall_ms(now) // DAY_MS, lent, self._context.swarm_behind(peer) or b"", type_)
+        me = self._context.me
+        swarm = me.swarm if peer == me.peer else self._context.swarm_behind(peer)
+        return Account(self._context.wall_ms(now) // DAY_MS, lent, swarm or b"", type_)
 
-    def _book(self, account: Account, peer: PeerId, more: Usage, quota: Limits, out: Outbox) -> None:
+    def _is_duplicate(self, account: Account) -> bool:
+        """Return True for what this swarm has borrowed from itself, which it has also booked as the lender."""
+        return not account.lent and account.swarm == self._context.me.swarm
+
+    def _name(self, swarm: bytes, name: str) -> str:
+        return swarm.hex() if ambiguity(self._context.chain, name) else name
+
+    def _book(
+        self, account: Account, peer: PeerId, more: Usage, quota: Limits, out: Outbox, by_model: ByModel = ()
+    ) -> None:
         if not more.total:
             return
         before = self._rows.get(account)
@@ -111,14 +158,24 @@ class Ledger(Service):
         quotas = quota.tokens or 0, quota.micro_usd or 0, quota.unpriced_tokens or 0
         row = self._rows[account] = Spent(account, self._context.name_of_peer(peer), usage, *quotas)
         out.persist(RecordKind.USAGE, cbor.encode_struct(row))
+        if not self._is_duplicate(account):
+            self._months.add(account.of_month, row.name, more, by_model, out)
+
+    def _show_month(self, request_id: int, asked: GetMonthUsage, now: Instant, out: Outbox) -> None:
+        month = month_named(asked.month, self._context.wall_ms(now) // DAY_MS)
+        out.reply(request_id, Success(result=self._months.report(month, self._name)))
 
     def _show(self, request_id: int, operation: GetUsage, now: Instant, out: Outbox) -> None:
-        today, chain = self._context.wall_ms(now) // DAY_MS, self._context.chain
+        today = self._context.wall_ms(now) // DAY_MS
         rows = [self._rows[key] for key in sorted(self._rows) if key.day > today - operation.days]
-        rows = [replace(row, name=row.account.swarm.hex()) if ambiguity(chain, row.name) else row for row in rows]
+        rows = [replace(row, name=self._name(row.account.swarm, row.name)) for row in rows]
         result = {
             "lent": [_shown(row) for row in rows if row.account.lent],
-            "borrowed": [_shown(row) for row in rows if not row.account.lent],
+            "borrowed": [
+                _shown(row) | ({"own": True} if self._is_duplicate(row.account) else {})
+                for row in rows
+                if not row.account.lent
+            ],
         }
         out.reply(request_id, Success(result=result))
 

@@ -29,7 +29,7 @@ from zenmesh.files.git.unreadable import warnings_of
 from zenmesh.files.project.commit_packing import rules_in
 from zenmesh.files.project.kept_commits import KeptCommit, kept_commits
 from zenmesh.files.project.own_repository import OwnRepository
-from zenmesh.files.trees.blobs import Edits
+from zenmesh.files.trees.blobs import Edit, Edits
 from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, some
 from zenmesh.files.trees.store import Chunks
 
@@ -80,6 +80,11 @@ class Proposal:
     def paths(self) -> list[str]:
         """Return the changed paths, including the old and the new path of each rename."""
         return list(map(os.fsdecode, self._patch.edits))
+
+    @property
+    def edits(self) -> Mapping[bytes, Edit]:
+        """The versions of each changed path."""
+        return self._patch.edits
 
     def lines(self) -> tuple[int, int]:
         """Return how many lines it adds and removes."""

@@ -74,7 +74,8 @@ class Destinations(Service):
 
     def _offer(self, pool: Pool) -> MoveOffer:
         named = [swarm for swarm in self._context.others() if self._entitlement.is_named(swarm, pool.lend_to)]
-        return MoveOffer(pool.type, pool.cost_milli, tuple(named))
+        allowed = (swarm for swarm in named if not self._entitlement.is_blocked(swarm, pool))
+        return MoveOffer(pool.type, pool.cost_milli, tuple(allowed))
 
     def _on_offers(self, peer: PeerId, offers: MoveOffers, now: Instant, out: Outbox) -> None:
         self._heard[peer] = offers

@@ -14,7 +14,7 @@ from mesh.protocol.agent_io import Pool
 from mesh.protocol.config import DEFAULT_AGENTS as DEFAULT_AGENTS
 from mesh.protocol.config import DEFAULT_DURATION_S as DEFAULT_DURATION_S
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.names import ambiguity, swarm_named, unique_name
+from mesh.protocol.core.names import ambiguity, near_miss, swarm_named, unique_name
 from mesh.protocol.work.check_io import CHECKER
 from mesh.protocol.work.commands import PRIORITIES
 from mesh.protocol.work.lender.roster import LentLease, Roster
@@ -43,12 +43,18 @@ class Entitlement:
         if peer == self._context.me.peer:
             return True
         swarm = self._context.swarm_behind(peer)
-        if swarm is None or self._context.is_out() or pool.type == CHECKER:
+        if swarm is None or self._context.is_out() or pool.type == CHECKER or self.is_blocked(swarm, pool):
             return False
         types = self._context.chain.standing.policy_of(swarm).allowed_types
         if types is not None and pool.type not in types:
             return False
         return ("*" in pool.lend_to and not pool.runs_code) or self.is_named(swarm, pool.lend_to)
+
+    def is_blocked(self, swarm: SwarmId | None, pool: Pool) -> bool:
+        """Return True if the lender has blocked a swarm. A name blocks each bearer, so joining anew does not help."""
+        if swarm is None or swarm == self._context.me.swarm or not pool.blocked:
+            return False
+        return self._context.name_of(swarm) in pool.blocked or self.is_named(swarm, pool.blocked)
 
     def may_keep(self, loan: LentLease) -> bool:
         """Return True while the configuration and the bookings allow new tasks on this lease."""
@@ -65,15 +71,25 @@ class Entitlement:
         return any(swarm_named(self._context.chain, name) == swarm for name in names)
 
     def warnings(self) -> Iterator[str]:
-        """Yield a warning for each configured name that admits nobody, because another swarm had it before."""
+        """Yield a warning for each configured name that admits nobody."""
+        chain = self._context.chain
         for pool in self._roster.pools.values():
             for name in dict.fromkeys((*pool.lend_to, *(pool.move_to or ()))):
-                member = self._context.chain.member_by_name(name)
-                if member is not None and ambiguity(self._context.chain, name):
-                    yield (
-                        f"the pool {pool.type} names {name}, but another swarm had that name before: if you trust "
-                        f"today's {name}, replace the name in config.toml by its id {member.swarm.hex()}"
-                    )
+                if name not in ("*", self._context.me.name) and chain.member(swarm_named(chain, name)) is None:
+                    yield f"the pool {pool.type} names {name}, but {self._why_nobody(name, pool)}"
+
+    def _why_nobody(self, name: str, pool: Pool) -> str:
+        chain = self._context.chain
+        if (member := chain.member_by_name(name)) is not None and ambiguity(chain, name):
+            return (
+                f"another swarm had that name before: if you trust today's {name}, "
+                f"replace the name in config.toml by its id {member.swarm.hex()}"
+            )
+        if swarm_named(chain, name) in chain.state.membership.everyone or ambiguity(chain, name):
+            remedy = f": `zenmesh lend {pool.type} --remove {name}`" if name in pool.lend_to else ""
+            return f"that swarm is no longer a member{remedy}"
+        others = [one for one in map(self._context.name_of, self._context.others()) if one not in pool.lend_to]
+        return f"no member of the federation is called {name} yet{near_miss(name, others)}"
 
     def cost_milli(self, peer: PeerId, pool: Pool) -> int:
         """Return the hourly cost of an agent for `peer`."""

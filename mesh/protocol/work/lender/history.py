@@ -1,4 +1,4 @@
-"""The record of the runs that used the lender's API key: borrower, task, time, models, hosts and cost.
+"""The record of the runs that used the lender's API key: borrower, task, time, models, activity and cost.
 
 Only runs with a gateway are recorded. Other agents spend nothing, and may run thousands of tasks a second. An entry
 is written whenever it changes, so a crash loses no cost that the ledger has.
@@ -7,7 +7,7 @@ is written whenever it changes, so a crash loses no cost that the ledger has.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
@@ -15,9 +15,9 @@ from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta, Struct
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
-from mesh.protocol.agent_io import RunUsage
+from mesh.protocol.agent_io import MAX_RECORDED, RunEnded, RunUsage
 from mesh.protocol.commands import ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.names import ambiguity, swarm_named
@@ -26,7 +26,9 @@ from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import NO_USAGE, Usage
+from mesh.protocol.task_events import Diff, Pair, ToolStart, Wait, decode
 from mesh.protocol.work.commands import Cursor, Key, Type
+from mesh.protocol.work.lender.activity import COMMANDS, FILES, Activity, Texts
 from mesh.protocol.work.lender.roster import Roster, Run
 from mesh.protocol.work.messages import TaskOrder
 from mesh.protocol.work.usage import DAY_MS, KEEP_DAYS
@@ -50,6 +52,14 @@ class LentList(ServiceOperation):
     before: Cursor | None = None
 
 
+@operation("lent/show")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LentShow(ServiceOperation):
+    """List the last runs of a task as `lent/list` does, each with its commands and its changed files."""
+
+    task: Key  # the beginning of its id
+
+
 @operation("lent/stop")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LentStop(ServiceOperation):
@@ -58,6 +68,15 @@ class LentStop(ServiceOperation):
     task: Key  # the beginning of its id
     reason: Annotated[str, Meta(max_length=SUMMARY)] = ""
     swarm: Type | None = None  # its borrower, if two have the same id
+
+
+class Counts(Struct, frozen=True, array_like=True):
+    """The amount of a run's activity, also where the texts are cut or deleted."""
+
+    commands: Natural = 0
+    files: Natural = 0
+    hosts: Natural = 0
+    refused_hosts: Natural = 0
 
 
 class Entry(Struct, frozen=True, array_like=True, kw_only=True):
@@ -77,10 +96,13 @@ class Entry(Struct, frozen=True, array_like=True, kw_only=True):
     usage: Usage = NO_USAGE
     models: tuple[str, ...] = ()
     hosts: tuple[str, ...] = ()
+    refused_hosts: tuple[str, ...] = ()
+    counts: Counts = Counts()
+    deleted: bool = False  # its borrower has removed the task, so it keeps no text
 
 
 class History(Service):
-    """Keeps the entries of the last 90 days, and answers `lent/list`."""
+    """Keeps the entries of the last 90 days, and answers `lent/list` and `lent/show`."""
 
     name = "lent"
 
@@ -90,20 +112,27 @@ class History(Service):
         self._entries: dict[int, Entry] = {}  # by number, ascending
         self._of_swarm: defaultdict[bytes, dict[int, None]] = defaultdict(dict)
         self._next = 1
+        self._activity = Activity()
 
     def commands(self) -> Mapping[type, OnCommand]:
-        return {LentList: self._list}
+        return {LentList: self._list, LentShow: self._show}
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
-        if kind is not RecordKind.LENT_RUN:
-            return False
-        entry = cbor.decode_as(body, Entry)
-        if entry.number >= self._next or entry.number in self._entries:
-            self._keep(entry)
-        return True
+        if kind is RecordKind.LENT_RUN:
+            entry = cbor.decode_as(body, Entry)
+            if entry.number >= self._next or entry.number in self._entries:
+                self._keep(entry)
+        elif kind is RecordKind.LENT_ACTIVITY:
+            part = cbor.decode_as(body, Texts)
+            if (owner := self._entries.get(part.entry)) is not None and not owner.deleted:
+                self._activity.keep(part)
+                count = max(getattr(owner.counts, part.kind, 0), part.first + len(part.texts))
+                self._keep(replace(owner, counts=replace(owner.counts, **{part.kind: count})))
+        return kind in (RecordKind.LENT_RUN, RecordKind.LENT_ACTIVITY)
 
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:
-        return [(RecordKind.LENT_RUN, cbor.encode_struct(entry)) for entry in self._entries.values()]
+        entries = [(RecordKind.LENT_RUN, cbor.encode_struct(entry)) for entry in self._entries.values()]
+        return entries + self._activity.records()
 
     def begin(self, now: Instant, out: Outbox) -> None:
         self._forget_old(now)
@@ -114,12 +143,45 @@ class History(Service):
             self._forget_old(now)
             run.entry = self._next
             self._write(self._entry_of(run, now), out)
+            services = run.order.project.services if run.order.project else ()
+            self._add(run, COMMANDS, [command for one in services for command in (one.command, one.ready)], out)
 
     def used(self, run: Run, report: RunUsage, now: Instant, out: Outbox) -> None:
         """Record a run's usage. Merge its models and hosts here, since the gateway forgets them if a move fails."""
         if (entry := self._entries.get(run.entry)) is not None:
             models, hosts = _joined(entry.models, report.models), _joined(entry.hosts, report.hosts)
-            self._change(entry, now, out, usage=run.spent, models=models, hosts=hosts)
+            refused, counts = _joined(entry.refused_hosts, report.refused_hosts), entry.counts
+            counts = counts if entry.deleted else replace(counts, hosts=len(hosts), refused_hosts=len(refused))
+            entry = replace(entry, hosts=hosts, refused_hosts=refused, counts=counts)
+            self._change(entry, now, out, usage=run.spent, models=models)
+
+    def saw(self, run: Run, events: Iterable[Pair], out: Outbox) -> None:
+        """Record the commands among a run's events, and follow its edits and its check."""
+        commands = []
+        for kind, text in events:
+            match decode(kind, text) if kind in ("tool_start", "wait", "diff") else None:
+                case ToolStart(command=command):
+                    commands.append(command)
+                case Wait(what="setup" | "check") as wait:
+                    run.checking = wait.what == "check" and not wait.over
+                    commands += [] if wait.over else [wait.text]
+                case Diff(path=path) as diff if path in run.edits or len(run.edits) < MAX_RECORDED:
+                    added, removed = run.edits.get(path, (0, 0))
+                    run.edits[path] = added + diff.added, removed + diff.removed
+        self._add(run, COMMANDS, commands, out)
+
+    def changed(self, run: Run, ended: RunEnded, out: Outbox) -> None:
+        """Record the files that a run has changed."""
+        self._add(run, FILES, ended.changed, out)
+        if (entry := self._entries.get(run.entry)) is not None and ended.changed_count > entry.counts.files:
+            self._write(replace(entry, counts=replace(entry.counts, files=ended.changed_count)), out)
+
+    def _add(self, run: Run, kind: str, texts: Sequence[str], out: Outbox) -> None:
+        entry, texts = self._entries.get(run.entry), list(filter(None, texts))
+        if entry is not None and texts and not entry.deleted:
+            self._activity.add(entry.swarm, entry.number, kind, texts, out)
+            count = getattr(entry.counts, kind) + len(texts)
+            self._keep(replace(entry, counts=replace(entry.counts, **{kind: count})))
 
     def ended(self, run: Run, outcome: str, error: str, now: Instant, out: Outbox) -> None:
         """Note how a run left this node."""
@@ -127,14 +189,21 @@ class History(Service):
             self._change(entry, now, out, outcome=outcome, error=error[:SUMMARY])
 
     def delete_texts(self, swarm: bytes, is_named: Callable[[str], bool], out: Outbox) -> None:
-        """Delete the input and the error of a swarm's named tasks. What they cost stays on record."""
+        """Delete the input, error and activity of a swarm's named tasks. Their counts and cost stay on record."""
         for entry in [self._entries[number] for number in self._of_swarm.get(swarm, ())]:
-            if is_named(entry.task) and (entry.summary or entry.error):
-                self._write(replace(entry, summary="", error=""), out)
+            if is_named(entry.task) and not entry.deleted:
+                self._write(replace(entry, counts=_counts(entry), deleted=True), out)
 
     def shown(self, run: Run, now: Instant) -> dict[str, object]:
         """Return the API row of a run that has not ended."""
-        return _shown(self._entries.get(run.entry) or self._entry_of(run, now), running=True)
+        progress = {
+            "branch": run.pool.base or None,
+            "files_changed": len(run.edits),
+            "added": sum(added for added, _ in run.edits.values()),
+            "removed": sum(removed for _, removed in run.edits.values()),
+            "checking": run.checking,
+        }
+        return _shown(self._entries.get(run.entry) or self._entry_of(run, now), running=True) | {"progress": progress}
 
     def _entry_of(self, run: Run, now: Instant) -> Entry:
         return Entry(
@@ -153,11 +222,15 @@ class History(Service):
         self._write(replace(entry, changed_ms=self._context.wall_ms(now), **fields), out)
 
     def _write(self, entry: Entry, out: Outbox) -> None:
+        if entry.deleted:
+            entry = replace(entry, summary="", error="", hosts=(), refused_hosts=())
         self._keep(entry)
         out.persist(RecordKind.LENT_RUN, cbor.encode_struct(entry))
 
     def _keep(self, entry: Entry) -> None:
         self._entries[entry.number], self._next = entry, max(self._next, entry.number + 1)
+        if entry.deleted:
+            self._activity.forget(entry.swarm, entry.number)
         numbers = self._of_swarm[entry.swarm]
         numbers[entry.number] = None
         if len(numbers) > MAX_ENTRIES:
@@ -170,8 +243,12 @@ class History(Service):
 
     def _forget(self, entry: Entry) -> None:
         del self._entries[entry.number], self._of_swarm[entry.swarm][entry.number]
+        self._activity.forget(entry.swarm, entry.number)
 
-    def _list(self, request_id: int, asked: LentList, now: Instant, out: Outbox) -> None:
+    def _show(self, request_id: int, asked: LentShow, now: Instant, out: Outbox) -> None:
+        self._list(request_id, LentList(task=asked.task), now, out, (COMMANDS, FILES))
+
+    def _list(self, request_id: int, asked: LentList, now: Instant, out: Outbox, kinds: Sequence[str] = ()) -> None:
         if asked.swarm is not None and (unclear := ambiguity(self._context.chain, asked.swarm)):
             out.reply(request_id, unclear)
             return
@@ -181,14 +258,18 @@ class History(Service):
             named = swarm in (None, entry.swarm) and asked.type in (None, entry.type)
             return named and entry.task.startswith(asked.task or "")
 
+        def activity(entry: Entry) -> dict[str, object]:
+            return {kind: list(self._activity.of(entry.swarm, entry.number, kind)) for kind in kinds}
+
         self._forget_old(now)
         runs, before = self._roster.runs.values(), self._next if asked.before is None else asked.before
         working = {run.entry for run in runs}
         ended = (one for one in reversed(self._entries.values()) if one.number < before and one.number not in working)
         page = list(islice(filter(fits, ended), asked.limit + 1))
-        rows = [_shown(entry, running=False) for entry in reversed(page[: asked.limit])]
+        rows = [_shown(entry, running=False) | activity(entry) for entry in reversed(page[: asked.limit])]
         if asked.before is None:
-            rows += [self.shown(run, now) for run in runs if fits(self._entry_of(run, now))]
+            current = ((run, self._entry_of(run, now)) for run in runs)
+            rows += [self.shown(run, now) | activity(entry) for run, entry in current if fits(entry)]
         result = {"runs": rows, "next": page[-2].number if len(page) > asked.limit else None}
         out.reply(request_id, Success(result=result))
 
@@ -206,6 +287,11 @@ def _joined(known: tuple[str, ...], more: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(dict.fromkeys((*known, *more)))[:MAX_NAMES]
 
 
+def _counts(entry: Entry) -> Counts:
+    """Return an entry's counts. An older version has stored its hosts without their number."""
+    return replace(entry.counts, hosts=max(entry.counts.hosts, len(entry.hosts)))
+
+
 def _shown(entry: Entry, *, running: bool) -> dict[str, object]:
     interrupted = not (running or entry.outcome)
     return {
@@ -220,6 +306,9 @@ def _shown(entry: Entry, *, running: bool) -> dict[str, object]:
         "error": "the node stopped" if interrupted else entry.error or None,
         "models": list(entry.models),
         "hosts": list(entry.hosts),
+        "refused_hosts": list(entry.refused_hosts),
+        "counts": asdict(_counts(entry)),
+        "deleted": entry.deleted,
         "usage": entry.usage.tokens_shown() if entry.usage.total else None,
         "cost": entry.usage.cost_shown() if entry.usage.total else None,
     }

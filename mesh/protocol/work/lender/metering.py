@@ -52,6 +52,10 @@ class Metering:
         """Return True until the runtime is done with the run."""
         return name in self._meters
 
+    def run(self, name: str) -> Run | None:
+        """Return a run until the runtime is done with it, also after its lease has ended."""
+        return self._meters[name].run if name in self._meters else None
+
     def runs(self) -> list[Run]:
         return [meter.run for meter in self._meters.values()]
 
@@ -72,7 +76,7 @@ class Metering:
         more = report.usage - run.spent
         run.spent += more
         limits = Limits() if quota is None else quota.limits
-        self._ledger.lent(run.borrower, meter.pool.type, more, limits, now, out)
+        self._ledger.lent(run.borrower, meter.pool.type, more, limits, now, out, report.by_model)
         self.share(now, out)
         return run
 

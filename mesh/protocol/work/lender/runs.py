@@ -523,6 +523,7 @@ class Runs(Service):
         self._direct.send(run.borrower, MessageType.TASK_PROGRESS, progress, now, out)
 
     def _run_output(self, run: Run, notice: RunOutput, now: Instant, out: Outbox) -> None:
+        self._lender.history.saw(run, notice.lines, out)
         self._output.write(run, notice.lines, now, out)
         self._steering.on_output(run, notice.lines, now, out)
 
@@ -559,6 +560,8 @@ class Runs(Service):
         self._questions.effect_done(run, notice.key, now, out)
 
     def _run_ended(self, notice: RunEnded, now: Instant, out: Outbox) -> None:
+        if notice.changed and (metered := self._lender.metering.run(notice.run)) is not None:
+            self._lender.history.changed(metered, notice, out)
         if (run := self._roster.runs.get(notice.run)) is not None:
             self._finish(run, notice, now, out)
         elif (turn := self._unfinished.get(notice.run)) is not None:

@@ -146,6 +146,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
             "added": change.added,
             "removed": change.removed,
             "tests": list(change.tests),
+            "added_tests": list(change.added_tests),
             "project_file": change.project_file,
             "check": check_shown(change.check, self.check) if change.check else None,
             "usage": draft.usage.tokens_shown() if draft.usage.total else None,

@@ -30,6 +30,7 @@ from mesh.protocol.peers.links import Link
 from mesh.protocol.spending import NO_USAGE
 from mesh.protocol.task_events import escaped
 from mesh.protocol.work.files import Files
+from mesh.protocol.work.lender.entitlement import Entitlement
 from mesh.protocol.work.lender.project.drafts import Draft, Drafts, Needed
 from mesh.protocol.work.lender.project.review import REVIEWS, Review, answer_of, digest_of, first_of
 from mesh.protocol.work.lender.roster import Covers, Roster
@@ -61,6 +62,7 @@ class Reviews(Service):
         self._direct = direct
         self._roster = roster
         self._drafts = drafts
+        self._entitlement = Entitlement(context, roster)
         self._reviews: dict[bytes, Review] = {}  # the oldest first
         self._accepting: dict[bytes, list[int]] = {}  # the requests that wait for a branch
         self._comparing: dict[int, Callable[[Mapping[Based, str]], Outcome]] = {}  # the answers, by request
@@ -176,6 +178,7 @@ class Reviews(Service):
         diff = clipped(change.diff, MAX_DIFF)
         change = replace(change, diff=diff, cut=change.cut or diff != change.diff)
         tests = tuple(clipped(path, 512) for path in change.tests[:MAX_TESTS])
+        added = tuple(path for path in change.added_tests if path in tests)
         notes = tuple(clipped(note, 2048) for note in first_of(change.notes, MAX_NOTES))
         answer = answer_of(result.value)
         if len(result.value or b"") + len(result.output or b"") > MAX_KEPT or result.output_files:
@@ -184,7 +187,7 @@ class Reviews(Service):
             id=self._context.rng.bytes(16),
             swarm=self._context.name_of_peer(draft.borrower),
             draft=draft,
-            change=replace(change, tests=tests, notes=notes),
+            change=replace(change, tests=tests, added_tests=added, notes=notes),
             digest=digest_of(change, files),
             answer=answer,
             check=result.check,
@@ -321,6 +324,9 @@ class Reviews(Service):
                 return Failure(kind=FailureKind.REJECTED, message=why)
             if pool is None or pool.works_on != review.draft.repo:
                 why = f"no {review.draft.type} agent works on {review.draft.repo} any more: accept or reject it"
+                return Failure(kind=FailureKind.REJECTED, message=why)
+            if not self._entitlement.may_borrow(borrower, pool):
+                why = f"{review.swarm} may no longer borrow {pool.type}, so no turn would follow: accept or reject it"
                 return Failure(kind=FailureKind.REJECTED, message=why)
         return Success(result=self._step(review, state, now, out, comment=comment, note="").row())
 

@@ -1,0 +1,75 @@
+"""`lent block` and `lent unblock`: shut a swarm out of all pools of this node. No other member has a say."""
+
+from __future__ import annotations
+
+from typing import Annotated, TypedDict
+
+import typer
+
+from frontends.cli.asking import Result, hand_over, home_of, warn
+from frontends.cli.console import say
+from frontends.cli.options import HomeOption, JsonOption
+from wire.errors import UsageError
+
+SwarmArgument = Annotated[str, typer.Argument(metavar="SWARM", help="Its name or its id.")]
+
+
+class Blocked(TypedDict):
+    """`types` are those that the swarm has lost or got back. `blocked` has all swarms that are blocked now."""
+
+    swarm: str
+    types: list[str]
+    blocked: list[str]
+    running: bool
+
+
+def block(swarm: SwarmArgument, home: HomeOption = None, as_json: JsonOption = False) -> None:
+    """Shut a swarm out of all your agents, and stop its tasks.
+
+    This needs no vote, and also holds for types that you lend later. The swarm stays a member.
+    """
+    hand_over(_change(home, swarm, blocks=True), as_json, _show_blocked)
+
+
+def unblock(swarm: SwarmArgument, home: HomeOption = None, as_json: JsonOption = False) -> None:
+    """Let a blocked swarm borrow your agents again."""
+    hand_over(_change(home, swarm, blocks=False), as_json, _show_unblocked)
+
+
+def _change(option: str | None, swarm: str, *, blocks: bool) -> Blocked:
+    from bootstrap.home.config_edit import editing
+    from frontends.cli.lending.borrowers import Members
+    from frontends.cli.lending.lend_change import save_and_reload
+    from mesh.protocol.core.names import near_miss
+
+    members = Members(home := home_of(option))
+    name = members.name(swarm)
+    with editing(home.config_file) as file:
+        config = file.checked()
+        others = members.without(config.blocked, swarm)
+        if blocks and name == config.swarm:
+            raise UsageError(f"{name} is your own swarm: `zenmesh drain` stops all work on your agents")
+        if blocks and members.known and name not in members.others:
+            raise UsageError(f"no member of the federation is called {name}{near_miss(name, members.others)}")
+        if not blocks and others == list(config.blocked):
+            raise UsageError(f"{name} is not blocked; you have blocked {', '.join(others) or 'nobody'}")
+        blocked = [*others, swarm] if blocks else others
+        file.set_field("blocked", blocked or None)
+        file.checked()
+        running = save_and_reload(home, file)
+    types = [pool.type for pool in config.agents if {"*", name} & {*map(members.name, pool.lend_to)}]
+    return {"swarm": name, "types": types, "blocked": blocked, "running": running}
+
+
+def _show_blocked(result: Result) -> None:
+    swarm, types = result["swarm"], ", ".join(result["types"])
+    say(f"{swarm} is blocked" + (f", and loses {types}. Its tasks here stop" if types else ""))
+    say(f"`zenmesh lent unblock {swarm}` undoes that")
+    if not result["running"]:
+        warn("the node does not run, so it is not checked that a member has this name")
+
+
+def _show_unblocked(result: Result) -> None:
+    say(
+        f"{result['swarm']} is no longer blocked, and may borrow {', '.join(result['types']) or 'none of your types'}"
+    )

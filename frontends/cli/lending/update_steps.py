@@ -1,0 +1,136 @@
+"""The steps of `zenmesh lent update`. Each fetches a version, tries it, and only then writes config.toml."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import TypedDict
+
+from bootstrap.home.config_edit import editing
+from bootstrap.home.home import Home
+from bootstrap.system import agents
+from frontends.cli.asking import warn
+from frontends.cli.lending.lend_change import save_and_reload
+from frontends.cli.lending.lend_program import find_command
+from frontends.cli.lending.model_trial import try_agent
+from mesh.agents.gateway.named_prices import named_price
+from mesh.agents.gateway.price_table import PACKAGE, Rates, rates_in, version_in
+from mesh.agents.presets import PRESETS, Preset
+from mesh.protocol.agent_io import Engine, Pool
+from wire.errors import UsageError, ZenmeshError
+
+LATEST = "latest"
+
+
+class Update(TypedDict):
+    """The agent of a type, or the prices if `type` is null. With a `problem`, the version from `before` stays."""
+
+    type: str | None
+    package: str
+    before: str
+    version: str
+    problem: str | None
+    notes: list[str]
+
+
+class Updated(TypedDict):
+    """The result of `lent update`."""
+
+    updates: list[Update]
+
+
+def update_all(home: Home, type_: str | None, agent: str | None, prices: str | None) -> Updated:
+    """Update to these versions; None keeps one. Raises UsageError before anything is fetched."""
+    for option, version in (("--agent", agent), ("--prices", prices)):
+        if version is not None and version != LATEST and not agents.VERSION.fullmatch(version):
+            raise UsageError(f"{option} {version}: write a version such as 1.2.3, or {LATEST}")
+    pools = [pool for pool in home.config().agents if type_ in (None, pool.type)]
+    if type_ is not None and not pools:
+        raise UsageError(f"this swarm has no agents of type {type_}; `zenmesh agents` lists them")
+    pools = [pool for pool in pools if pool.preset]
+    if not pools and (prices is None or agent not in (None, LATEST)):
+        raise UsageError("--agent: only a type that is lent with --preset has a version")
+    if agent not in (None, LATEST) and len({pool.preset for pool in pools}) > 1:
+        raise UsageError(f"--agent {agent}: name its type, which is one of {', '.join(one.type for one in pools)}")
+    updates = [_update_prices(home, prices)] if prices else []
+    return {"updates": updates + [_update_agent(home, pool, agent) for pool in pools if agent]}
+
+
+@contextmanager
+def _step(type_: str | None, package: str, before: str) -> Iterator[Update]:
+    """Yield the row of a step. An error becomes its problem, so that the other steps go on."""
+    row = Update(type=type_, package=package, before=before, version=before, problem=None, notes=[])
+    try:
+        yield row
+    except (ZenmeshError, OSError) as error:
+        row["problem"] = str(error)
+
+
+def _update_prices(home: Home, wanted: str) -> Update:
+    config, own = home.config(), version_in("")
+    with _step(None, PACKAGE, version_in(config.price_table) or own) as row:
+        table = "" if wanted == own else str(agents.install_prices(None if wanted == LATEST else wanted, warn))
+        version = version_in(table)
+        if wanted == LATEST and agents.is_newer(row["before"], version):
+            row["notes"].append(f"your index has only {version}")
+            return row
+        models = [(pool, model) for pool in config.agents for model in pool.models]
+        rates = rates_in(table, [(pool.model_url, model) for pool, model in models])
+        with editing(home.config_file) as file:
+            file.set_field("price_table", None if version == own else table)
+            save_and_reload(home, file)
+        row["version"] = version
+        row["notes"] += dict.fromkeys(_price_note(*pair, one) for pair, one in zip(models, rates, strict=True))
+    return row
+
+
+def _price_note(pool: Pool, model: str, rates: Rates) -> str:
+    is_named = any(named_price(price).model in (model, "*") for price in pool.prices)
+    if rates is None:
+        return f"{model} is not in the table" + (", so your --price counts" if is_named else ": name its --price")
+    listed = "{} costs ${:g} in, ${:g} out, ${:g} from the cache and ${:g} into it".format(model, *rates)
+    return listed + f", but your own price counts until `zenmesh lend {pool.type} --price ''`" * is_named
+
+
+def _update_agent(home: Home, pool: Pool, wanted: str) -> Update:
+    preset = PRESETS[pool.preset]
+    old = agents.installation_of(preset, pool.command)
+    with _step(pool.type, preset.package, old.version if old else "") as row:
+        if pool.engine is Engine.RAY:
+            raise UsageError("it runs on Ray: update it on the workers")
+        if old is None:
+            remedy = f"`zenmesh lend {pool.type} --preset {pool.preset} --install` changes to zenmesh's copy"
+            raise UsageError(f"its command is not from that package: {remedy}")
+        version = agents.latest_version(preset, warn) if wanted == LATEST else wanted
+        if version == old.version or (wanted == LATEST and agents.is_newer(old.version, version)):
+            row["notes"].append("npm has no newer one" if wanted == LATEST else "it has that version already")
+            return row
+        _switch(home, pool, replace(preset, version=version), old)
+        row["version"] = version
+        row["notes"].append("it has passed a turn with the scripted model")
+        if old.version:
+            row["notes"].append(f"to go back: zenmesh lent update {pool.type} --agent {old.version}")
+    return row
+
+
+def _switch(home: Home, pool: Pool, preset: Preset, old: agents.Installation) -> None:
+    """Give a pool this version of its agent, if that passes the trial. Raises ZenmeshError."""
+    agents.install_agent(preset, warn)
+    found = find_command(
+        [*(agents.installed_command(replace(preset, command=preset.command[:1])) or ()), *old.arguments]
+    )
+    with editing(home.config_file) as file:
+        if (table := file.pool(pool.type)).get("preset") != pool.preset:
+            raise ZenmeshError("its pool was changed meanwhile")
+        readable = dict.fromkeys([*found.readable, *_without_agent(table.get("readable", ()), old)])
+        file.set_pool(pool.type, table | {"command": found.command, "readable": list(readable)})
+        warn(f"trying {preset.version} for {pool.type} with a scripted model")
+        if problem := try_agent(home, file.checked(), pool.type):
+            raise ZenmeshError(f"{preset.version} failed its trial: {problem}")
+        save_and_reload(home, file)
+
+
+def _without_agent(readable: Sequence[str], old: agents.Installation) -> list[str]:
+    """Return the paths of a sandbox without those of the old agent, so that its copy can be deleted."""
+    return [path for path in readable if not ("node_modules" in path and old.program.is_relative_to(path))]

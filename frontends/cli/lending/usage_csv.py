@@ -1,0 +1,32 @@
+"""Prints a month's usage as CSV: one row for each side, swarm, type and model, so that each column adds up."""
+
+from __future__ import annotations
+
+import csv
+import re
+import sys
+
+from frontends.cli.asking import Result
+from wire.text import clean
+
+_NAMES = ("swarm", "type", "model")
+_TOKENS = ("input_tokens", "output_tokens")
+_PARTS = ("cache_read_tokens", "cache_write_tokens", "unpriced_tokens")
+# Many spreadsheets begin a cell at each semicolon, whatever the quotes say.
+_NO_WORD = re.compile(r"(?:^|(?<=[;,]))(?=[^A-Za-z])")
+
+
+def print_csv(result: Result) -> None:
+    """Print the result of `usage/month`. `usd` is empty where no price is known."""
+    writer = csv.writer(sys.stdout, lineterminator="\n")
+    writer.writerow(["month", "side", *_NAMES, *_TOKENS, *_PARTS, "usd"])
+    for side in ("lent", "borrowed"):
+        for row in result[side]["rows"]:
+            cost, names = row["cost"], (as_text(row[name] or "") for name in _NAMES)
+            usd = "" if cost["usd"] is None else f"{cost['usd']:.6f}"
+            writer.writerow([result["month"], side, *names, *map(row.get, _TOKENS), *map(cost.get, _PARTS), usd])
+
+
+def as_text(name: str) -> str:
+    """Put an apostrophe before all that begins with no letter. A spreadsheet would read a formula or a number."""
+    return _NO_WORD.sub("'", clean(name))

@@ -1,0 +1,42 @@
+"""The findings of `zenmesh doctor` about a lender's borrowers, prices and coding agents. Nothing is fetched."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from bootstrap.home.config import Config
+from bootstrap.system.agents import installation_of, is_newer
+from frontends.cli.asking import Result
+from frontends.cli.lending.lend_quota import unpriced_models
+from frontends.cli.maintenance.doctor_machine import Finding
+from mesh.agents.gateway.named_prices import NAME_A_PRICE
+from mesh.agents.gateway.price_table import PACKAGE, version_in
+from mesh.agents.presets import PRESETS
+
+_UPDATE = "`zenmesh lent update` fetches the newest"
+
+
+def lending_findings(config: Config, status: Result) -> Iterator[Finding]:
+    if config.blocked:
+        yield Finding(f"blocked: {', '.join(config.blocked)}")
+    for warning in status.get("warnings", ()):
+        if warning.startswith("the pool "):
+            yield Finding(warning, "`zenmesh lend TYPE` changes its borrowers with --add and --remove")
+    if any(pool.model_api for pool in config.agents):
+        yield _table(config.price_table)
+    for pool in config.agents:
+        if pool.preset and (found := installation_of(PRESETS[pool.preset], pool.command)):
+            yield Finding(f"{pool.type} runs {PRESETS[pool.preset].package} {found.version}; {_UPDATE}")
+        if pool.usd_per_day and (models := unpriced_models(pool)):
+            yield Finding(f"{pool.type}: no price is known for {', '.join(models)}", NAME_A_PRICE)
+    for row in status.get("pools", ()):
+        yield from (Finding(f"{row['type']}: {note}") for note in row.get("notes", ()))
+
+
+def _table(directory: str) -> Finding:
+    version, own = version_in(directory), version_in("")
+    if not version:
+        return Finding(f"{directory} has no prices, so those of {PACKAGE} {own} count", _UPDATE)
+    if is_newer(own, version):
+        return Finding(f"prices come from {PACKAGE} {version}, although zenmesh has {own}", _UPDATE)
+    return Finding(f"prices come from {PACKAGE} {version}; {_UPDATE}")

@@ -1,0 +1,69 @@
+"""Chooses the copy of `genai-prices` that a process uses: a fetched one, or the one that zenmesh came with.
+
+That package has its table as code, so a process can load only one. `rates_in` tries another in a child process.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Sequence
+
+from wire.errors import ZenmeshError
+from zenmesh import _launch
+
+PACKAGE = "genai-prices"
+TRIAL_S = 120
+
+Rates = list[float] | None  # dollars for a million tokens of input, output, cache reads and cache writes
+
+
+def use_table(directory: str = "") -> None:
+    """Prefer the table in `directory`, if there is one. Call this before `prices` is imported."""
+    if directory and (path := os.path.expanduser(directory)) not in sys.path:
+        sys.path.insert(0, path)
+
+
+def version_in(directory: str) -> str:
+    """Return the version of the table in `directory`, or "" if it has none. Without a directory, of zenmesh's own."""
+    from importlib.metadata import distributions
+
+    fetched = [path for path in sys.path if os.path.basename(path).startswith(PACKAGE)]
+    paths = [os.path.expanduser(directory)] if directory else [path for path in sys.path if path not in fetched]
+    return next((one.version for one in distributions(name=PACKAGE, path=paths)), "")
+
+
+def rates_in(directory: str, models: Sequence[tuple[str, str]]) -> list[Rates]:
+    """Return the rates of each pair of server and model. Raises ZenmeshError if the gateway cannot use the table."""
+    command, asked = _launch.command(__name__, directory), json.dumps(models).encode()
+    try:
+        ran = subprocess.run(command, input=asked, capture_output=True, timeout=TRIAL_S)
+    except subprocess.TimeoutExpired:
+        raise ZenmeshError("the table does not load") from None
+    if ran.returncode:
+        why = ran.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+        raise ZenmeshError(f"this zenmesh cannot use the table: {why}")
+    return list(json.loads(ran.stdout))
+
+
+def _print_rates() -> None:
+    from mesh.agents.gateway.prices import Prices, priced
+    from mesh.protocol.spending import Usage
+
+    few = 10_000  # tokens; a long prompt has other rates
+    samples = Usage(few), Usage(0, few), Usage(few, cache_read_tokens=few), Usage(few, cache_write_tokens=few)
+
+    def rates(url: str, model: str, *named: str) -> Rates:
+        price = Prices(url, named).of(model)
+        return None if price is None else [priced(usage, price).micro_usd / few for usage in samples]
+
+    if rates("", "sample", "sample=2,8,1,3") != [2, 8, 1, 3] or not rates("", "gpt-4o"):
+        sys.exit("it computes wrong costs")
+    json.dump([rates(url, model) for url, model in json.load(sys.stdin)], sys.stdout)
+
+
+if __name__ == "__main__":
+    use_table(sys.argv[1])
+    _print_rates()

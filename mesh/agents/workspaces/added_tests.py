@@ -1,0 +1,77 @@
+"""Tells a change that only adds tests from one that may weaken those that exist.
+
+The new tests are cut out of a file, by their indentation, and the rest must be what the file was. In doubt, the file
+counts as changed. This is a help for the reviewer and no proof, since a new test can run any code.
+"""
+
+from __future__ import annotations
+
+import re
+
+from zenmesh._manifest import Kind
+from zenmesh._test_files import has_test_name, is_test_setting
+from zenmesh.files.trees.blobs import Edit
+
+MAX_FILE = 1024 * 1024  # bytes
+MAX_IMPORTS = 500
+
+_TEST = re.compile(
+    r"""\s*(?:(?:async|pub|public)\s+)*(?:(?:def|func|function|class)\s+([Tt]est\w*)|(?:fn|fun|void)\s+(\w+)"""
+    r"""|(?:it|test|describe|context)[ (](["'`].*)|TEST(?:_[FP])?\((.*))"""
+)
+_ANNOTATION = ("@", "#[", "# ", "//")
+_CONTINUATION = re.compile(r"\s*(?:[)\]}{]|end$)")
+_IMPORT = re.compile(r"(?:import|from|use|require) [^;]*;?")
+_DATA = re.compile(r".*\.(?:json|csv|txt|xml|html|png)")
+_STOPS_OTHERS = re.compile(r"\.only\b|\bf(?:it|describe)\b|TestMain|[Ee]xit ?\(|sys\.modules|autouse|@Before")
+
+
+def only_adds_tests(path: str, edit: Edit, check: str) -> bool:
+    """Return True if an edit of a file among the tests leaves every existing test as it is."""
+    old, new = edit.base, edit.result
+    if new is None or new.kind is Kind.LINK or new.size > MAX_FILE or is_test_setting(path, check):
+        return False
+    if old is not None and (old.kind is not new.kind or old.size > new.size):
+        return False
+    before, after = (one.read().decode(errors="surrogateescape") if one else "" for one in (old, new))
+    if len(_STOPS_OTHERS.findall(after)) > len(_STOPS_OTHERS.findall(before)):
+        return False
+    if old is None:
+        return has_test_name(path) or bool(_DATA.fullmatch(path)) or (path.endswith("/__init__.py") and not after)
+    (old_imports, old_lines), (imports, lines) = _split(before), _split(after)
+    keeps_imports = len(imports) <= MAX_IMPORTS and all(any(one <= more for more in imports) for one in old_imports)
+    return keeps_imports and lines != old_lines and _without_new_tests(lines, set(map(_name, old_lines))) == old_lines
+
+
+def _split(text: str) -> tuple[list[set[str]], list[str]]:
+    """Return the words of each import, and the other lines that are not empty."""
+    lines = [line.rstrip() for line in text.splitlines() if line.strip()]
+    imports = [set(re.findall(r"\w+", line)) for line in lines if _IMPORT.fullmatch(line)]
+    return imports, [line for line in lines if not _IMPORT.fullmatch(line)]
+
+
+def _without_new_tests(lines: list[str], known: set[str]) -> list[str]:
+    """Cut out each test with its annotations, unless its name is known: it would replace the other one."""
+    kept: list[str] = []
+    annotated: dict[int, int] = {}  # by indentation: where in `kept` the annotations of the next statement begin
+    cutting = None  # the indentation of the test that is cut out
+    for line in lines:
+        depth, continues = len(line) - len(line.lstrip()), _CONTINUATION.match(line)
+        if cutting is not None and (depth > cutting or (depth == cutting and continues)):
+            continue
+        cutting = None
+        if (name := _name(line)) and name not in known:
+            del kept[annotated.pop(depth, len(kept)) :]
+            cutting = depth
+            continue
+        if line.lstrip().startswith(_ANNOTATION):
+            annotated.setdefault(depth, len(kept))
+        elif not continues:
+            annotated.pop(depth, None)
+        kept.append(line)
+    return kept
+
+
+def _name(line: str) -> str:
+    """Return the name of the test that a line begins, or ""."""
+    return "".join(found.groups("")) if (found := _TEST.match(line)) else ""

@@ -1,0 +1,81 @@
+"""The commands and the changed files of the runs in the lender's history.
+
+They are appended in records of their own, because a run's entry is written anew after each request to its model.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+
+from msgspec import Struct
+
+from mesh.protocol.agent_io import MAX_RECORDED
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.messages import Natural
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.task_events import escaped
+from wire import cbor
+from wire.types import MIB
+
+COMMANDS, FILES = "commands", "files"
+MAX_TEXT = 1000  # characters of a command or a path
+MAX_KEPT = 4 * MIB  # for each borrower; beyond it, the oldest runs keep only their counts
+_OVERHEAD = 64  # the memory of a text beside its characters
+
+
+class Texts(Struct, frozen=True, array_like=True):
+    """A part of a run's commands or files; the body of a LENT_ACTIVITY record."""
+
+    swarm: bytes
+    entry: Natural
+    kind: str
+    first: Natural  # the place of `texts` in their list, so that a repeated record adds nothing
+    texts: tuple[str, ...]
+
+
+class Activity:
+    """The lists of each borrower, by the number of their entry and their kind."""
+
+    def __init__(self) -> None:
+        self._lists: defaultdict[bytes, dict[int, dict[str, list[str]]]] = defaultdict(dict)
+        self._sizes = Counter[bytes]()
+
+    def records(self) -> list[tuple[RecordKind, bytes]]:
+        return [
+            (RecordKind.LENT_ACTIVITY, cbor.encode_struct(Texts(swarm, entry, kind, 0, tuple(texts))))
+            for swarm, entries in self._lists.items()
+            for entry, lists in entries.items()
+            for kind, texts in lists.items()
+        ]
+
+    def of(self, swarm: bytes, entry: int, kind: str) -> Sequence[str]:
+        return self._lists[swarm].get(entry, {}).get(kind, ())
+
+    def add(self, swarm: bytes, entry: int, kind: str, texts: Sequence[str], out: Outbox) -> None:
+        first = len(self.of(swarm, entry, kind))
+        if fitting := tuple(map(_fitted, texts[: MAX_RECORDED - first])):
+            self.keep(part := Texts(swarm, entry, kind, first, fitting))
+            out.persist(RecordKind.LENT_ACTIVITY, cbor.encode_struct(part))
+
+    def keep(self, part: Texts) -> None:
+        if part.first != len(self.of(part.swarm, part.entry, part.kind)):
+            return
+        entries = self._lists[part.swarm]
+        entries.setdefault(part.entry, {}).setdefault(part.kind, []).extend(part.texts)
+        self._sizes[part.swarm] += _size(part.texts)
+        while self._sizes[part.swarm] > MAX_KEPT:
+            self.forget(part.swarm, min(entries))
+
+    def forget(self, swarm: bytes, entry: int) -> None:
+        self._sizes[swarm] -= sum(map(_size, self._lists[swarm].pop(entry, {}).values()))
+
+
+def _size(texts: Sequence[str]) -> int:
+    return sum(len(text) + _OVERHEAD for text in texts)
+
+
+def _fitted(text: str) -> str:
+    """Cut the middle of a long text. A script often writes a file first, and runs it at its end."""
+    text, half = escaped(text), MAX_TEXT // 2
+    return text if len(text) <= MAX_TEXT else f"{text[:half]}‹{len(text) - MAX_TEXT:,} more characters›{text[-half:]}"
