@@ -2,11 +2,12 @@
 
 import { call, may, parse } from "./api.js";
 import { h, render } from "./dom.js";
-import { distinct, shortId } from "./format.js";
+import { distinct, number, plural, shortId } from "./format.js";
 import { SETTINGS } from "./settings.js"; // the server makes it from the table of settings
 import { button, notice, select } from "./widgets.js";
 
 const TOAST_MS = 5000;
+const MAX_COMMENT = 16_000; // characters that the node takes
 let toastTimer;
 
 export const submitButton = () => may("tasks") && button("New task", newTask, "primary");
@@ -27,19 +28,28 @@ export function cancelPlanButton({ name }) {
 }
 
 /** Returns the owner's buttons for a review. `cut` is true if the page shows only a part of the diff. */
-export function reviewButtons({ id, swarm }, cut) {
+export function reviewButtons({ id, swarm }, cut, comments) {
     const comment = (label, required) => field(label, h("textarea", { name: "comment", rows: 4, required }));
+    const counted = () => plural(comments.all().length, "line comment");
     const decide = (verb, operation, form, style) => {
-        const act = ({ branch, comment }) =>
-            call(operation, { review: id, branch: branch?.trim() || undefined, comment: comment || undefined });
+        const act = async ({ branch, comment, lines }) => {
+            const text = [comment, lines].filter(Boolean).join("\n\n");
+            const excess = [...text].length - MAX_COMMENT;
+            if (excess > 0) throw new Error(`Your comments are ${number(excess)} characters too long.`);
+            await call(operation, { review: id, branch: branch?.trim() || undefined, comment: text || undefined });
+            if (lines !== undefined) comments.clear();
+        };
         return button(verb, () => ask(`${verb}: the change that ${swarm} asked for`, form(), verb, act), style);
     };
-    const reject = () => [h("p", {}, "Tasks that need this change do not start."), comment("Comment (optional)")];
-    const sendBack = () => [
+    const unsent = () => comments.all().length > 0 && notice("warn", `You have ${counted()}.`, "Only Send back sends that.");
+    const reject = () => [unsent(), h("p", {}, "Tasks that need this change do not start."), comment("Comment (optional)")];
+    const sendBack = (lines = comments.message()) => [
         h("p", {}, "Your comment is the agent's next turn. That comes as a new review."),
-        comment("What must change?", true),
+        lines ? comment("Anything else? (optional)") : comment("What must change?", true),
+        lines && field(counted(), h("textarea.mono", { name: "lines", rows: 8, readonly: true }, lines)),
     ];
     const accept = () => [
+        unsent(),
         cut && notice("warn", "This page shows only a part of the diff.", "You accept all of it."),
         h("p", {}, "The change becomes a new branch. Your files and your other branches stay as they are."),
         field("Branch (optional)", h("input", { name: "branch", placeholder: `zenmesh/${swarm}-${shortId(id)}` })),

@@ -6,7 +6,7 @@ import { directory } from "./directory.js";
 import { h } from "./dom.js";
 import { distinct, duration, visible } from "./format.js";
 import { lanes } from "./lanes.js";
-import { badge, card, empty, heading, meter, notice, table } from "./widgets.js";
+import { badge, card, empty, heading, meter, muted, notice, table } from "./widgets.js";
 
 export async function agents({ status, query }) {
     const [pools, { tasks }, { migrations }, { members }] = await Promise.all([
@@ -27,10 +27,11 @@ export async function agents({ status, query }) {
             ({ type, problem, remedy }) =>
                 problem && notice("bad", `${type} has no sandbox.`, [problem, remedy].filter(Boolean).join("; ")),
         ),
+        pools.pools?.map(({ type, notes = [] }) => notes.map((note) => notice("idle", `${type}:`, note))),
         lanes(status.swarm, pools, tasks, query.window),
         card("Your agents", null, own(pools, status)),
         migrations.length > 0 && card("Moves", null, moves(migrations)),
-        card("Offered to you", null, offers(pools)),
+        card("Offered to you", muted("A lender sees your files, and the commands and hosts of your tasks"), offers(pools)),
         others.length > 0 && card("Agents of other swarms", null, directory(others)),
     ];
 }

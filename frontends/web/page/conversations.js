@@ -114,7 +114,7 @@ function changed({ task, ...changes }, { events }) {
     ];
 }
 
-const hasPlan = ({ state, plan, question }) => question?.kind === "plan" || (plan && state === "DONE");
+export const hasPlan = ({ state, plan, question }) => question?.kind === "plan" || (plan && state === "DONE");
 
 function state(task) {
     const { state, question } = task;

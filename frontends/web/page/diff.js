@@ -15,13 +15,17 @@ export function taskDiff(task, changes, open) {
     return diffCard(changes, { whole, apply: task.repo && !task.works_on && apply, open });
 }
 
-/** Returns a card with at most `most` lines of a diff. The commands `whole` and `apply` print and apply it. */
-export function diffCard({ diff, truncated, problem }, { whole, apply, open = true, most = MAX_LINES }) {
+/**
+ * Returns a card with at most `most` lines of a diff. The commands `whole` and `apply` print and apply it.
+ * `draw(file, place, isCut)` returns the lines of a file, if plain ones are not enough.
+ */
+export function diffCard({ diff, truncated, problem }, { whole, apply, hint, open = true, most = MAX_LINES, draw }) {
     if (!diff) return card("Changes", null, empty(problem ?? "The agent changed no file."));
     const files = parse(diff.split("\n"));
     let room = most;
-    const blocks = files.map((file) => {
-        const block = fileBlock(file, open, room);
+    const blocks = files.map((file, place) => {
+        const lines = draw ? draw(file, place, truncated && file === files.at(-1)) : file.rows.slice(0, room).map(line);
+        const block = fileBlock(file, open, room, lines);
         room = Math.max(0, room - file.rows.length);
         return block;
     });
@@ -31,7 +35,7 @@ export function diffCard({ diff, truncated, problem }, { whole, apply, open = tr
         h(
             "span.row",
             {},
-            muted(truncated && "the first ", plural(files.length, "file")),
+            muted(truncated && "the first ", plural(files.length, "file"), hint && ` · ${hint}`),
             apply && h("code", {}, apply),
         ),
         blocks,
@@ -54,12 +58,12 @@ function parse(lines) {
             files.push((file = { name: nameOf(text.replace("diff --git ", "")), notes: [], rows: [] }));
         } else if (hunk) {
             [before, after] = [Number(hunk[1]), Number(hunk[2])];
-            file.rows.push({ kind: "hunk", text });
+            file.rows.push({ kind: "hunk", text, starts: { before, after } });
         } else if (file.rows.length === 0) {
             if (/^(new|old|deleted) /.test(text)) file.notes.push(text.replace("file mode 100644", "file"));
             if (text === "binary contents") file.notes.push("binary");
             if (text.startsWith("rename from ")) file.name = text.slice("rename from ".length);
-            if (text.startsWith("rename to ")) file.name += ` → ${text.slice("rename to ".length)}`;
+            if (text.startsWith("rename to ")) file.renamed = text.slice("rename to ".length);
         } else if (text[0] === "+") file.rows.push({ kind: "added", after: after++, text });
         else if (text[0] === "-") file.rows.push({ kind: "removed", before: before++, text });
         else if (text[0] === " ") file.rows.push({ before: before++, after: after++, text });
@@ -71,18 +75,19 @@ function parse(lines) {
 /** Returns the name in "a/NAME b/NAME". The two are equal, except in a rename, which has lines of its own. */
 const nameOf = (paths) => paths.slice(0, Math.floor(paths.length / 2)).replace(/^a\/|^"a\/(.*)"$/s, "$1");
 
-function fileBlock({ name, notes, rows }, open, room) {
+const line = ({ kind, before, after, text }) =>
+    h("div", { class: kind }, h("i", {}, before), h("i", {}, after), h("span", {}, text));
+
+function fileBlock({ name, renamed, notes, rows }, open, room, lines) {
     const count = (kind) => rows.filter((row) => row.kind === kind).length;
-    const line = ({ kind, before, after, text }) =>
-        h("div", { class: kind }, h("i", {}, before), h("i", {}, after), h("span", {}, text));
     const missing = rows.length > room ? [`${plural(rows.length - room, "line")} not shown`] : [];
     const summary = h(
         "summary",
         {},
         rows.length > 0 && size(null, { added: count("added"), removed: count("removed") }),
-        h("strong", {}, name),
+        h("strong", {}, name, renamed && ` → ${renamed}`),
         " ",
         muted([...notes, ...missing].join(", ")),
     );
-    return h("details.diff", { open }, summary, rows.slice(0, room).map(line));
+    return h("details.diff", { open }, summary, lines);
 }

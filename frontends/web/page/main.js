@@ -9,7 +9,9 @@ import { agents } from "./agents.js";
 import { ApiError, call, finishLogin, may } from "./api.js";
 import { conversation, conversations } from "./conversations.js";
 import { h, render } from "./dom.js";
-import { lent } from "./lent.js";
+import { sum } from "./format.js";
+import { home, joinRequest } from "./home.js";
+import { lent, lentTask } from "./lent.js";
 import { memory } from "./memory.js";
 import { overview } from "./overview.js";
 import { plan, plans } from "./plans.js";
@@ -21,17 +23,25 @@ import { usage } from "./usage.js";
 import { badge, card, empty, notice } from "./widgets.js";
 
 const SECTIONS = [
-    { path: "", title: "Overview", view: overview },
+    { path: "", title: "Home", view: home },
     { path: "conversations", title: "Conversations", view: conversations, detail: conversation },
-    { path: "tasks", title: "Tasks", view: tasks, detail: task },
-    { path: "plans", title: "Plans", view: plans, detail: plan },
+    { path: "tasks", title: "Tasks", tab: "Work", view: tasks, detail: task },
+    { path: "plans", title: "Plans", tab: "Work", view: plans, detail: plan },
     { path: "reviews", title: "Reviews", view: reviews, detail: review, count: (status) => status.reviews },
-    { path: "agents", title: "Agents", view: agents },
-    { path: "lent", title: "Lent", view: lent },
-    { path: "tokens", title: "Tokens", view: usage },
-    { path: "proposals", title: "Proposals", view: proposals, count: (status) => status.consensus?.open_proposals },
-    { path: "memory", title: "Memory", view: memory },
+    { path: "agents", title: "Pools", tab: "Agents", view: agents },
+    { path: "lent", title: "Lent", tab: "Agents", view: lent, detail: lentTask },
+    { path: "tokens", title: "Usage", tab: "Agents", view: usage },
+    { path: "map", title: "Map", tab: "Federation", view: overview },
+    {
+        path: "proposals",
+        title: "Proposals",
+        tab: "Federation",
+        view: proposals,
+        count: (status) => status.consensus?.open_proposals,
+    },
+    { path: "memory", title: "Memory", tab: "Federation", view: memory },
 ];
+const TABS = Map.groupBy(SECTIONS, (section) => section.tab ?? section.title);
 const REFRESH_MS = 2000;
 const LIVE_MS = 500; // while a view sets `memo.live`
 const OUTAGES = new Map([
@@ -96,22 +106,22 @@ function notMember() {
 
 function drawFrame(current, outage) {
     const waiting = outage ? 0 : status?.reviews;
-    const link = (section) =>
-        h(
-            "a",
-            { href: `#/${section.path}`, "aria-current": section === current && "page" },
-            section.title,
-            status && section.count?.(status) > 0 && h("span.count", {}, section.count(status)),
-        );
+    const link = (title, sections) => {
+        const count = status ? sum(sections, (section) => section.count?.(status) ?? 0) : 0;
+        const attributes = { href: `#/${sections[0].path}`, "aria-current": sections.includes(current) && "page" };
+        return h("a", attributes, title, count > 0 && h("span.count", {}, count));
+    };
+    const siblings = TABS.get(current.tab)?.map((section) => link(section.title, [section]));
     const state = outage || !status ? badge("offline") : badge(status.lifecycle, status.swarm);
     const theme = h("button.theme", { key: "theme", "aria-label": "Switch light and dark", onclick: switchTheme });
-    render(part("nav"), SECTIONS.map(link));
+    render(part("nav"), [...TABS].map((tab) => link(...tab)));
+    render(part("siblings"), siblings && h("div.tabs", { role: "navigation", "aria-label": current.tab }, siblings));
     render(part("tools"), state, theme, !outage && submitButton());
     render(
         part("banner"),
         outage && notice("bad", outage[0], [outage[1], " ", h("code", {}, outage[2])]),
-        waiting > 0 && current.view !== reviews && may("admin") && reminder(waiting),
-        !outage && status?.pairings?.map(pairing),
+        waiting > 0 && ![home, reviews].includes(current.view) && may("admin") && reminder(waiting),
+        !outage && current.view !== home && status?.pairings?.map((one) => notice("busy", ...joinRequest(one))),
     );
     part("view").classList.toggle("stale", Boolean(outage));
     const title = waiting > 0 ? `(${waiting}) ${current.title}` : current.title;
@@ -121,14 +131,6 @@ function drawFrame(current, outage) {
 function reminder(count) {
     const text = count === 1 ? "A change waits for your review." : `${count} changes wait for your review.`;
     return notice("busy", text, h("a", { href: "#/reviews" }, "Open"));
-}
-
-/** A newcomer's request. The page cannot admit it, because only the node's own socket makes tickets. */
-function pairing({ swarm, code }) {
-    return notice("busy", `${swarm} asks to join, with the code ${code.slice(0, 3)} ${code.slice(3)}.`, [
-        `Talk to ${swarm}, and admit only if you both see this code: `,
-        h("code", {}, `zenmesh federation admit ${swarm} --code ${code}`),
-    ]);
 }
 
 function switchTheme() {

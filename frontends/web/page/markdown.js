@@ -18,6 +18,12 @@ export async function parsed(texts, known = new Map()) {
     return trees;
 }
 
+/** Returns a map with one text and its tree, in which no word of the source is hidden. */
+export async function parsedCompletely(text) {
+    const { documents } = await call("markdown", { texts: [text.toWellFormed()], complete: true });
+    return new Map([[text, documents[0]]]);
+}
+
 export function markdown(text, trees) {
     return h("div.markdown", {}, (trees.get(text) ?? [["pre", {}, plain(text)]]).map(node));
 }

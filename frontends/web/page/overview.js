@@ -1,4 +1,4 @@
-// The first view: the federation in numbers, its map, the newest tasks, and one row for each swarm.
+// The federation in numbers, its map, the newest tasks, and one row for each swarm.
 
 import { call } from "./api.js";
 import { h } from "./dom.js";
@@ -25,18 +25,20 @@ export async function overview({ status, memo }) {
         .sort((a, b) => b.own - a.own || a.name.localeCompare(b.name));
     const borrowed = [...running.tasks, ...leases.filter((lease) => !lease.task)];
     const moves = [...ownMoves(migrations, memo), ...[...tasks, ...running.tasks].flatMap(recentMoves)];
-    const { quorum } = status;
     return [
         heading(status.federation_name, `The federation as ${status.swarm} sees it`),
-        quorum.state !== "QUORATE" &&
-            notice("warn", "No quorum.", [quorum.reason, quorum.remedy].filter(Boolean).join("; ")),
-        status.warnings.map((warning) => notice("warn", "Warning.", warning)),
-        tasks.length + (pools.runs?.length ?? 0) === 0 && firstSteps(swarms),
+        alarms(status),
         figures(swarms, federation.totals),
         h("div.split", {}, map(swarms, leaseFlows(swarms, borrowed, lent), moves), newest(tasks)),
         card("Swarms", null, swarmTable(swarms)),
     ];
 }
+
+export const alarms = ({ quorum, warnings }) => [
+    quorum.state !== "QUORATE" &&
+        notice("warn", "No quorum.", [quorum.reason, quorum.remedy].filter(Boolean).join("; ")),
+    warnings.map((warning) => notice("warn", "Warning.", warning)),
+];
 
 /** Returns the data of one swarm. This node's own knowledge overrides the swarm's report, which may be 30 s old. */
 function describe(member, report, status, pools) {
@@ -97,22 +99,6 @@ function recentMoves({ attempts = [] }) {
         .slice(1)
         .map((attempt, index) => ({ ...attempts[index], from: attempts[index].swarm, to: attempt.swarm }))
         .filter(({ cause, ended_ms }) => /^moved to /.test(cause) && Date.now() - ended_ms < RECENT_MOVE_MS);
-}
-
-function firstSteps(swarms) {
-    const type = swarms.flatMap((swarm) => swarm.types).find((name) => /^\w[\w.-]*$/.test(name));
-    const step = (done, text, command) =>
-        h("li", {}, h("p.row", {}, text, done && badge("done")), h("code", {}, command));
-    const steps = [
-        step(swarms.length > 1, "1. Invite a teammate", "zenmesh invite"),
-        step(Boolean(type), "2. Lend an agent", "zenmesh lend coder --preset claude --key-file FILE"),
-        step(
-            false,
-            "3. Submit a task",
-            `zenmesh task submit --type ${type ?? "coder"} --repo . --text "fix the test"`,
-        ),
-    ];
-    return card("First steps", null, h("ol.steps", {}, steps));
 }
 
 function figures(swarms, totals) {

@@ -2,9 +2,12 @@
 
 import { reviewButtons } from "./actions.js";
 import { call, may } from "./api.js";
+import { Comments, keepCommentsOf } from "./comments.js";
 import { diffCard, size } from "./diff.js";
 import { cached, h } from "./dom.js";
 import { ago, cost, duration, number, plain, shortId, shorten, tokens, visible } from "./format.js";
+import { markdown, parsedCompletely } from "./markdown.js";
+import { reviewLines } from "./review-diff.js";
 import { badge, card, empty, facts, heading, muted, notice, table } from "./widgets.js";
 
 const PROJECT_FILE = ".zenmesh.toml";
@@ -15,6 +18,7 @@ export async function reviews({ status }) {
     const head = heading("Reviews", `Changes that others have asked for in the projects of ${status.swarm}`);
     if (!may("admin")) return [head, h("section.card", {}, empty(ONLY_OWNER))];
     const { reviews } = await call("review/list", { all: true });
+    keepCommentsOf(reviews);
     const open = reviews.filter((review) => !review.decided_ms);
     const decided = reviews.filter((review) => review.decided_ms).sort((a, b) => b.decided_ms - a.decided_ms);
     const nothing = empty(
@@ -36,23 +40,31 @@ export async function review({ id, memo }) {
         throw error;
     }));
     const waits = review.state === "waiting";
-    const diff = () => diffCard(changes, { whole: `zenmesh review show ${shortId(review.id)}`, most: Infinity });
-    const work = h("div.stack", {}, talk(review), commits(changes), check(review));
+    const comments = new Comments(review.id);
+    const answer = (memo.answer ??= await parsedCompletely(review.answer));
+    const diff = () =>
+        diffCard(changes, {
+            whole: `zenmesh review show ${shortId(review.id)}`,
+            most: Infinity,
+            hint: waits && "click a line's number to comment",
+            draw: waits && reviewLines(review.id, changes.paths, comments),
+        });
+    const work = h("div.stack", {}, talk(review, answer, !waits && comments.message()), commits(changes), check(review));
     return [
         heading(
             subject(review),
             [stateBadge(review), ` asked by ${review.swarm} · ${ago(review.since_ms)}`],
-            waits && reviewButtons(review, changes.truncated),
         ),
         outcome(review),
         review.note && notice("warn", "Note.", visible(review.note)),
         review.project_file &&
             notice("warn", `It changes ${PROJECT_FILE}.`, "Your own set-up and check ran, not the new ones."),
-        review.tests.length > 0 &&
-            notice("warn", "It changes tests, or how they run:", visible(review.tests.join(", "))),
+        changedTests(review).length > 0 &&
+            notice("warn", "It changes tests, or how they run:", visible(changedTests(review).join(", "))),
         warnings([...warningsOf(review), ...(changes.warnings ?? [])]),
         h("div.split.top-aligned", {}, work, details(review)),
-        (changes.diff || waits) && cached("div", "changes", review.id, diff),
+        (changes.diff || waits) && cached("div", waits ? "changes" : "decided-changes", review.id, diff),
+        waits && h("footer.row.decision", {}, reviewButtons(review, changes.truncated, comments)),
     ];
 }
 
@@ -83,15 +95,18 @@ export function askedReview({ review, swarm, next_turn }) {
 
 export const stateBadge = ({ state }) => badge(state === "waiting" ? "in review" : state.replace("_", " "));
 
+const changedTests = ({ tests, added_tests = [] }) => tests.filter((path) => !added_tests.includes(path));
+
 const warningsOf = (review) => [...(review.warnings ?? []), ...(review.check?.warnings ?? [])];
 
 const warnings = (texts) => [...new Set(texts)].map((text) => notice("warn", "Warning.", visible(text)));
 
-const subject = ({ id, requests }) =>
+export const subject = ({ id, requests }) =>
     shorten(visible(requests[0]?.text.trim().split("\n")[0] ?? ""), 120) || `Review ${shortId(id)}`;
 
 function reviewTable(rows) {
-    const touched = ({ project_file, tests }) => [project_file && PROJECT_FILE, tests.length && "tests"].filter(Boolean);
+    const touched = (review) =>
+        [review.project_file && PROJECT_FILE, changedTests(review).length && "tests"].filter(Boolean);
     const request = (review) => [
         h("a", { href: `#/reviews/${review.id}` }, h("strong", {}, subject(review))),
         h(
@@ -129,11 +144,13 @@ function outcome({ state, branch, commit, replaced_by, swarm }) {
     return null;
 }
 
-/** Quotes a text verbatim in a frame, so that it cannot be mistaken for the page's own text. */
-const words = (who, text, style) =>
-    h("figure.words", { class: style }, h("figcaption", {}, who), h("blockquote", {}, visible(plain(text.trim()))));
+/** Puts what somebody wrote into a frame, so that it cannot be mistaken for the page's own text. */
+const framed = (who, content, style) =>
+    h("figure.words", { class: style }, h("figcaption", {}, who), h("blockquote", {}, content));
 
-function talk({ requests, answer, comment, swarm }) {
+const words = (who, text, style) => framed(who, visible(plain(text.trim())), style);
+
+function talk({ requests, answer, comment, swarm }, trees, unsent) {
     return card(
         "Request",
         null,
@@ -143,8 +160,9 @@ function talk({ requests, answer, comment, swarm }) {
             requests.map(({ by, text }) =>
                 by === "owner" ? words("You wrote", text, "own") : words(`${swarm} asked`, text),
             ),
-            answer.trim() && words("The agent answered", answer),
+            answer.trim() && framed("The agent answered", markdown(answer, trees)),
             comment && words("You wrote", comment, "own"),
+            unsent && words("Your comments on lines, which were not sent", unsent, "own"),
         ),
     );
 }
@@ -154,7 +172,7 @@ function commits({ commits = [] }) {
     return commits.length > 0 && card("Commits", null, h("div.stack.padded", {}, messages));
 }
 
-const checkBadge = ({ status }) => badge(status.replace("_", " "));
+export const checkBadge = ({ status }, lead = "") => badge(status, lead + status.replace("_", " "));
 
 function check({ check }) {
     if (!check) return notice("warn", "No check ran.", `Your project has none in ${PROJECT_FILE}.`);
@@ -175,6 +193,7 @@ function details(review) {
         Turn: review.turn,
         "Builds on": review.builds_on?.length > 0 && visible(review.builds_on.map((one) => one.branch).join(", ")),
         Change: size(review.files_changed, review),
+        "New tests": review.added_tests?.length > 0 && visible(review.added_tests.join(", ")),
         Tokens: review.usage && number(tokens(review.usage)),
         "Estimated cost": cost(review),
         Expires: review.state === "waiting" && `in ${duration(review.expires_ms - Date.now())}`,

@@ -1,16 +1,17 @@
-// Tokens by swarm and day: those that this swarm spent elsewhere, and those that others spent here.
+// Tokens and their cost, on this swarm's agents and on those of others: a month's totals, and the last days.
 
 import { call } from "./api.js";
 import { h } from "./dom.js";
-import { cost, distinct, number, percent, plural, sum, tokens } from "./format.js";
-import { card, empty, heading, legend, muted, series, table } from "./widgets.js";
+import { cost, distinct, number, percent, plural, sum, tokens, visible } from "./format.js";
+import { card, empty, heading, legend, muted, select, series, table, withQuery } from "./widgets.js";
 
 const DAYS = 14;
 const DAY_MS = 86_400_000;
 const DATE = new Intl.DateTimeFormat("en", { month: "short", day: "numeric", timeZone: "UTC" });
 
-export async function usage() {
-    const { borrowed, lent } = await call("usage", { days: DAYS });
+export async function usage({ query }) {
+    const [month, daily] = await Promise.all([call("usage/month", { month: query.month }), call("usage", { days: DAYS })]);
+    const [lent, borrowed] = [daily.lent, daily.borrowed.filter((row) => !row.own)];
     const swarms = distinct([...borrowed, ...lent].map((row) => row.swarm));
     const today = Math.floor(Date.now() / DAY_MS) * DAY_MS;
     const days = Array.from({ length: DAYS }, (_, index) => today - (DAYS - 1 - index) * DAY_MS);
@@ -21,14 +22,41 @@ export async function usage() {
             rows.length ? [chart(rows, days, swarms), totals(rows, today, swarms)] : empty(nothing),
         );
     return [
-        heading("Tokens", `The last ${DAYS} days (UTC), as the lender's model gateway counted them`),
+        heading("Usage", "Estimates at list prices, as each lender's gateway counted them, in UTC", monthChoice(month)),
         h(
             "div.pair.top-aligned",
             {},
-            side("Spent by you", borrowed, "None of your tasks has used a model."),
-            side("Spent on your agents", lent, "None of your agents has used a model."),
+            monthCard("On your agents", month.lent, { swarm: "Swarm", type: "Agent", model: "Model" }),
+            monthCard("Borrowed from others", month.borrowed, { swarm: "Lender", type: "Agent" }),
+        ),
+        h("p.muted", {}, "For a spreadsheet: ", h("code", {}, `zenmesh usage --month ${month.month} --csv`)),
+        h(
+            "div.pair.top-aligned",
+            {},
+            side(`On your agents, last ${DAYS} days`, lent, "None of your agents has used a model."),
+            side(`Borrowed, last ${DAYS} days`, borrowed, "None of your tasks has used another swarm's model."),
         ),
     ];
+}
+
+function monthChoice({ month, months }) {
+    const onchange = ({ target }) => location.replace(withQuery({ month: target.value }));
+    const known = distinct([...months, month, new Date().toISOString().slice(0, 7)]).reverse();
+    return select({ "aria-label": "Month", onchange }, known, month);
+}
+
+/** Returns a card with one table for each field in `groups`. Each table adds up to the total. */
+function monthCard(title, side, groups) {
+    const group = ([field, label]) =>
+        table(side[`by_${field}`], (row) => row[field], [
+            [label, (row) => (row[field] ? visible(row[field]) : muted("unknown")), "wrapped"],
+            ["Input", (row) => number(row.input_tokens), "right amount"],
+            ["Cached", (row) => number(row.cost.cache_read_tokens), "wide right amount"],
+            ["Output", (row) => number(row.output_tokens), "right amount"],
+            ["Est. cost", cost, "right amount"],
+        ]);
+    const total = h("span", {}, muted(plural(tokens(side.total), "token")), " ", h("strong", {}, cost(side.total)));
+    return card(title, total, side.rows.length ? Object.entries(groups).map(group) : empty("Nothing in this month."));
 }
 
 const bySwarm = (rows) => [...Map.groupBy(rows, (row) => row.swarm)];

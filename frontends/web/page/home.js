@@ -1,0 +1,149 @@
+// The first view: what waits for the reader, then the work that runs, then what has ended last.
+
+import { call, may } from "./api.js";
+import { hasPlan } from "./conversations.js";
+import { size } from "./diff.js";
+import { h } from "./dom.js";
+import { ago, cost, duration, plural, pretty, shortId, title, visible } from "./format.js";
+import { alarms } from "./overview.js";
+import { checkBadge, stateBadge, subject } from "./reviews.js";
+import { badge, card, empty, heading, muted } from "./widgets.js";
+
+const MAX_RUNNING = 20; // rows of each side
+const MAX_ENDED = 5;
+const SEARCHED = 200; // running tasks, for their questions
+const SLOW_MS = 10_000; // for answers that cost the node more
+
+export async function home({ status, memo, redraw }) {
+    const slowly = (name, version, ask) => remembered(memo, name, [version, Math.floor(Date.now() / SLOW_MS)], ask);
+    const tasksIn = async (state, limit) => (await call("task/list", { state, limit, results: false })).tasks;
+    const [newest, running, { runs }, { reviews = [] }, { proposals = [] }, { conversations }] = await Promise.all([
+        tasksIn(undefined, MAX_RUNNING),
+        tasksIn("RUNNING", SEARCHED),
+        call("lent/list", { limit: 1 }),
+        status.reviews > 0 && may("admin") && slowly("reviews", status.reviews, () => call("review/list")),
+        status.consensus?.open_proposals > 0 && call("proposals"),
+        slowly("talks", status.work?.tasks_done, () => call("conversation/list", { limit: 20 })),
+    ]);
+    const plans = conversations.map((row) => row.last_turn).filter((task) => task.state === "DONE" && hasPlan(task));
+    const applicants = proposals.some((one) => one.action === "admit") ? [] : status.pending_joins; // or else votes
+    const waiting = [
+        ...reviews.map(reviewItem),
+        ...[...running.filter((task) => task.question), ...plans].map(questionItem),
+        ...proposals.filter((one) => status.consensus.voting && !Object.hasOwn(one.ballots, status.swarm)).map(voteItem),
+        ...[...(status.pairings ?? []), ...applicants].map(requestItem),
+    ];
+    const own = [...running.toReversed(), ...newest.filter((task) => task.state === "QUEUED")].slice(0, MAX_RUNNING);
+    const lent = runs.filter((run) => run.state === "running" && run.borrower !== status.swarm).slice(-MAX_RUNNING);
+    const ended = newest.filter((task) => task.ended_ms).toReversed().slice(0, MAX_ENDED);
+    const sizes = sizesOf([...own, ...ended], memo, redraw);
+    const row = (task) => taskItem(task, sizes.get(task.id)?.value);
+    const isNew = newest.length + runs.length + waiting.length === 0;
+    return [
+        heading("Home", `${status.swarm}, in the federation ${status.federation_name}`),
+        alarms(status),
+        list("Waiting for you", waiting, "No review, question, vote or request waits for you."),
+        isNew && firstSteps(status, await call("agents")),
+        list("Running", [...own.map(row), ...lent.map(lentItem)], "No task runs for you, or on your agents."),
+        ended.length > 0 && card("Ended last", h("a", { href: "#/tasks" }, "All tasks"), h("div.items", {}, ended.map(row))),
+    ];
+}
+
+/** Returns the last answer of `ask` while `version` stays the same. */
+async function remembered(memo, name, version, ask) {
+    if (memo[name]?.version !== String(version)) memo[name] = { version: String(version), answer: await ask() };
+    return memo[name].answer;
+}
+
+/** Returns the known branches and sizes by task. The others are fetched one by one, and the view does not wait. */
+function sizesOf(tasks, memo, redraw) {
+    const withFiles = tasks.filter((task) => task.sent_files || (task.works_on && !task.ended_ms));
+    const sizes = (memo.sizes = new Map(withFiles.map(({ id }) => [id, memo.sizes?.get(id) ?? {}])));
+    const versionOf = (task) => (task.state === "RUNNING" ? Math.floor(Date.now() / SLOW_MS) : task.state + task.files);
+    const stale = withFiles.filter((task) => sizes.get(task.id).version !== versionOf(task));
+    const fetchStale = async () => {
+        for (const task of stale) {
+            const value = await call("task/size", { task: task.id }).catch(() => undefined);
+            Object.assign(sizes.get(task.id), { value, version: versionOf(task) });
+        }
+        memo.fetching = null;
+        redraw();
+    };
+    if (stale.length) memo.fetching ??= fetchStale();
+    return sizes;
+}
+
+const list = (name, items, nothing) => card(name, null, items.length ? h("div.items", {}, items) : empty(nothing));
+
+function item(href, state, name, about, ...figures) {
+    const words = [h("strong.clip", {}, visible(name)), h("small.muted", {}, about)];
+    return h(href ? "a" : "div", { key: href, href }, h("span", {}, state), h("div", {}, words), h("p.row", {}, figures));
+}
+
+const joined = (...parts) => visible(parts.filter(Boolean).join(" · "));
+const placeOf = (task) => `#/${task.conversation ? "conversations" : "tasks"}/${task.id}`;
+const branchOf = (work) => work?.branch && h("code.clip", { title: "Branch" }, visible(work.branch));
+const sizeOf = (work) => work?.files_changed > 0 && [work.partial && muted("at least"), size(work.files_changed, work)];
+const checkOf = ({ check, ended_ms }) =>
+    check && (check.status === "not_run" && !ended_ms ? badge("check to come") : checkBadge(check, "check "));
+
+function reviewItem(review) {
+    const about = joined(`${review.swarm} asked ${review.type}`, ago(review.since_ms), cost(review));
+    const state = badge("in review", "review");
+    return item(`#/reviews/${review.id}`, state, subject(review), about, sizeOf(review), checkOf(review));
+}
+
+function questionItem(task) {
+    const text = hasPlan(task) ? "Approve the plan?" : task.question.fields?.[0]?.text || task.question.text;
+    const about = joined(`${task.type} at ${task.swarm}`, title(task));
+    return item(`#/conversations/${task.id}`, badge("queued", "question"), text, about);
+}
+
+function voteItem({ action, details, proposer, left_s }) {
+    const name = `${action}: ${Object.values(details).map(pretty).filter(Boolean).join(", ")}`;
+    return item("#/proposals", badge("open", "vote"), name, joined(`by ${proposer}`, `${duration(left_s * 1000)} left`));
+}
+
+/** A newcomer's request. The page cannot admit it, because only the node's own socket makes tickets. */
+export function joinRequest({ swarm, code }) {
+    const command = h("code", {}, `zenmesh federation admit ${swarm}`, code && ` --code ${code}`);
+    if (!code) return [`${swarm} asks to join.`, command];
+    return [
+        `${swarm} asks to join, with the code ${code.slice(0, 3)} ${code.slice(3)}.`,
+        [`Talk to ${swarm}, and admit only if you both see this code: `, command],
+    ];
+}
+
+const requestItem = (one) => item(null, badge("open", "request"), ...joinRequest(one));
+
+function taskItem(task, work) {
+    const agent = task.swarm ? `${task.type} at ${task.swarm}` : task.type;
+    const about = joined(agent, ago(task.ended_ms ?? task.submitted_ms), cost(task), task.state === "QUEUED" && task.reason);
+    const state = task.review ? stateBadge(task.review) : badge(task.state);
+    const change = task.review ?? work;
+    return item(placeOf(task), state, title(task), about, branchOf(change), sizeOf(change), checkOf(task));
+}
+
+function lentItem(run) {
+    const { progress, counts } = run;
+    const commands = counts?.commands > 0 && plural(counts.commands, "command");
+    const about = joined(`your ${run.type}, for ${run.borrower}`, ago(run.started_ms), cost(run), commands);
+    const figures = [branchOf(progress), sizeOf({ ...progress, partial: true }), progress?.checking && badge("checking")];
+    return item(`#/lent/${run.task}`, badge("running", "lent"), run.summary || `Task ${shortId(run.task)}`, about, figures);
+}
+
+function firstSteps({ members }, { agents, offers }) {
+    const type = [...offers, ...agents].map((pool) => pool.type).find((name) => /^\w[\w.-]*$/.test(name));
+    const step = (done, text, command) =>
+        h("li", {}, h("p.row", {}, text, done && badge("done")), h("code", {}, command));
+    const steps = [
+        step(members.length > 1, "1. Invite a teammate", "zenmesh invite"),
+        step(Boolean(type), "2. Lend an agent", "zenmesh lend coder --preset claude --key-file FILE"),
+        step(
+            false,
+            "3. Submit a task",
+            `zenmesh task submit --type ${type ?? "coder"} --repo . --text "fix the test"`,
+        ),
+    ];
+    return card("First steps", null, h("ol.steps", {}, steps));
+}
