@@ -41,7 +41,12 @@ from tests.support.web import chromium, site
 from wire.time import SECOND
 
 MEMBERS, TASKS = 100, 10_000
-VIEWS = {"overview": ("", ".swarm"), "tasks": ("tasks", "tbody a"), "agents": ("agents", ".lane")}
+VIEWS = {
+    "home": ("", ".items a"),
+    "map": ("map", ".swarm"),
+    "tasks": ("tasks", "tbody a"),
+    "agents": ("agents", ".lane"),
+}
 LIMIT_OF_TIME, LIMIT_OF_CPU = 4, 12
 OPEN_S = 12.0
 REPORTS_EVERY_S = 30.0
@@ -112,11 +117,11 @@ def _measure(members: int, tasks: int) -> dict[str, Cost]:
             page, costs = browser.new_page(), {}
             page.goto(running.link)
             for view, (path, content) in VIEWS.items():
-                usable_s = statistics.median(_load(page, f"{running.page}/#/{path}", content) for _ in range(5))
+                usable_s = statistics.median(first_frame(page, f"{running.page}/#/{path}", content) for _ in range(5))
                 before = time.clock_gettime(node.clock)
                 page.wait_for_timeout(OPEN_S * 1000)
                 cpu = (time.clock_gettime(node.clock) - before) / OPEN_S
-                costs[view] = Cost(usable_s, cpu + (reports if view == "overview" else 0))
+                costs[view] = Cost(usable_s, cpu + (reports if view == "map" else 0))
     gc.unfreeze()
     return costs
 
@@ -155,7 +160,7 @@ def _cpu_of_reports(node: _Viewed) -> float:
     return sum(spent)
 
 
-def _load(page: Page, url: str, content: str) -> float:
+def first_frame(page: Page, url: str, content: str) -> float:
     """Return the seconds from an empty tab to the first frame with `content`. The browser caches nothing."""
     page.goto("about:blank")
     page.goto(url, wait_until="commit")

@@ -40,6 +40,9 @@ def test_an_agent_fixes_a_failed_check_and_follows_the_owners_comment(tmp_path, 
         prompt = model.prompt("Add a currency.", broken, Say("Added."), mended, Say("Mended."))
         task = submit(bob, prompt, "--type", "api-dev", "--wait")
         assert (task["result"], task["check"]["rounds"], task["review"]["state"]) == ("Mended.", 1, "waiting")
+        (run,) = typed(alice, "lent", "show", task["id"], "--json").json["runs"]
+        assert ["orders.py" in command for command in run["commands"]] == [True, False, True, False]
+        assert (run["commands"][1], run["files"]) == ("python3 -c 'import orders'", ["orders.py"])
 
         renamed = Shell("sed -i s/cur/currency/ orders.py && git commit -qam 'Rename it'")
         comment = model.prompt("Spell it out.", renamed, lambda request: Say(str("Add a currency" in request.text)))

@@ -6,6 +6,10 @@ import re
 
 import pytest
 
+from bootstrap.home.home import Home
+from bootstrap.system.agents import installation_of
+from frontends.cli.lending.model_trial import try_agent
+from mesh.agents.presets import PRESETS
 from tests.support import npm
 from tests.support.cases import in_soak
 from tests.support.coding import KEY, lend, submit, typed, wait_idle
@@ -103,3 +107,11 @@ def test_the_lender_reads_why_her_model_fails_until_it_answers_again(nodes, mode
     assert "the model answers" in typed(alice, "lend", coder, "--try", "--count", "2").out
     assert typed(bob, "task", "wait", task["id"]).out == "ok\n"
     assert "4711" not in typed(alice, "status").out
+
+
+@pytest.mark.parametrize("coder", ["claude", "codex", *in_soak("gemini", "opencode --model mine")], indirect=True)
+def test_a_tested_agent_passes_the_trial_of_an_update(nodes, model, coder):
+    home = Home(nodes[0].directory)
+    (pool,) = (pool for pool in home.config().agents if pool.type == coder)
+    assert installation_of(PRESETS[pool.preset], pool.command).version == PRESETS[pool.preset].version
+    assert (try_agent(home, home.config(), coder), model.requests) == ("", [])

@@ -8,10 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from frontends.web.markdown import MAX_DEPTH, MAX_TEXTS, Tree, documents, parse
+from frontends.web import colours
+from frontends.web.markdown import MAX_DEPTH, MAX_TEXTS, Tree, documents, parse, parse_completely
 from zenmesh.errors import UsageError
 
-TAGS = "p h3 h4 h5 h6 ul ol li blockquote pre code em strong s a span br hr table thead tbody tr th td"
+TAGS = "p h3 h4 h5 h6 ul ol li blockquote pre code em strong s a span small br hr table thead tbody tr th td"
 PIECES = [
     *"*_`#>|-[]()!<\n \\&;",
     *("```js\n", "~~", "1. ", "|a|\n|-:|\n", "<script>", "<img src=x onerror=alert(1)>", "&#x3a;", "](", "text"),
@@ -54,9 +55,9 @@ def test_html_stays_text_and_an_image_is_a_link() -> None:
 
 @given(st.lists(st.sampled_from(PIECES), max_size=40).map("".join))
 def test_any_text_gives_only_harmless_elements(text: str) -> None:
-    for tag, attributes, _ in elements(parse(text)):
+    for tag, attributes, _ in elements(parse(text) + parse_completely(text)):
         assert tag in TAGS.split()
-        assert attributes.keys() <= {"href", "title", "target", "rel", "class", "start"}
+        assert attributes.keys() <= {"href", "title", "target", "rel", "class", "start", "value"}
         assert str(attributes.get("href", "https://")).startswith("https://")
 
 
@@ -69,3 +70,37 @@ def test_depth_is_limited(text: str) -> None:
 def test_a_bad_request_is_refused(body: bytes) -> None:
     with pytest.raises(UsageError, match="markdown takes"):
         documents(body)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "[//]: # (SECRET)",
+        "<!-- SECRET -->",
+        "[a](SECRET)",
+        '[a](https://example.org "SECRET")',
+        "[![a](b)](https://example.org/SECRET)",
+        "```python SECRET\nx\n```",
+        "| a |\n|-|\n| b | SECRET |",
+        "> " * 50 + "SECRET",
+        "- " * 50 + "a\n\nSECRET",
+        "a" * 4200 + "SECRET" + "a" * 4000,
+    ],
+    ids=lambda text: text[:20],
+)
+def test_a_review_hides_no_word(text: str) -> None:
+    assert "SECRET" in text_of(parse_completely(text))
+
+
+def test_a_review_renders_ordinary_blocks_and_spells_out_what_has_no_shape() -> None:
+    text = "# A\n\n1. **b**\n2. [c](d.py)\n\n| e |\n|-|\n| f |\n\n---\ng\u200b"
+    assert [tree[0] for tree in parse_completely(text)] == ["h3", "ol", "table", "hr", "p"]
+    assert text_of(parse_completely(text)).endswith("g‹U+200B›")
+    assert text_of(parse_completely("&#x200b;")) == "&#x200b;"
+
+
+def test_files_stay_plain_if_their_colours_take_too_long(monkeypatch: pytest.MonkeyPatch) -> None:
+    files = [("a.py", ["", "pass"]), ("no language", ["pass"])]
+    assert colours.coloured_files(files) == [[[], [["b", {"class": "keyword"}, "pass"]]], [["pass"]]]
+    monkeypatch.setattr(colours, "PATIENCE_S", 0)
+    assert colours.coloured_files(files) == [[[""], ["pass"]], [["pass"]]]

@@ -126,7 +126,7 @@ def test_submit_by_keyboard_watch_and_cancel(scene: Scene) -> None:
     page.get_by_role("button", name="Submit").press("Enter")
     expect(page.get_by_role("log")).to_contain_text("working on stay, grüße")
     expect(page.get_by_text("$0.50, $2.00 for all turns")).to_be_visible()
-    scene.open("")
+    scene.open("map")
     expect(page.locator(".lease")).to_have_text("bob lends 1 agent to alice")
     page.go_back()
     scene.press("Cancel task")
@@ -135,9 +135,11 @@ def test_submit_by_keyboard_watch_and_cancel(scene: Scene) -> None:
 
 def test_move_an_agent_and_see_its_diff(scene: Scene, tmp_path: Path) -> None:
     page, task = scene.page, scene.submit("stay and edit", repo=repository(tmp_path, FILES))
+    scene.open("")
+    expect(scene.card("Running")).to_contain_text(re.compile("stay and edit.*main.*1 file"))
     scene.open("agents")
     scene.press("Move")
-    scene.open("")
+    scene.open("map")
     expect(page.locator(".move")).to_have_text("An agent moves from alice to bob")
     scene.open("agents")
     bars = scene.card("Timeline").locator(f'a[href$="{task.id}"]')
@@ -181,7 +183,9 @@ def test_filters_and_pages_lead_to_a_task_that_says_why_it_waits(scene: Scene) -
 
 def test_vote(scene: Scene) -> None:
     proposal = scene.bob.cli("expel", "carol", "--reason", MARKUP, "--deadline", "10m").json["proposal"]
-    scene.open("proposals")
+    scene.open("")
+    scene.card("Waiting for you").get_by_role("link", name="expel").click()
+    expect(scene.page.locator("#nav a")).to_have_count(6)
     expect(scene.card("expel")).to_contain_text(MARKUP)
     expect(scene.card("expel")).to_contain_text("alice: no vote yet")
     scene.press("Reject")
@@ -196,6 +200,8 @@ def test_a_newcomers_request_is_shown_with_its_code(scene: Scene) -> None:
     with ThreadPoolExecutor() as thread:  # Playwright's event loop has this one
         thread.submit(visit.until, lambda newcomer: newcomer.code).result()
     command = f"zenmesh federation admit dave --code {visit.newcomer.code}"
+    scene.open("")
+    expect(scene.card("Waiting for you")).to_contain_text(command)
     scene.open("tasks")
     expect(scene.page.get_by_text(command)).to_be_visible()
     scene.alice.cli(*command.split()[1:])
@@ -212,12 +218,13 @@ def test_markup_stays_text_and_every_view_fits_a_phone(scene: Scene, tmp_path: P
             ["h1", "pre", ".call.failed", ".todos", "[aria-label=Changes]", "dl"], text
         ),
         f"tasks/{failed.id}": {".notice.bad": text},
-        "": {".list": text},
+        "": {"[aria-label='Ended last']": text},
+        "map": {".list": text},
         "tasks": {"table": text},
         "conversations": {"h1": "Conversations"},
         "agents": {"[aria-label='Offered to you']": "gpu"},
         "lent": {"h1": "Lent"},
-        "tokens": {"h1": "Tokens"},
+        "tokens": {"h1": "Usage"},
         "memory": {".list": text, "pre": f'"<u>value", {2**63 - 1}'},
         "proposals": {"h1": "Proposals"},
         "memory?space=swarms": {".list": text, "pre": "<u>value"},
@@ -258,10 +265,15 @@ def test_names_and_numbers_that_only_other_members_can_cause(scene: Scene) -> No
         route.fulfill(response=answer, body=re.sub(r'"(carol|editor|gpu|demo|test)"', r'"<u>\1"', body))
 
     page.route("**/v1/**", alter)
-    scene.open("")
+    scene.open("map")
     page.reload()
     expect(page.locator(".carried").first).to_contain_text("carried by <u>carol")
-    for view, shown in (("", "<u>demo"), ("agents", "<u>editor"), ("tasks", "<u>carol"), ("tokens", "1,500 tokens")):
+    for view, shown in (
+        ("map", "<u>demo"),
+        ("agents", "<u>editor"),
+        ("tasks", "<u>carol"),
+        ("tokens", "1,500 tokens"),
+    ):
         scene.open(view)
         expect(page.locator("main")).to_contain_text(shown)
         assert page.locator("u").count() == 0
@@ -290,7 +302,7 @@ def test_a_browser_with_a_certificate_gets_the_scope_of_its_grant(
     certificate = {"origin": url, "certPath": file, "keyPath": file}
     with browser.new_page(client_certificates=[certificate], ignore_https_errors=True) as page:
         page.goto(f"{url}/login")
-        page.get_by_role("link", name="Agents").click()
+        page.get_by_role("link", name="Agents", exact=True).click()
         expect(page.get_by_role("region", name="Your agents")).to_contain_text("editor-1")
         expect(page.get_by_role("button", name=re.compile("New task|Drain"))).to_have_count(0)
         scene.alice.cli("access", "revoke", "guest")
@@ -299,7 +311,7 @@ def test_a_browser_with_a_certificate_gets_the_scope_of_its_grant(
 
 def test_lose_another_node_and_then_the_own(scene: Scene) -> None:
     page = scene.page
-    scene.open("")
+    scene.open("map")
     expect(page.locator(".swarm.good")).to_have_count(3)
     scene.carol.kill()
     expect(page.locator(".swarm:not(.good)")).to_contain_text("carol")
@@ -320,15 +332,17 @@ def test_the_demo_shows_work_and_a_plan_and_leaves_nothing(browser: Browser, tmp
             conforms(said, "demo")
             page = browser.new_page(reduced_motion="reduce")
             page.goto(said["link"])
+            page.get_by_role("link", name="Federation", exact=True).click()
             page.locator(".list a").filter(has_text=re.compile("double quotes|long functions")).last.click()
             expect(page.get_by_role("log")).to_contain_text("read __init__.py")
+            page.get_by_role("link", name="Work", exact=True).click()
             page.get_by_role("link", name="Plans").click()
             page.get_by_role("link", name="currency", exact=True).click()
             owner = browser.new_page(reduced_motion="reduce")
             owner.goto(said["review_link"])
             for verb, changed in (("Send back", "orders.py"), ("Accept", "README.md")):
                 owner.get_by_role("link", name="Reviews").click()
-                owner.get_by_role("region", name="Waiting").get_by_role("link").click(timeout=120_000)
+                owner.get_by_role("region", name="Waiting", exact=True).get_by_role("link").click(timeout=120_000)
                 expect(owner.locator(".diff strong").first).to_have_text(changed)
                 owner.get_by_role("button", name=verb).click()
                 owner.locator("textarea").fill("Describe it, please.")

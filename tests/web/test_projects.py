@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import re
+import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import combinations
@@ -13,14 +15,23 @@ from playwright.sync_api import Browser, Locator, Page, expect
 
 import zenmesh
 from tests.support.agents import bubblewrap
-from tests.support.coding import git, repository, typed
+from tests.support.coding import KEY, git, lend, repository, typed
 from tests.support.processes import Federation, Home
+from tests.support.scripted_model import Say, ScriptedModel
 from tests.support.web import chromium, faults_of, site
 
 pytestmark = [pytest.mark.chromium, pytest.mark.processes]
 
 MARKUP = "<img src=x onerror=alert(1)><u>" + "W" * 60
 PROJECT = {"orders.py": "id\n", ".zenmesh.toml": 'check = "cat orders.py | tail -1"\n'}
+# Passes its prompt to the model and prints the answer. It changes line 40, which lies within a long string.
+ASKING = """
+import json, os, sys, urllib.request
+body = json.dumps({"model": "mine", "messages": [{"role": "user", "content": sys.stdin.read()}]}).encode()
+answer = json.load(urllib.request.urlopen(os.environ["OPENAI_BASE_URL"] + "/chat/completions", body))
+print(answer["choices"][0]["message"]["content"])
+os.system("sed -i '40s/.*/if new/; 40a if more' *.py")
+"""
 
 
 @dataclass
@@ -130,7 +141,9 @@ def test_a_plan_waits_for_a_change_that_is_sent_back_and_then_accepted(scene: Sc
     alice.open("reviews")
     expect(alice.card("Decided")).to_contain_text("sent back")
     alice.card("Waiting").get_by_role("link").click()
-    expect(alice.page.locator(".notice.warn")).to_contain_text(["It changes .zenmesh.toml", "test_<u>.py"])
+    expect(alice.page.locator(".notice.warn")).to_contain_text(["It changes .zenmesh.toml"])
+    expect(alice.page.get_by_text("It changes tests")).to_have_count(0)
+    expect(alice.card("Details")).to_contain_text("New teststest_<u>.py")
     assert alice.node.reviews()[0]["diff_cut"]
     expect(alice.page.locator(".diff").last).to_contain_text("+# the end")
     alice.decide("Accept", branch="main")
@@ -229,3 +242,47 @@ def test_the_attempts_of_a_best_of_stand_side_by_side(scene: Scene, tmp_path: Pa
     assert sly.bounding_box()["y"] == honest.bounding_box()["y"]
     expect(bob.page.locator(".added span")).to_have_text(["+3"])
     bob.shows_text_and_fits_a_phone()
+
+
+def test_comments_on_lines_reach_the_model_and_the_month_has_the_cost(scene: Scene, tmp_path: Path) -> None:
+    alice, page = scene.alice, scene.alice.page
+    lines = ["TEXT = '''", *(f"if {number}" for number in range(2, 60)), "'''", "import os"]
+    shop = repository(tmp_path / "shop", {"größe <u>.py": "\r\n".join(lines)})
+    with ScriptedModel(KEY) as model:
+        options = "--works-on", str(shop), "--price", "mine=1000,1000", "--", sys.executable, "-c", ASKING
+        lend(alice.home, model, "asking", *options)
+        model.queue.append(Say("**Done** ![cat](https://example.org/cat.png)\n\n[//]: # (a remark)"))
+        task = alice.node.submit("asking", text="Change the text")
+        alice.open("")
+        alice.card("Waiting for you").get_by_role("link", name="Change the text").click()
+        expect(page.locator(".markdown strong")).to_have_text("Done")
+        expect(page.locator(".markdown p")).to_contain_text(["example.org/cat.png", "a remark"])
+        expect(page.locator(".added .string")).to_have_text(["if new", "if more"])
+        page.get_by_role("button", name="↑ 20 more").click()
+        page.get_by_role("button", name="Show 16 unchanged lines").click()
+        page.get_by_role("button", name="Show 18 unchanged lines").click()
+        expect(page.locator(".diff div:not(.added) i:first-child").filter(has_text=re.compile("."))).to_have_text(
+            [str(number) for number in range(1, 62)]
+        )
+        for line, text in {"line 62": "Unused", "removed line 40": "Keep <u>it", "line 41": "Never mind"}.items():
+            page.get_by_role("button", name=f"Comment on {line}", exact=True).click()
+            page.keyboard.type(text)
+        page.locator(".added + aside").get_by_role("button", name="Remove").click()
+        page.reload()
+        expect(page.locator(".diff textarea")).to_have_text(["Keep <u>it", "Unused"])
+        alice.shows_text_and_fits_a_phone()
+        alice.decide("Send back")
+        alice.home.wait_until(lambda status: len(model.requests) == 2 and status["reviews"], "the next review")
+    told = model.requests[1].body["messages"][0]["content"]
+    assert told.startswith('In "größe <u>.py", removed line 40 of the old file:\n> if 40')
+    assert told.endswith('Keep <u>it\n\nIn "größe <u>.py", line 62:\n> import os\nUnused')
+    alice.open(f"lent/{task.id}")
+    expect(alice.card("Changed files")).to_contain_text("größe <u>.py")
+    alice.shows_text_and_fits_a_phone()
+    month = alice.node.call("usage/month")["months"][0]
+    usd = alice.node.call("usage/month", {"month": month})["lent"]["total"]["cost"]["usd"]
+    alice.open(f"tokens?month={month}")
+    expect(alice.card("On your agents").locator("td:first-child")).to_have_text(["alice", "asking", "mine"])
+    expect(alice.card("On your agents").locator("td:last-child")).to_have_text([f"${usd:.2f}"] * 3)
+    alice.shows_text_and_fits_a_phone()
+    typed(alice.home, "review", "reject", alice.node.reviews()[0]["id"])

@@ -15,6 +15,7 @@ import pytest
 from genai_prices.data_snapshot import get_snapshot
 
 from mesh.agents.gateway.billing import Billing, OutputRate
+from mesh.agents.gateway.failures import failure_of
 from mesh.agents.gateway.meter import Meter
 from mesh.agents.gateway.named_prices import named_price
 from mesh.agents.gateway.prices import Prices, priced
@@ -294,3 +295,40 @@ def test_a_request_without_an_answer_is_closed_when_its_agent_hangs_up():
                     pass
             assert any(run.usage[0] for _ in patiently(20))
             assert (run.close(), run.usage[1]) == (None, 0)
+
+
+@pytest.mark.parametrize("model", ["claude-sonnet-4-5", "gpt-5", "gemini-2.5-flash"])
+def test_two_named_rates_price_the_cache_as_the_vendor_does(model):
+    listed, usage = Prices("").of(model), Usage(100_000, 50, 90_000, 5000)
+    rates = (priced(one, listed).micro_usd / 1000 for one in (Usage(1000), Usage(0, 1000)))
+    named = Prices("", ["{}-next={},{}".format(model, *rates)]).of(f"{model}-next")
+    assert priced(usage, named) == priced(usage, listed)
+
+
+@pytest.mark.long
+def test_the_lender_is_told_once_what_is_removed_or_not_counted(model, caplog):
+    tools = [{"name": "a", "input_schema": {}}, {"type": "abacus_2030"}, {"type": "run this\n\x1b[2J"}]
+    body = {"model": "novel", "max_tokens": 9, "messages": [], "tools": tools, "speed": "fast"}
+    counts = {"input_tokens": 5, "output_tokens": 1, "dream_tokens": 7, "unused_tokens": 0}
+    with gateway(model_api="anthropic", model_url=model.url) as open_run:
+        for _ in range(2):
+            model.queue.append(Raw(200, [json.dumps({"usage": counts}).encode()]))
+            run = open_run()
+            assert run.http.post("/v1/messages", json=body, headers={"anthropic-mood": "calm"}).is_success
+            run.http.post("/v2/messages", json=body)
+            run.close()
+    names = ["abacus_2030", "(unnamed)", "speed", "anthropic-mood", "novel", "dream_tokens", "/v2/messages"]
+    told = [record.getMessage() for record in caplog.records if record.name == "zenmesh.agents"]
+    assert all(name in line for name, line in zip(names, told, strict=True))
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        {"type": "invalid_request_error", "details": {"error_code": "claude_code_version_too_old"}},
+        {"message": "The 'gpt-9' model requires a newer version of Codex."},
+    ],
+)
+def test_an_agent_that_is_too_old_is_the_lenders_to_update(error):
+    failure = failure_of(400, error, {}, "")
+    assert (failure.of_task, "zenmesh lent update" in failure.remedy) == (False, True)

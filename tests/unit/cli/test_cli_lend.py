@@ -281,3 +281,28 @@ def test_the_lenders_own_index_is_suggested_without_its_password(home, monkeypat
     assert "made-up" not in hint
     assert lend("x", "--allow-host", "", *hint.partition(": add ")[2].split())["warnings"] == []
     assert home.config().agents[0].allow_hosts == ("packages.test",)
+
+
+def test_borrowers_come_and_go_and_whoever_loses_access_is_named(home):
+    home.config_file.write_text(BY_HAND)
+    assert "lent to every member" in command("lend", "a", "--remove", "bob").error(2)
+    assert lend("a", "--to", "bob")["lost"] == ["*"]
+    assert lend("a", "--add", "eli-vm", "--add", "bob")["pool"]["lend_to"] == ["bob", "eli-vm"]
+    assert "did you mean eli-vm?" in command("lend", "a", "--remove", "eli").error(2)
+    assert "neither --add" in command("lend", "a", "--to", "bob", "--add", "fay").error(2)
+    assert "lend a --add bob --add eli-vm" in command("lend", "a", "--to", "fay").err
+    assert (lend("a", "--remove", "fay")["lost"], home.config().agents[0].lend_to) == (["fay"], ())
+
+
+def test_a_block_holds_for_every_pool_and_leaves_no_trace(home):
+    home.config_file.write_text(BY_HAND)
+    before = home.config()
+    conforms(command("lent", "block", "bob", "--json").json, "lent-block")
+    assert [pool.blocked for pool in home.config().agents] == [("bob",)] * 2
+    assert "bob is blocked" in lend("a", "--to", "*", "--to", "bob")["warnings"][-1]
+    lend("a", "--to", "*")
+    assert "your own swarm" in command("lent", "block", "alice").error(2)
+    assert "you have blocked bob" in command("lent", "unblock", "bobb").error(2)
+    assert command("lent", "block", "*").code != 0
+    assert "may borrow a, b" in command("lent", "unblock", "bob").out
+    assert (home.config(), "blocked" in home.config_file.read_text()) == (before, False)

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from mesh.protocol.agent_io import RunUsage
+from mesh.protocol.agent_io import RunOutput, RunUsage
 from mesh.protocol.commands import Failure
 from mesh.protocol.effects import RecordKind
-from mesh.protocol.work.commands import RequestAgents
-from mesh.protocol.work.lender import history
-from mesh.protocol.work.lender.history import LentList, LentStop
+from mesh.protocol.task_events import ToolStart, Wait, encode
+from mesh.protocol.work.commands import RequestAgents, TaskRemove
+from mesh.protocol.work.lender import activity, history
+from mesh.protocol.work.lender.history import LentList, LentShow, LentStop
 from mesh.protocol.work.messages import TaskOrder
 from tests.support.lenders import ask, ended, forge, lenders, pass_days, pool, restart, shown, submit, tell
 from wire.time import SECOND
@@ -109,3 +110,40 @@ def test_no_id_that_a_borrower_chooses_keeps_its_task_from_being_stopped():
         forge(sim, "alpha", "beta", MessageType.TASK, order)
     assert [run.order.task for run in agents.runs] == ["a", "ab"]
     assert ask(sim, "beta", LentStop(task="a"))["task"] == "a"
+
+
+def execute(sim, run, *commands):
+    events = (ToolStart(call="1", text="", command=command) for command in commands)
+    tell(sim, "beta", RunOutput(run=run.order.run, lines=tuple(map(encode, events))))
+
+
+def test_what_an_agent_did_outlives_a_restart_and_its_removal_leaves_only_counts():
+    sim, agents = lenders(beta=METERED)
+    agents.ends = lambda run: {"changed": ("decoy.py",), "changed_count": 700}
+    task = submit(sim)
+    execute(sim, agents.runs[0], "cat decoy", "")
+    checks = tuple(encode(Wait(what="check", text="make decoy", over=over)) for over in (False, True))
+    tell(sim, "beta", RunOutput(run=agents.runs[0].order.run, lines=checks))
+    use(sim, agents.runs[0], 1, hosts=("decoy.test:443",), refused_hosts=("decoy.example",))
+    ended(sim, task)
+    sim.world.crash(sim["beta"])
+    sim["beta"].records += tuple(row for row in sim["beta"].records if row[0] == RecordKind.LENT_ACTIVITY)
+    restart(sim, "beta")
+    (run,) = ask(sim, "beta", LentShow(task=task["id"]))["runs"]
+    assert (run["commands"], run["files"]) == (["cat decoy", "make decoy"], ["decoy.py"])
+    assert run["counts"] == {"commands": 2, "files": 700, "hosts": 1, "refused_hosts": 1}
+    ask(sim, "alpha", TaskRemove(all=True))
+    restart(sim, "beta")
+    (left,) = ask(sim, "beta", LentShow(task=task["id"]))["runs"]
+    assert (left["counts"], left["cost"], left["deleted"]) == (run["counts"], run["cost"], True)
+    assert "decoy" not in repr((left, sim["beta"].files, sim["beta"].records))
+
+
+def test_a_borrower_who_runs_much_pushes_out_only_his_own_commands(monkeypatch):
+    monkeypatch.setattr(activity, "MAX_KEPT", 40_000)
+    sim, agents = lenders(beta=METERED)
+    for name in ("gamma", "alpha", "alpha"):
+        submit(sim, name)
+        execute(sim, agents.runs[-1], *["ls"] * 501)
+    runs = ask(sim, "beta", LentShow(task=""))["runs"]
+    assert [(len(run["commands"]), run["counts"]["commands"]) for run in runs] == [(500, 501), (0, 501), (500, 501)]
