@@ -41,8 +41,13 @@ export function reviewButtons({ id, swarm }, cut, comments) {
         };
         return button(verb, () => ask(`${verb}: the change that ${swarm} asked for`, form(), verb, act), style);
     };
-    const unsent = () => comments.all().length > 0 && notice("warn", `You have ${counted()}.`, "Only Send back sends that.");
-    const reject = () => [unsent(), h("p", {}, "Tasks that need this change do not start."), comment("Comment (optional)")];
+    const unsent = () =>
+        comments.all().length > 0 && notice("warn", `You have ${counted()}.`, "Only Send back sends that.");
+    const reject = () => [
+        unsent(),
+        h("p", {}, "Tasks that need this change do not start."),
+        comment("Comment (optional)"),
+    ];
     const sendBack = (lines = comments.message()) => [
         h("p", {}, "Your comment is the agent's next turn. That comes as a new review."),
         lines ? comment("Anything else? (optional)") : comment("What must change?", true),

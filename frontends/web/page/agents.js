@@ -31,7 +31,11 @@ export async function agents({ status, query }) {
         lanes(status.swarm, pools, tasks, query.window),
         card("Your agents", null, own(pools, status)),
         migrations.length > 0 && card("Moves", null, moves(migrations)),
-        card("Offered to you", muted("A lender sees your files, and the commands and hosts of your tasks"), offers(pools)),
+        card(
+            "Offered to you",
+            muted("A lender sees your files, and the commands and hosts of your tasks"),
+            offers(pools),
+        ),
         others.length > 0 && card("Agents of other swarms", null, directory(others)),
     ];
 }

@@ -17,7 +17,9 @@ export class Comments {
 
     /** Stores a comment in place of any other on its line. An empty one only removes that. */
     set(comment) {
-        const kept = [...this.all().filter((one) => !sameLine(one, comment)), comment].filter((one) => one.text.trim());
+        const kept = [...this.all().filter((one) => !sameLine(one, comment)), comment].filter((one) =>
+            one.text.trim(),
+        );
         kept.sort((a, b) => a.file.localeCompare(b.file) || a.line - b.line);
         localStorage.setItem(this.name, JSON.stringify(kept));
     }

@@ -24,7 +24,9 @@ export function diffCard({ diff, truncated, problem }, { whole, apply, hint, ope
     const files = parse(diff.split("\n"));
     let room = most;
     const blocks = files.map((file, place) => {
-        const lines = draw ? draw(file, place, truncated && file === files.at(-1)) : file.rows.slice(0, room).map(line);
+        const lines = draw
+            ? draw(file, place, truncated && file === files.at(-1))
+            : file.rows.slice(0, room).map(line);
         const block = fileBlock(file, open, room, lines);
         room = Math.max(0, room - file.rows.length);
         return block;

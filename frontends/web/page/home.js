@@ -4,7 +4,7 @@ import { call, may } from "./api.js";
 import { hasPlan } from "./conversations.js";
 import { size } from "./diff.js";
 import { h } from "./dom.js";
-import { ago, cost, duration, plural, pretty, shortId, title, visible } from "./format.js";
+import { ago, cost, duration, plural, pretty, shortId, shorten, title, visible } from "./format.js";
 import { alarms } from "./overview.js";
 import { checkBadge, stateBadge, subject } from "./reviews.js";
 import { badge, card, empty, heading, muted } from "./widgets.js";
@@ -25,17 +25,24 @@ export async function home({ status, memo, redraw }) {
         status.consensus?.open_proposals > 0 && call("proposals"),
         slowly("talks", status.work?.tasks_done, () => call("conversation/list", { limit: 20 })),
     ]);
+    const asking = running.filter((task) => task.question);
+    if (may("tasks")) slowly("attached", asking.length, () => asking.forEach(keepOpen));
     const plans = conversations.map((row) => row.last_turn).filter((task) => task.state === "DONE" && hasPlan(task));
     const applicants = proposals.some((one) => one.action === "admit") ? [] : status.pending_joins; // or else votes
     const waiting = [
         ...reviews.map(reviewItem),
-        ...[...running.filter((task) => task.question), ...plans].map(questionItem),
-        ...proposals.filter((one) => status.consensus.voting && !Object.hasOwn(one.ballots, status.swarm)).map(voteItem),
+        ...[...asking, ...plans].map(questionItem),
+        ...proposals
+            .filter((one) => status.consensus.voting && !Object.hasOwn(one.ballots, status.swarm))
+            .map(voteItem),
         ...[...(status.pairings ?? []), ...applicants].map(requestItem),
     ];
     const own = [...running.toReversed(), ...newest.filter((task) => task.state === "QUEUED")].slice(0, MAX_RUNNING);
     const lent = runs.filter((run) => run.state === "running" && run.borrower !== status.swarm).slice(-MAX_RUNNING);
-    const ended = newest.filter((task) => task.ended_ms).toReversed().slice(0, MAX_ENDED);
+    const ended = newest
+        .filter((task) => task.ended_ms)
+        .toReversed()
+        .slice(0, MAX_ENDED);
     const sizes = sizesOf([...own, ...ended], memo, redraw);
     const row = (task) => taskItem(task, sizes.get(task.id)?.value);
     const isNew = newest.length + runs.length + waiting.length === 0;
@@ -45,9 +52,13 @@ export async function home({ status, memo, redraw }) {
         list("Waiting for you", waiting, "No review, question, vote or request waits for you."),
         isNew && firstSteps(status, await call("agents")),
         list("Running", [...own.map(row), ...lent.map(lentItem)], "No task runs for you, or on your agents."),
-        ended.length > 0 && card("Ended last", h("a", { href: "#/tasks" }, "All tasks"), h("div.items", {}, ended.map(row))),
+        ended.length > 0 &&
+            card("Ended last", h("a", { href: "#/tasks" }, "All tasks"), h("div.items", {}, ended.map(row))),
     ];
 }
+
+/** An agent withdraws its question when nobody is attached. The cursor lies beyond all events, so none come. */
+const keepOpen = (task) => call("task/events", { task: task.id, after: 2 ** 31, attached: true }).catch(() => null);
 
 /** Returns the last answer of `ask` while `version` stays the same. */
 async function remembered(memo, name, version, ask) {
@@ -59,7 +70,8 @@ async function remembered(memo, name, version, ask) {
 function sizesOf(tasks, memo, redraw) {
     const withFiles = tasks.filter((task) => task.sent_files || (task.works_on && !task.ended_ms));
     const sizes = (memo.sizes = new Map(withFiles.map(({ id }) => [id, memo.sizes?.get(id) ?? {}])));
-    const versionOf = (task) => (task.state === "RUNNING" ? Math.floor(Date.now() / SLOW_MS) : task.state + task.files);
+    const versionOf = (task) =>
+        task.state === "RUNNING" ? Math.floor(Date.now() / SLOW_MS) : task.state + task.files;
     const stale = withFiles.filter((task) => sizes.get(task.id).version !== versionOf(task));
     const fetchStale = async () => {
         for (const task of stale) {
@@ -76,14 +88,21 @@ function sizesOf(tasks, memo, redraw) {
 const list = (name, items, nothing) => card(name, null, items.length ? h("div.items", {}, items) : empty(nothing));
 
 function item(href, state, name, about, ...figures) {
-    const words = [h("strong.clip", {}, visible(name)), h("small.muted", {}, about)];
-    return h(href ? "a" : "div", { key: href, href }, h("span", {}, state), h("div", {}, words), h("p.row", {}, figures));
+    const words = [h("strong.clip", {}, visible(shorten(name, 160))), h("small.muted", {}, about)];
+    return h(
+        href ? "a" : "div",
+        { key: href, href },
+        h("span", {}, state),
+        h("div", {}, words),
+        h("p.row", {}, figures),
+    );
 }
 
 const joined = (...parts) => visible(parts.filter(Boolean).join(" · "));
 const placeOf = (task) => `#/${task.conversation ? "conversations" : "tasks"}/${task.id}`;
 const branchOf = (work) => work?.branch && h("code.clip", { title: "Branch" }, visible(work.branch));
-const sizeOf = (work) => work?.files_changed > 0 && [work.partial && muted("at least"), size(work.files_changed, work)];
+const sizeOf = (work) =>
+    work?.files_changed > 0 && [work.partial && muted("at least"), size(work.files_changed, work)];
 const checkOf = ({ check, ended_ms }) =>
     check && (check.status === "not_run" && !ended_ms ? badge("check to come") : checkBadge(check, "check "));
 
@@ -101,7 +120,12 @@ function questionItem(task) {
 
 function voteItem({ action, details, proposer, left_s }) {
     const name = `${action}: ${Object.values(details).map(pretty).filter(Boolean).join(", ")}`;
-    return item("#/proposals", badge("open", "vote"), name, joined(`by ${proposer}`, `${duration(left_s * 1000)} left`));
+    return item(
+        "#/proposals",
+        badge("open", "vote"),
+        name,
+        joined(`by ${proposer}`, `${duration(left_s * 1000)} left`),
+    );
 }
 
 /** A newcomer's request. The page cannot admit it, because only the node's own socket makes tickets. */
@@ -118,7 +142,12 @@ const requestItem = (one) => item(null, badge("open", "request"), ...joinRequest
 
 function taskItem(task, work) {
     const agent = task.swarm ? `${task.type} at ${task.swarm}` : task.type;
-    const about = joined(agent, ago(task.ended_ms ?? task.submitted_ms), cost(task), task.state === "QUEUED" && task.reason);
+    const about = joined(
+        agent,
+        ago(task.ended_ms ?? task.submitted_ms),
+        cost(task),
+        task.state === "QUEUED" && task.reason,
+    );
     const state = task.review ? stateBadge(task.review) : badge(task.state);
     const change = task.review ?? work;
     return item(placeOf(task), state, title(task), about, branchOf(change), sizeOf(change), checkOf(task));
@@ -128,8 +157,18 @@ function lentItem(run) {
     const { progress, counts } = run;
     const commands = counts?.commands > 0 && plural(counts.commands, "command");
     const about = joined(`your ${run.type}, for ${run.borrower}`, ago(run.started_ms), cost(run), commands);
-    const figures = [branchOf(progress), sizeOf({ ...progress, partial: true }), progress?.checking && badge("checking")];
-    return item(`#/lent/${run.task}`, badge("running", "lent"), run.summary || `Task ${shortId(run.task)}`, about, figures);
+    const figures = [
+        branchOf(progress),
+        sizeOf({ ...progress, partial: true }),
+        progress?.checking && badge("checking"),
+    ];
+    return item(
+        `#/lent/${run.task}`,
+        badge("running", "lent"),
+        run.summary || `Task ${shortId(run.task)}`,
+        about,
+        figures,
+    );
 }
 
 function firstSteps({ members }, { agents, offers }) {

@@ -24,7 +24,9 @@ export async function lent({ status, query: { before } }) {
 /** Shows each run of one task. Only the owner gets its commands and files. */
 export async function lentTask({ id }) {
     const { runs } = await call(may("admin") ? "lent/show" : "lent/list", { task: id });
-    return runs.length ? runs.toReversed().map(oneRun) : h("section.card", {}, empty("No such task is recorded here."));
+    return runs.length
+        ? runs.toReversed().map(oneRun)
+        : h("section.card", {}, empty("No such task is recorded here."));
 }
 
 const subject = (run) => visible(run.summary) || `Task ${shortId(run.task)}`;

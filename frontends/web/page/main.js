@@ -114,7 +114,10 @@ function drawFrame(current, outage) {
     const siblings = TABS.get(current.tab)?.map((section) => link(section.title, [section]));
     const state = outage || !status ? badge("offline") : badge(status.lifecycle, status.swarm);
     const theme = h("button.theme", { key: "theme", "aria-label": "Switch light and dark", onclick: switchTheme });
-    render(part("nav"), [...TABS].map((tab) => link(...tab)));
+    render(
+        part("nav"),
+        [...TABS].map((tab) => link(...tab)),
+    );
     render(part("siblings"), siblings && h("div.tabs", { role: "navigation", "aria-label": current.tab }, siblings));
     render(part("tools"), state, theme, !outage && submitButton());
     render(

@@ -49,12 +49,15 @@ export async function review({ id, memo }) {
             hint: waits && "click a line's number to comment",
             draw: waits && reviewLines(review.id, changes.paths, comments),
         });
-    const work = h("div.stack", {}, talk(review, answer, !waits && comments.message()), commits(changes), check(review));
+    const work = h(
+        "div.stack",
+        {},
+        talk(review, answer, !waits && comments.message()),
+        commits(changes),
+        check(review),
+    );
     return [
-        heading(
-            subject(review),
-            [stateBadge(review), ` asked by ${review.swarm} · ${ago(review.since_ms)}`],
-        ),
+        heading(subject(review), [stateBadge(review), ` asked by ${review.swarm} · ${ago(review.since_ms)}`]),
         outcome(review),
         review.note && notice("warn", "Note.", visible(review.note)),
         review.project_file &&
@@ -85,7 +88,13 @@ export function askedReview({ review, swarm, next_turn }) {
         h(
             "div.stack.padded",
             {},
-            h("p", {}, visible(text ?? waits), " ", next_turn && h("a", { href: `#/tasks/${next_turn}` }, "Next turn")),
+            h(
+                "p",
+                {},
+                visible(text ?? waits),
+                " ",
+                next_turn && h("a", { href: `#/tasks/${next_turn}` }, "Next turn"),
+            ),
             review.comment && words(`${swarm} wrote`, review.comment, "own"),
             review.note && h("p.problem", {}, visible(review.note)),
             warnings(review.warnings ?? []),

@@ -3,14 +3,17 @@
 import { call } from "./api.js";
 import { h } from "./dom.js";
 import { cost, distinct, number, percent, plural, sum, tokens, visible } from "./format.js";
-import { card, empty, heading, legend, muted, select, series, table, withQuery } from "./widgets.js";
+import { card, empty, heading, legend, muted, notice, select, series, table, withQuery } from "./widgets.js";
 
 const DAYS = 14;
 const DAY_MS = 86_400_000;
 const DATE = new Intl.DateTimeFormat("en", { month: "short", day: "numeric", timeZone: "UTC" });
 
 export async function usage({ query }) {
-    const [month, daily] = await Promise.all([call("usage/month", { month: query.month }), call("usage", { days: DAYS })]);
+    const [month, daily] = await Promise.all([
+        call("usage/month", { month: query.month }).catch((error) => ({ problem: error.message })), // an older node
+        call("usage", { days: DAYS }),
+    ]);
     const [lent, borrowed] = [daily.lent, daily.borrowed.filter((row) => !row.own)];
     const swarms = distinct([...borrowed, ...lent].map((row) => row.swarm));
     const today = Math.floor(Date.now() / DAY_MS) * DAY_MS;
@@ -22,14 +25,12 @@ export async function usage({ query }) {
             rows.length ? [chart(rows, days, swarms), totals(rows, today, swarms)] : empty(nothing),
         );
     return [
-        heading("Usage", "Estimates at list prices, as each lender's gateway counted them, in UTC", monthChoice(month)),
-        h(
-            "div.pair.top-aligned",
-            {},
-            monthCard("On your agents", month.lent, { swarm: "Swarm", type: "Agent", model: "Model" }),
-            monthCard("Borrowed from others", month.borrowed, { swarm: "Lender", type: "Agent" }),
+        heading(
+            "Usage",
+            "Estimates at list prices, as each lender counted them, in UTC",
+            month.month && monthChoice(month),
         ),
-        h("p.muted", {}, "For a spreadsheet: ", h("code", {}, `zenmesh usage --month ${month.month} --csv`)),
+        month.problem ? notice("warn", "The month cannot be shown.", month.problem) : monthTotals(month),
         h(
             "div.pair.top-aligned",
             {},
@@ -38,6 +39,16 @@ export async function usage({ query }) {
         ),
     ];
 }
+
+const monthTotals = ({ month, lent, borrowed }) => [
+    h(
+        "div.pair.top-aligned",
+        {},
+        monthCard("On your agents", lent, { swarm: "Swarm", type: "Agent", model: "Model" }),
+        monthCard("Borrowed from others", borrowed, { swarm: "Lender", type: "Agent" }),
+    ),
+    h("p.muted", {}, "For a spreadsheet: ", h("code", {}, `zenmesh usage --month ${month} --csv`)),
+];
 
 function monthChoice({ month, months }) {
     const onchange = ({ target }) => location.replace(withQuery({ month: target.value }));
