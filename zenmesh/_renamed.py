@@ -213,6 +213,7 @@ MODULES = {
     "mesh.protocol.work.borrowing": "mesh.protocol.work.borrower.borrowing",
     "mesh.protocol.work.draining": "mesh.protocol.work.migration.draining",
     "mesh.protocol.work.lender.departures": "mesh.protocol.work.migration.departures",
+    "mesh.protocol.work.lender.history": "mesh.protocol.work.lender.audit.history",
     "mesh.protocol.work.lender.parts": "mesh.protocol.work.lender.state",
     "mesh.protocol.work.lending": "mesh.protocol.work.lender.lending",
     "mesh.protocol.work.migration_messages": "mesh.protocol.work.migration.messages",

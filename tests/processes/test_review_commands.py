@@ -70,6 +70,9 @@ def test_a_change_is_sent_back_and_then_accepted(lent, tmp_path):
     assert "none of your files" in typed(bob, "task", "apply", first["id"], check=False).err
     assert typed(bob, "review", "accept", review, check=False).code != 0
 
+    typed(alice, "lent", "block", "bob")
+    assert "no turn would follow" in typed(alice, "review", "send-back", review, "-m", "true", check=False).err
+    typed(alice, "lent", "unblock", "bob")
     git(repo, "commit", "-qam", "The base moves")
     typed(alice, "review", "send-back", review, "-m", "echo '# tested' >> tests/test_orders.py")
     alice.wait_until(lambda status: status["reviews"] == 1, "the second review")

@@ -99,6 +99,7 @@ def test_a_review_renders_ordinary_blocks_and_spells_out_what_has_no_shape() -> 
     assert text_of(parse_completely("&#x200b;")) == "&#x200b;"
 
 
+@pytest.mark.long
 def test_files_stay_plain_if_their_colours_take_too_long(monkeypatch: pytest.MonkeyPatch) -> None:
     files = [("a.py", ["", "pass"]), ("no language", ["pass"])]
     assert colours.coloured_files(files) == [[[], [["b", {"class": "keyword"}, "pass"]]], [["pass"]]]

@@ -332,7 +332,7 @@ def test_the_demo_shows_work_and_a_plan_and_leaves_nothing(browser: Browser, tmp
             conforms(said, "demo")
             page = browser.new_page(reduced_motion="reduce")
             page.goto(said["link"])
-            page.get_by_role("link", name="Federation", exact=True).click()
+            page.locator("#nav").get_by_role("link", name="Federation").click()
             page.locator(".list a").filter(has_text=re.compile("double quotes|long functions")).last.click()
             expect(page.get_by_role("log")).to_contain_text("read __init__.py")
             page.get_by_role("link", name="Work", exact=True).click()

@@ -121,7 +121,7 @@ def test_an_open_thread_gets_questions_and_answers_them(scene: Scene) -> None:
     scene.begin("wait")
     expect(scene.answer).to_contain_text("waiting")
     scene.say("now ask")
-    page.get_by_role("link", name="Home", exact=True).click()
+    page.goto(f"{scene.url}/#/")
     page.get_by_role("region", name="Waiting for you").get_by_role("link", name="Which colour?").click()
     question = page.get_by_role("region", name="Question").last
     question.get_by_label("Something else").fill("Green")

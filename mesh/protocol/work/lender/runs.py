@@ -49,9 +49,9 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.spending import OUT_OF_DOLLARS
 from mesh.protocol.task_events import FETCHING
+from mesh.protocol.work.lender.audit.history import LentStop
 from mesh.protocol.work.lender.backlog import Backlogs, unstarted
 from mesh.protocol.work.lender.conversations import ANOTHER_TURN
-from mesh.protocol.work.lender.history import LentStop
 from mesh.protocol.work.lender.notices import FilesCame
 from mesh.protocol.work.lender.offers import unmet_by
 from mesh.protocol.work.lender.output import LiveOutput

@@ -5,11 +5,11 @@ from __future__ import annotations
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, ToBorrowers
 from mesh.protocol.work.files import Files
+from mesh.protocol.work.lender.audit.history import History
 from mesh.protocol.work.lender.availability import Availability
 from mesh.protocol.work.lender.conversations import Conversations
 from mesh.protocol.work.lender.destinations import Destinations
 from mesh.protocol.work.lender.entitlement import Entitlement
-from mesh.protocol.work.lender.history import History
 from mesh.protocol.work.lender.keys import Keys
 from mesh.protocol.work.lender.metering import Metering
 from mesh.protocol.work.lender.negotiation.calendar import Calendar

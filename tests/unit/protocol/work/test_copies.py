@@ -15,8 +15,8 @@ from mesh.protocol.work.borrower.task import MAX_ATTEMPTS, Task
 from mesh.protocol.work.commands import MoveAgent, TaskList, TaskOptions, TaskRemove
 from mesh.protocol.work.copies.deletions import Deletions
 from mesh.protocol.work.copies.removals import RemoveConversation
+from mesh.protocol.work.lender.audit.history import LentList
 from mesh.protocol.work.lender.conversations import Conversations
-from mesh.protocol.work.lender.history import LentList
 from mesh.protocol.work.lender.project.drafts import Drafts
 from mesh.protocol.work.lender.runs import Runs
 from mesh.protocol.work.messages import DeleteCopies

@@ -8,7 +8,7 @@ from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import Usage
 from mesh.protocol.work.commands import GetAgents, RequestAgents, TaskList, TaskOptions, TaskSubmit
-from mesh.protocol.work.lender.history import LentList, LentStop
+from mesh.protocol.work.lender.audit.history import LentList, LentStop
 from mesh.protocol.work.plan_commands import PlanStep, RunPlan
 from mesh.protocol.work.usage import GetUsage, Ledger
 from tests.support.borrower import ask, pool, refused, sim_of, submit, wait

@@ -9,8 +9,8 @@ from mesh.protocol.commands import Failure
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.task_events import ToolStart, Wait, encode
 from mesh.protocol.work.commands import RequestAgents, TaskRemove
-from mesh.protocol.work.lender import activity, history
-from mesh.protocol.work.lender.history import LentList, LentShow, LentStop
+from mesh.protocol.work.lender.audit import activity, history
+from mesh.protocol.work.lender.audit.history import LentList, LentShow, LentStop
 from mesh.protocol.work.messages import TaskOrder
 from tests.support.lenders import ask, ended, forge, lenders, pass_days, pool, restart, shown, submit, tell
 from wire.time import SECOND

@@ -28,7 +28,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import NO_USAGE, Usage
 from mesh.protocol.task_events import Diff, Pair, ToolStart, Wait, decode
 from mesh.protocol.work.commands import Cursor, Key, Type
-from mesh.protocol.work.lender.activity import COMMANDS, FILES, Activity, Texts
+from mesh.protocol.work.lender.audit.activity import COMMANDS, FILES, Activity, Texts
 from mesh.protocol.work.lender.roster import Roster, Run
 from mesh.protocol.work.messages import TaskOrder
 from mesh.protocol.work.usage import DAY_MS, KEEP_DAYS
