@@ -34,11 +34,8 @@ export async function reviews({ status }) {
 
 export async function review({ id, memo }) {
     if (!may("admin")) return h("section.card", {}, empty(ONLY_OWNER));
-    const review = await call("review/show", { review: id });
-    const changes = (memo.changes ??= await call("review/diff", { review: id }).catch((error) => {
-        if (["usage", "failed", "rejected"].includes(error.kind)) return { problem: error.message, truncated: true };
-        throw error;
-    }));
+    const [review, changes] = await Promise.all([call("review/show", { review: id }), memo.changes ?? changesOf(id)]);
+    memo.changes = changes;
     const waits = review.state === "waiting";
     const comments = new Comments(review.id);
     const answer = (memo.answer ??= await parsedCompletely(review.answer));
@@ -70,6 +67,12 @@ export async function review({ id, memo }) {
         waits && h("footer.row.decision", {}, reviewButtons(review, changes.truncated, comments)),
     ];
 }
+
+const changesOf = (review) =>
+    call("review/diff", { review }).catch((error) => {
+        if (["usage", "failed", "rejected"].includes(error.kind)) return { problem: error.message, truncated: true };
+        throw error;
+    });
 
 /** Shows the borrower the state of a task's review. */
 export function askedReview({ review, swarm, next_turn }) {
