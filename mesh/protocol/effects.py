@@ -59,6 +59,8 @@ class RecordKind(IntEnum):
     ABSENCE = 45
     EARLIER_MEMBER = 46
     CARRIED_ENTRY = 47
+    MONTH_USAGE = 50
+    LENT_ACTIVITY = 51
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

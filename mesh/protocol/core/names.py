@@ -9,7 +9,9 @@ The names in the federations that this home was in before count too.
 
 from __future__ import annotations
 
+import difflib
 import re
+from collections.abc import Collection
 
 from consensus.chain import Chain
 from consensus.membership import MemberState
@@ -56,6 +58,13 @@ def no_member(chain: Chain, text: str) -> Failure | None:
     why = f": that swarm {_standing(chain, swarm)}" if is_known else ""
     message = f"no member of the federation is called {text!r}{why}; there are: {', '.join(names)}"
     return ambiguity(chain, text) or Failure(kind=FailureKind.USAGE, message=message)
+
+
+def near_miss(text: str, names: Collection[str]) -> str:
+    """Return a clause that suggests similar names, such as "; did you mean eli-vm?". Empty if there are none."""
+    similar = [name for name in sorted(names) if name.startswith(text) or text.startswith(name)]
+    similar = similar[:3] or difflib.get_close_matches(text, names)
+    return f"; did you mean {' or '.join(similar)}?" if similar else ""
 
 
 def _bearers(chain: Chain, name: str) -> list[SwarmId]:
