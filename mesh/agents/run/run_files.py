@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import time
 from contextlib import suppress
 from functools import partial
 
@@ -29,12 +30,12 @@ from mesh.agents.workspaces.workspace import Tell
 from mesh.protocol.agent_io import Mode, RunEnded, RunTask
 from wire.errors import ZenmeshError
 from zenmesh import files
-from zenmesh._manifest import FILES, ManifestError, hashes_of, read_page, read_root
+from zenmesh._manifest import Kind, ManifestError, hashes_of, read_root
 from zenmesh.files.git.returned import edits_of
 from zenmesh.files.git.sent_tree import SentTree
 from zenmesh.files.lender.inventory import await_tick
 from zenmesh.files.lender.moving import move_into
-from zenmesh.files.lender.updating import update
+from zenmesh.files.lender.updating import changed_files, update
 from zenmesh.files.trees.blobs import Blob, Edit
 from zenmesh.files.trees.disk import opened, parent_of, walk
 from zenmesh.files.trees.store import Contents, Entries
@@ -123,9 +124,9 @@ class RunFiles:
         if about is not None:
             self.about, self.is_warm = about, True
             if about.pages:  # else the last turn left no build output that an edit would have to be newer than
-                await in_thread(lambda: space.touch([*self._edited_since(), *self.about.changed]))
+                await in_thread(self._date_sources)
         if order.changes is not None:
-            await in_thread(space.apply, order.changes)
+            await in_thread(space.apply, order.changes, self.is_warm and self.about.changes != order.changes)
         if about is not None:
             await in_thread(self.add_kept)
 
@@ -184,7 +185,7 @@ class RunFiles:
     def add_result(self, about: EntryInfo) -> None:
         """Move a set-up's cached result from `kept` into place. This blocks."""
         self.about = about
-        self._space.touch(self._edited_since())
+        self._date_sources()
         self.add_kept()
 
     def add_kept(self) -> None:
@@ -200,19 +201,19 @@ class RunFiles:
                     pass
         self._context.host.trash.take(space.kept)
 
-    def _edited_since(self) -> list[bytes]:
-        """Return the files that the borrower has edited since the last turn was sent, and update `about`.
+    def _date_sources(self) -> None:
+        """Give each file the time at which its contents changed here. Its own may be older than a stale build."""
+        self._note_times()
+        self._space.touch(self.about.times, self.about.times)
 
-        The caller touches them, since their own times may be older than the build output of the last turn.
-        """
+    def _note_times(self) -> None:
+        """Note the present time for the files that differ from those that the last turn left."""
         if self._order.files is None:
-            return []
+            return
         about, pages = self.about, hashes_of(read_root(self._store.get(self._order.files)).pages)
-        new = set(pages) - set(about.pages)
-        entries = (entry for page in new for entry in read_page(self._store.get(page)) if entry.kind in FILES)
-        edited = {entry.path: entry.mtime_ns for entry in entries if (entry.mtime_ns or 0) > about.newest_ns}
-        about.pages, about.newest_ns = pages, max(filter(None, edited.values()), default=about.newest_ns)
-        return list(edited)
+        sent = changed_files(about.pages, pages, self._store) if about.pages else ()
+        about.times = about.times | dict.fromkeys((*sent, *about.changed), time.time_ns())
+        about.pages, about.changed = pages, []
 
     # during and after the agent's work
 
@@ -249,7 +250,7 @@ class RunFiles:
 
     def describe(self) -> EntryInfo:
         """Bring `about` up to date with this run's files. This blocks."""
-        self._edited_since()
+        self._note_times()
         self.about.made, self.about.owner = sorted(self._space.baseline.made), self._order.owner
         return self.about
 
@@ -314,7 +315,12 @@ class RunFiles:
     def _note_sources(self, changes: bytes | None) -> None:
         """Record the files that this turn changed. If the next turn lacks these changes, ignored builds are stale."""
         entries = () if changes is None else files.entries_of(changes, self._store)
-        self.describe().changed = [entry.path for entry in entries if entry.kind in FILES]
+        deleted = () if changes is None else map(os.fsencode, files.deleted(changes, self._store))
+        about = self.describe()
+        about.changes, about.changed = (
+            changes,
+            [*(one.path for one in entries if one.kind is not Kind.DIRECTORY), *deleted],
+        )
 
     @property
     def _workspace(self) -> Key:

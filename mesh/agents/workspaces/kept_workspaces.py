@@ -59,7 +59,8 @@ class EntryInfo(msgspec.Struct):
     setup: str = ""  # identifies the set-up that has run in this workspace
     made: list[bytes] = []  # the paths that it created, and that git does not ignore
     pages: list[bytes] = []  # the manifest pages of the last turn's files
-    newest_ns: int = 0  # the latest modification time of any of them, by the borrower's clock
+    times: dict[bytes, int] = {}  # when each file last got other contents here, in ns
+    changes: bytes | None = None  # the root of the last turn's changes
     changed: list[bytes] = []  # the files that the last turn changed
     state: bytes | None = None  # the root of the agent's history after the last turn
     setup_after: str = ""  # the key that the set-up had when it ended: it may edit its own lock file

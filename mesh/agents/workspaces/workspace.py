@@ -21,7 +21,8 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Callable, Iterable, Iterator
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from copy import copy
 from enum import Enum, auto
@@ -243,19 +244,26 @@ class Workspace:
         self.baseline, size = trees.write(sent, self._store, self.task, used, self.inventory)
         return size
 
-    def touch(self, paths: Iterable[bytes]) -> None:
-        """Set the modification time of unchanged files in `paths` to now. They still count as unchanged."""
+    def touch(self, paths: Iterable[bytes], times: Mapping[bytes, int] | None = None) -> None:
+        """Give the unchanged files in `paths` their `times`, or the present time. They still count as unchanged."""
         stamps = self.baseline.stamps
         for path in paths:
             file = self.task / os.fsdecode(path)
             if path in stamps and _is(stat.S_ISREG, file) and stamp(file.lstat()) == stamps[path]:
-                os.utime(file, follow_symlinks=False)
+                at = times[path] if times else time.time_ns()
+                os.utime(file, ns=(at, at), follow_symlinks=False)
                 stamps[path] = stamp(file.lstat())
 
-    def apply(self, changes: bytes) -> None:
-        """Apply the changes of an earlier attempt to `task`. They count as changes of this attempt too."""
+    def apply(self, changes: bytes, as_new: bool = False) -> None:
+        """Apply the changes of an earlier attempt to `task`. They count as changes of this attempt too.
+
+        With `as_new`, the files get the present time.
+        """
         self._trash.take(self._arriving)
         files.restore(changes, self._store, self._arriving)
+        for folder, _, names in os.walk(self._arriving) if as_new else ():
+            for name in names:
+                os.utime(os.path.join(folder, name), follow_symlinks=False)
         for path in files.deleted(changes, self._store):
             if os.fsencode(path) in self.baseline.stamps:  # so it was sent, and no link leads to it
                 self._trash.take(self.task / path)

@@ -14,7 +14,7 @@ import errno
 import heapq
 import os
 import stat
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain, filterfalse, groupby
 from operator import itemgetter
@@ -36,6 +36,7 @@ from zenmesh._manifest import (
     read_page,
     read_root,
 )
+from zenmesh.errors import ZenmeshError
 from zenmesh.files.git.base_tree import BaseTree
 from zenmesh.files.git.commits import Work
 from zenmesh.files.lender.git_lending import has_in_git
@@ -94,6 +95,24 @@ def update(
             baseline.stamps[entry.path] = stamp(_place(top, entry, contents))
         baseline.made -= entries.keys()
         return difference
+
+
+def changed_files(old: Collection[bytes], new: Collection[bytes], store: Chunks) -> Iterator[bytes]:
+    """Yield the files of the pages `new` that may differ from those of `old`, which the store may have dropped."""
+    before, shared = dict[bytes, Entry](), set(old).intersection(new)
+    for page in set(old) - shared:
+        with suppress(ZenmeshError, OSError):
+            before |= {entry.path: entry for entry in read_page(store.get(page))}
+    readers = contents_in_order(store), contents_in_order(store)
+
+    def is_same(was: Entry | None, entry: Entry) -> bool:
+        with suppress(ZenmeshError, OSError):
+            if was is not None and was.mtime_ns == entry.mtime_ns:
+                return was == entry or _blob(was, readers[0]) == _blob(entry, readers[1])
+        return False
+
+    entries = (entry for page in new if page not in shared for entry in read_page(store.get(page)))
+    return (entry.path for entry in entries if entry.kind in FILES and not is_same(before.get(entry.path), entry))
 
 
 def _root(name: bytes | None, store: Chunks) -> Root:

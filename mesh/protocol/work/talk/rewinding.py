@@ -81,7 +81,9 @@ class Rewinding(Service):
         turn.personal = last.personal if self._store.has_files(last, now) else None  # for `task say`
         turn.first_turn = (target.first_turn or target.id) if target.files else ""
         turn.start_from(self._tasks.origin(target))
-        turn.result_files, turn.check = target.result_files, target.check
+        turn.result_files = target.result_files
+        # A record has an outcome only beside the commands that gave it, and this turn has those of the last one.
+        turn.check = target.check if turn.project == target.project else None
         turn.state, turn.ended_ms, turn.prompt, turn.summary = TaskState.DONE, wall_ms, PROMPT, PROMPT
         turn.value = msgspec.json.encode(f"The conversation is back at the end of task {target.id[:8]}.")
         return turn
