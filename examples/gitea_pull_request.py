@@ -55,6 +55,8 @@ if asked["action"] == "find":
     pull = next(filter(is_ours, pulls), None)
 elif asked["number"] is None:
     fields = {name: asked[name] for name in ("title", "body", "base")}
+    if asked.get("draft"):
+        fields["title"] = f"WIP: {asked['title']}"
     pull = call("POST", "", fields | {"head": f"{owner}:{asked['branch']}"})
 else:
     pull = call("PATCH", f"/{asked['number']}", {"body": asked["body"], "base": asked["base"]})

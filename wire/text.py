@@ -9,24 +9,13 @@ from __future__ import annotations
 
 import codecs
 import json
-from collections.abc import Callable
+
+from zenmesh._text import clean as clean
+from zenmesh._text import counted as counted
+from zenmesh._text import is_text as is_text
+from zenmesh._text import shortened as shortened
 
 _MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
-
-
-def clean(text: object, instead: Callable[[str], str] = lambda _: "?") -> str:
-    """Return `text` as one printable line. Each unprintable character is replaced by `instead(character)`."""
-    shown = str(text)
-    return shown if shown.isprintable() else "".join(one if one.isprintable() else instead(one) for one in shown)
-
-
-def is_text(text: str) -> bool:
-    """Whether `text` can be encoded as UTF-8. It cannot if it has a lone surrogate, as shell arguments may."""
-    try:
-        text.encode()
-    except UnicodeEncodeError:
-        return False
-    return True
 
 
 def escape(character: str) -> str:
@@ -49,13 +38,3 @@ def saved_text(data: bytes) -> str:
     if encoding is None:  # without a mark, assume that the text begins with an ASCII character
         encoding = {b"\0": "utf-16-be"}.get(data[:1], "utf-16-le" if data[1:2] == b"\0" else "utf-8")
     return data.decode(encoding).replace("\r\n", "\n")
-
-
-def counted(count: int, noun: str) -> str:
-    """Return a number with its noun, such as "1 file" or "2,000 files"."""
-    return f"{count:,} {noun}{'s' * (count != 1)}"
-
-
-def shortened(text: str, most: int) -> str:
-    """Cut `text` to at most `most` characters. An ellipsis shows the cut."""
-    return text if len(text) <= most else f"{text[: most - 1]}…"

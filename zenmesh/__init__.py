@@ -65,7 +65,7 @@ _DEFINED_IN = {
     "AsyncPlan": "_async",
     "AsyncTask": "_async",
     "Client": "_client",
-    "Conversation": "_conversation",
+    "Conversation": "conversation.conversation",
     "Plan": "_plan",
     "Event": "_task",
     "Memory": "_memory",
@@ -78,12 +78,12 @@ _DEFINED_IN = {
 if TYPE_CHECKING:
     from zenmesh._async import AsyncClient, AsyncMemory, AsyncPlan, AsyncTask
     from zenmesh._client import Client, connect
-    from zenmesh._conversation import Conversation
     from zenmesh._memory import Memory
     from zenmesh._plan import Plan
     from zenmesh._submission import TaskOptions
     from zenmesh._task import Event, Task
     from zenmesh._transport import Transport
+    from zenmesh.conversation.conversation import Conversation
 else:
 
     def __getattr__(name: str) -> object:

@@ -20,7 +20,7 @@ import anyio.to_thread
 from zenmesh._client import Client
 from zenmesh._memory import Memory
 from zenmesh._plan import Plan
-from zenmesh._session import RECONNECT_S
+from zenmesh._session import RECONNECT_S, Restrictions
 from zenmesh._target import StrPath
 from zenmesh._task import Task
 from zenmesh._transport import Transport
@@ -184,9 +184,15 @@ class AsyncClient(_Wrapper[Client]):
         reconnect_s: float = RECONNECT_S,
         on_warning: Callable[[str], None] | None = None,
         on_transfer: Callable[[int, int], None] | None = None,
+        restrictions: Restrictions = None,
     ) -> None:
         sync = Client(
-            target, credentials=credentials, reconnect_s=reconnect_s, on_warning=on_warning, on_transfer=on_transfer
+            target,
+            credentials=credentials,
+            reconnect_s=reconnect_s,
+            on_warning=on_warning,
+            on_transfer=on_transfer,
+            restrictions=restrictions,
         )
         super().__init__(sync)
         self.memory = AsyncMemory(sync.memory)

@@ -14,7 +14,7 @@ from zenmesh._batch import Batch
 from zenmesh._command_text import check_commands
 from zenmesh._memory import Memory
 from zenmesh._packing_ahead import PackingAhead
-from zenmesh._session import POLL_S, RECONNECT_S, Session, given
+from zenmesh._session import POLL_S, RECONNECT_S, Restrictions, Session, given
 from zenmesh._submission import (
     TaskOptions,
     data_fields,
@@ -29,6 +29,7 @@ from zenmesh._target import StrPath, open_transport
 from zenmesh._task import ENDED, Task, printable
 from zenmesh._transport import Transport
 from zenmesh._waiting import Deadline
+from zenmesh.conversation.settings import restricted
 from zenmesh.errors import NoQuorum, UsageError
 
 if TYPE_CHECKING:
@@ -59,6 +60,8 @@ class Client:
         reconnect_s: how long waits, reads and submissions try again after the node has gone.
         on_warning: gets each warning, such as a file that was left out. The default is the logger "zenmesh".
         on_transfer: gets the bytes done and the bytes in all while files travel.
+        restrictions: follow `to`, `exclude` and the caps in the user's settings file. With "default", an argument
+            replaces such a setting. With "strict", it must stay within it.
     """
 
     def __init__(
@@ -69,10 +72,11 @@ class Client:
         reconnect_s: float = RECONNECT_S,
         on_warning: Callable[[str], None] | None = None,
         on_transfer: Callable[[int, int], None] | None = None,
+        restrictions: Restrictions = None,
     ) -> None:
         if target is None or isinstance(target, str | os.PathLike):
             target = open_transport(target, credentials)
-        self._session = Session(target, reconnect_s, on_warning or _log, on_transfer)
+        self._session = Session(target, reconnect_s, on_warning or _log, on_transfer, restrictions)
         self._ahead = PackingAhead(self._session)
         self.memory = Memory(self._session)
 
@@ -132,8 +136,19 @@ class Client:
         fields |= type_fields(type) | given(settings_of=settings_of)
         exact = data if text is None else text
         fields |= json_fields(self._session, input) if exact is None else data_fields(self._session, exact)
-        fields |= option_fields(self._session, options, last_turn, type, settings_of)
+        parent = self.task(settings_of).info if settings_of and not last_turn else last_turn
+        is_chat = keep_limits or settings_of is not None
+        options = restricted(self._session, several(type), options, parent, keep_limits=is_chat)
+        project = None
+        if options.get("repo") or (last_turn and last_turn.get("repo")):
+            from zenmesh.conversation.project import Project
+
+            project = Project(self._session, several(type), options, parent, is_chat=is_chat)
+            fields |= project.fields
+        fields |= option_fields(self._session, options, last_turn)
         task = Task(self._session, listing.submit(self._session, fields))
+        if project:
+            project.remember(task.info)
         if last_turn is None and (handover := options.get("handover")):
             from zenmesh.handover import authorship
 
@@ -153,7 +168,8 @@ class Client:
 
     def preview(self, *, continues: str | None = None, **options: Unpack[TaskOptions]) -> Preview:
         """List the files that `submit` would send with these arguments. Nothing is sent."""
-        return preview_of(self._session, options, self._continued(continues, options))
+        last_turn = self._continued(continues, options)
+        return preview_of(self._session, restricted(self._session, (), options, last_turn), last_turn)
 
     def _continued(
         self, continues: str | Task | None, options: TaskOptions, key: str | None = None
@@ -226,6 +242,7 @@ class Client:
         Its prompts also leave this user's history of the chat.
         """
         from zenmesh import _prompts
+        from zenmesh.conversation import notes
         from zenmesh.handover import authorship
 
         if id == listing.LAST:
@@ -236,6 +253,7 @@ class Client:
         typed = _prompts.typed_in(self._session, id)
         removed = cast("results.Removed", self.call("conversation/rm", {"conversation": id}))
         removed.setdefault("warnings", []).extend([*_prompts.forget(typed), *authorship.forget(first)])
+        notes.forget(first)
         return removed
 
     def remove_tasks(self, ids: Sequence[str]) -> int:
@@ -279,7 +297,13 @@ class Client:
             data_fields(session, one) if isinstance(one, str | bytes) and not as_json else json_fields(session, one)
             for one in inputs
         )
-        common = {"type": type, **option_fields(session, options, None, type)}
+        options = restricted(session, [type], options)
+        common: dict[str, object] = {"type": type}
+        if options.get("repo"):
+            from zenmesh.conversation.project import Project
+
+            common |= Project(session, [type], options).fields
+        common |= option_fields(session, options)
         yield from Batch(session, common, key, Deadline(timeout, "the batch did not end")).run(items)
 
     # plans

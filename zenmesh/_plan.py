@@ -10,14 +10,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 from zenmesh._plan_file import PlanFile, Step
-from zenmesh._plan_steps import step_fields, with_merges, with_types
+from zenmesh._plan_steps import step_fields, with_merges, with_restrictions, with_types
 from zenmesh._session import Session, given
 from zenmesh._task import Task, left_out_in
 from zenmesh._waiting import Deadline
+from zenmesh.conversation.settings import restrictions
 from zenmesh.errors import Rejected, UsageError
 
 if TYPE_CHECKING:
     from zenmesh.files import Branch
+    from zenmesh.files.borrower.branch import Describe
     from zenmesh.results import Agents, PlanInfo, PlanStepInfo
 
 LOOK_S = 1  # the polling interval for `on_change`
@@ -65,6 +67,11 @@ class Plan:
         The branch's name is `name`, else the one in the file that `run_plan` read, else the plan's name.
         Your files and your index stay as they are. `inert` is as for `Task.branch`.
         """
+        return self._branches(name, inert)
+
+    def _branches(
+        self, name: str | None, inert: bool, describer: Callable[[Task], Describe] | None = None
+    ) -> dict[str, Branch]:
         from zenmesh.files.borrower import origins
 
         made = {}
@@ -73,7 +80,8 @@ class Plan:
                 self._warn_of_steps_before(step)
                 task = self.task(step["name"])
                 origin = origins.recall(bytes.fromhex(task.info.get("sent_files") or "00"))
-                branch = task.branch(name or self._branch or self.name, owner=branch_owner(self.name), inert=inert)
+                owner, describe = branch_owner(self.name), describer(task) if describer else None
+                branch = task._branch(name or self._branch or self.name, None, None, (), owner, inert, describe)
                 made[origin.directory if origin else step["name"]] = branch
         return made
 
@@ -102,7 +110,8 @@ def run(session: Session, file: PlanFile, agents: Agents, *, dry_run: bool = Fal
     state = next((plan["state"] for plan in session.retry("plan/list")["plans"] if plan["name"] == file.name), None)
     last_run = session.retry("plan/show", {"name": file.name})["steps"] if state else []
     bases = Bases(session, file.path, last_run, keep=keep_base or state == "RUNNING")
-    steps = with_merges(with_types(file, agents, last_run))
+    rules = restrictions(ignored=session.restrictions is None)
+    steps = with_merges(with_restrictions(file, with_types(file, agents, last_run), agents, rules))
     _check_branches(file, steps)
     fields = given(
         name=file.name,

@@ -16,7 +16,8 @@ from zenmesh._project import project_fields
 from zenmesh._session import Session
 from zenmesh._settings import SETTINGS, Derived, inherit, offered_by
 from zenmesh._submission import TaskOptions, file_fields, several, type_fields
-from zenmesh.errors import UsageError
+from zenmesh.conversation.settings import has_coding_agent, within
+from zenmesh.errors import Rejected, UsageError
 from zenmesh.images.choosing import with_image
 
 if TYPE_CHECKING:
@@ -122,6 +123,29 @@ def with_types(file: PlanFile, agents: Agents, last_run: Sequence[PlanStepInfo] 
         )
     file.raise_faults()
     return steps
+
+
+def with_restrictions(file: PlanFile, steps: Sequence[Step], agents: Agents, rules: Mapping[str, Any]) -> list[Step]:
+    """Return the steps within the user's restrictions. Raises UsageError.
+
+    A step gets the diffs of those that it needs, so it is bound even if it has no repository itself.
+    """
+    rules, result, with_files = dict(rules), list[Step](), set[str]()
+    if most := rules.pop("conversation_usd", None):  # a step is a conversation of one turn
+        rules["max_usd"] = min(most, rules.get("max_usd", most))
+    keys = {name: SETTINGS[name].spelling("plan") for name in rules}
+    for step in steps:
+        bound = {}
+        if step.repo or not with_files.isdisjoint(step.needs):
+            with_files.add(step.name)
+        if step.name in with_files or has_coding_agent(agents, several(step.fields.get("type"))):
+            try:
+                bound = within(rules, {name: step.fields.get(key) for name, key in keys.items()}, strict=True)
+            except Rejected as refusal:
+                file.fault(("steps", step.name, "swarm"), str(refusal))
+        result.append(replace(step, fields={**step.fields, **{keys[name]: one for name, one in bound.items()}}))
+    file.raise_faults()
+    return result
 
 
 def works_on(step: Step, types: Sequence[str], agents: Agents) -> bool:

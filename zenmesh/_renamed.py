@@ -14,6 +14,7 @@ from typing import Any
 
 # Folders that moved whole. The tables below name their modules by the new folder.
 FOLDERS = {f"bootstrap.{name}": f"frontends.{name}" for name in ("acp", "chat", "cli", "demo", "hive", "mcp", "web")}
+FOLDERS["bootstrap.pulls"] = "zenmesh.conversation.pulls"
 
 # By folder of `frontends.cli`: the modules that moved into it under the same name.
 _COMMANDS = {
@@ -88,6 +89,10 @@ MODULES = {
     "bootstrap.identity": "bootstrap.identity.identity",
     "bootstrap.keyfiles": "bootstrap.home.keyfiles",
     "bootstrap.lan_discover": "bootstrap.client.lan_discover",
+    "bootstrap.client.offers": "zenmesh.conversation.offers",
+    "bootstrap.system.directories": "zenmesh._directories",
+    "frontends.chat.wishes": "zenmesh.conversation.opening",
+    "frontends.cli.work.task_events": "frontends.text.task_events",
     "frontends.mcp.quoting": "zenmesh._quoting",
     "bootstrap.multiaddrs": "bootstrap.home.multiaddrs",
     "bootstrap.open_files": "bootstrap.daemon.open_files",
@@ -230,6 +235,17 @@ MODULES = {
 
 # By current module: each old name and its new name, qualified if it moved to another module.
 NAMES = {
+    "frontends.chat.commands": {"FILES": "frontends.chat.user.FILES", "MAX_PATCH": "frontends.chat.user.MAX_PATCH"},
+    "frontends.cli.failures": {
+        name: f"frontends.text.complaints.{name}"
+        for name in ("DEBUG", "KINDS", "complaint_of", "is_foreseen", "unforeseen")
+    },
+    "frontends.cli.work.conversations": {"ago": "frontends.text.times.ago"},
+    "frontends.cli.work.task_questions": {"question_lines": "frontends.text.turns.question_lines"},
+    "frontends.cli.work.task_reviews": {
+        name: f"frontends.text.turns.{name}" for name in ("review_text", "size_text")
+    },
+    "frontends.cli.work.usage": {"cost_text": "frontends.text.costs.cost_text"},
     "frontends.cli.node.nodes": {"without_vote_text": "frontends.cli.node.status_text.without_vote_text"},
     "frontends.cli.work.task_options": {
         f"{name}Option": f"frontends._earlier.{name}Option"

@@ -6,7 +6,7 @@ import json
 import re
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from zenmesh._transport import Transport
 from zenmesh._waiting import Deadline
@@ -24,6 +24,7 @@ _LAST_SECOND_S = 0.05  # the node waits in whole seconds, so the last one is pol
 
 T = TypeVar("T")
 Fields = Mapping[str, object]
+Restrictions = Literal["default", "strict"] | None
 
 
 class Session:
@@ -35,7 +36,9 @@ class Session:
         reconnect_s: float,
         warn: Callable[[str], None],
         on_transfer: Callable[[int, int], None] | None,
+        restrictions: Restrictions = None,
     ) -> None:
+        self.restrictions = restrictions
         self.transport = transport
         self.warn = warn
         self._reconnect_s = reconnect_s

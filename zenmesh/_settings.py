@@ -131,7 +131,7 @@ _ROWS = (
     ),
     Setting(
         "exclude", list, "--exclude PATTERN", "Leave these files out, as .zenmeshignore does. Repeatable.",
-        _FILES, "submit map chat plan", {"api": "files"},
+        _FILES, "submit map chat plan user", {"api": "files"},
     ),
     Setting(
         "include", list, "--include PATTERN", "Send these files although git ignores them. Repeatable.",

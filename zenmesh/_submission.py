@@ -42,42 +42,24 @@ def new_key() -> str:
     return default_key(os.urandom(RANDOM_BYTES))
 
 
-def option_fields(
-    session: Session,
-    options: TaskOptions,
-    last_turn: TaskInfo | None = None,
-    types: str | Sequence[str] | None = None,
-    settings_of: str | None = None,
-) -> dict[str, object]:
+def option_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | None = None) -> dict[str, object]:
     """Return the fields for `options`, after uploading the directory or repository that they name."""
     if unknown := sorted(options.keys() - TaskOptions.__optional_keys__):
         raise TypeError(f"unexpected keyword argument {unknown[0]!r}")
     check_commands(options)
     swarms, deadline_s = several(options.get("to")), options.get("deadline_s")
     plain = {name: options.get(name) for name in SETTINGS if name not in _CONVERTED}
-    project = _project_fields(session, options.get("repo"), options.get("check") is not None or last_turn is not None)
-    if repo := options.get("repo"):
-        from zenmesh.images.choosing import with_image
-
-        # The node passes on the image of this task, unless the fields name another.
-        parent = last_turn or (session.retry("task/show", {"task": settings_of}) if settings_of else None)
-        agents = [(one, swarms) for one in several(types or (parent and parent.get("type")) or None)]
-        project = with_image(session, project, Path(repo).expanduser(), agents, parent)
-    return (
-        project
-        | given(
-            **{name: value for name, value in plain.items() if value is not False},
-            swarm=swarms[0] if len(swarms) == 1 else None,
-            swarms=swarms if len(swarms) > 1 else None,
-            deadline_s=None if deadline_s is None else math.ceil(deadline_s),
-            handover=None if last_turn else _handover(session, options),
-            after=several(options.get("after")) or None,
-            attachments=attachments(session, options.get("attach") or ()),
-            attached=(options.get("attached") and can_steer(session)) or None,
-            personal=_personal(session, options),
-        )
-        | file_fields(session, options, last_turn, session.chunks)
-    )
+    return given(
+        **{name: value for name, value in plain.items() if value is not False},
+        swarm=swarms[0] if len(swarms) == 1 else None,
+        swarms=swarms if len(swarms) > 1 else None,
+        deadline_s=None if deadline_s is None else math.ceil(deadline_s),
+        handover=None if last_turn else _handover(session, options),
+        after=several(options.get("after")) or None,
+        attachments=attachments(session, options.get("attach") or ()),
+        attached=(options.get("attached") and can_steer(session)) or None,
+        personal=_personal(session, options),
+    ) | file_fields(session, options, last_turn, session.chunks)
 
 
 def _handover(session: Session, options: TaskOptions) -> dict[str, str] | None:
@@ -188,18 +170,6 @@ def text_bytes(text: str) -> bytes:
         return text.encode(errors="surrogateescape")
     except UnicodeEncodeError as error:
         raise UsageError(f"the text holds an unpaired surrogate at position {error.start}") from None
-
-
-def _project_fields(session: Session, repo: StrPath | None, own_check: bool) -> dict[str, object]:
-    """Read the set-up and check from `repo`. Without `repo`, a turn keeps its commands, even if the file changed."""
-    if not repo:
-        return {}
-    from zenmesh._project import project_fields
-
-    fields = project_fields(Path(repo).expanduser(), session.warn, own_check)
-    if "services" in fields and not session.has("services"):
-        raise UsageError("your node is too old for [services]: restart it with this version of zenmesh")
-    return fields
 
 
 def _as_file(session: Session, content: bytes | BinaryIO) -> dict[str, object]:

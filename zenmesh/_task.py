@@ -19,9 +19,12 @@ from zenmesh.errors import Rejected, TaskCancelled, TaskFailed, UsageError, Zenm
 
 if TYPE_CHECKING:
     from zenmesh.files import Branch, Change
+    from zenmesh.files.borrower.branch import Describe
+    from zenmesh.handover.masking import Secrets
     from zenmesh.results import TaskEvent, TaskInfo
 
 ENDED = ("DONE", "FAILED", "CANCELLED")
+UNFINISHED = {"FAILED": "failed", "CANCELLED": "was cancelled"}
 CHECKPOINT_POLL_S = 0.1
 ATTACHED_EVERY_S = 10.0  # the node waits 30 s for the next heartbeat
 
@@ -208,6 +211,7 @@ class Task:
             last = self._session.retry("task/show", {"task": found["last_turn"]["id"], "peek": True})
         if not (sent := last.get("sent_files")):
             return
+        _follow_excludes(last)
         short, has_ended = last["id"][:8], last["state"] in ENDED
         try:
             names = withdrawn_from(bytes.fromhex(sent), self._session.chunks())
@@ -313,6 +317,7 @@ class Task:
                 self._warn_once(f"this is only the beginning of the diff: {self.info['swarm']} has all of it")
             return str(found["diff"] or "").encode()[:limit]
         arguments = *self._roots(), self._session.chunks(), self._warn_once, limit, _path(directory), several(include)
+        self._warn_of_outcome()
         return diff(*arguments, checked=self._checked)
 
     def apply(
@@ -336,7 +341,7 @@ class Task:
         from zenmesh.files import apply
 
         arguments = *self._roots(), self._session.chunks(), self._warn_once, _path(directory), several(include)
-        self._warn_of_check()
+        self._warn_of_outcome()
         task, checked = work_of(self.info), self._checked
         return apply(
             *arguments, conflicts=conflicts, task=task, checked=checked, paths=several(paths), lacking=lacking
@@ -367,25 +372,51 @@ class Task:
 
         A later turn of the conversation goes on with the same branch. `source` names another branch of the agent.
         Tasks with the same `owner` may replace each other's branch, as the turns of a conversation do.
-        With `inert`, no commit message mentions anybody or closes an issue when you push the branch.
+        With `inert`, the branch is fit to push: no commit message has your prompt, mentions anybody or closes an
+        issue, and no commit has lines that a later one removes.
         """
+        return self._branch(name, _path(directory), source, include, owner, inert)
+
+    def _branch(
+        self,
+        name: str,
+        directory: Path | None,
+        source: str | None,
+        include: Sequence[str],
+        owner: str = "",
+        inert: bool = True,
+        describe: Describe | None = None,
+    ) -> Branch:
         from zenmesh.files import make_branch
 
         roots = self._roots()
-        self._warn_of_check()
+        self._warn_of_outcome()
         return make_branch(
             *roots,
             self._session.chunks(),
             self._session.warn,
             name,
             conversation=owner or self.info.get("conversation") or self.id,
-            subject=self._request(),
-            directory=None if directory is None else Path(directory).expanduser(),
+            subject="" if inert else self._request(),
+            directory=directory,
             source=source,
             include=include,
             checked=self._checked,
             inert=inert,
+            describe=describe,
+            masker=lambda place: self._secrets(place).mask,
         )
+
+    def _secrets(self, place: Path) -> Secrets:
+        """Return the values that no commit message or pull request may have: of her files, and of the transcript."""
+        from zenmesh.handover.masking import Secrets
+
+        secrets = Secrets()
+        secrets.add_untracked_files(place)
+        with suppress(UsageError, Rejected):  # it is no turn, or a task's socket refuses this operation
+            for turn in self._session.retry("conversation/show", {"conversation": self.id})["turns"]:
+                secrets.add_seen(f"{turn['prompt']}\n{turn['result']}")
+        return secrets
 
     def _request(self) -> str:
         """Return the beginning of the prompt that led to these files. A rewind has those of an earlier turn."""
@@ -399,6 +430,16 @@ class Task:
         """The tree on which the task's check has passed: empty if that is not known, and None if none has passed."""
         check = self.info.get("check")
         return check.get("tree") or "" if check and check["status"] == "passed" else None
+
+    def _warn_of_outcome(self) -> None:
+        """Say what speaks against this work. Each way of showing or taking it does so."""
+        self._warn_of_check()
+        if (state := self.info["state"]) != "DONE":
+            how = UNFINISHED.get(state, "has not ended")
+            self._warn_once(f"task {self.id[:8]} {how}, so its changes may be unfinished")
+        if (check := self.info.get("check")) and check["status"] != "passed":
+            outcome = "has failed" if check["status"] == "failed" else "has not run"
+            self._warn_once(f"warning: the check `{printable(check['command'])}` {outcome} on this work")
 
     def _warn_of_check(self) -> None:
         """Say why a check that has passed may fail on a fresh checkout, also if the task ended long ago."""
@@ -471,7 +512,17 @@ class Task:
         result, sent = self._result_root(), self.info.get("sent_files")
         if not sent:
             raise UsageError(f"task {self.id[:8]} got no repository or directory, so there is nothing to compare")
+        _follow_excludes(self.info)
         return bytes.fromhex(sent), result
+
+
+def _follow_excludes(turn: Mapping[str, Any]) -> None:
+    """Add what the user's settings exclude today to the rules of a turn, if its conversation follows them."""
+    from zenmesh.conversation import notes, settings
+    from zenmesh.files.borrower import origins
+
+    if patterns := several(settings.restrictions(ignored=not notes.recall(turn).restricted).get("exclude")):
+        origins.add_excludes(bytes.fromhex(turn["sent_files"]), patterns)
 
 
 def left_out_in(log: str) -> list[str]:

@@ -37,6 +37,7 @@ from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.project.proposal import Proposal
 from zenmesh.files.project.starting import AcceptedChange, has_moved, merged
 from zenmesh.files.trees.errors import explained
+from zenmesh.handover.masking import Secrets
 
 BRANCHING = 4  # branches at once, so that a large change holds up no other
 COMPARE_S = 5.0  # for all bases of one request
@@ -118,13 +119,22 @@ def make_branch(order: MakeBranch, chunks: ChunkStore) -> BranchMade:
     """Make the branch of an accepted change, or return it if it was made before. This blocks."""
     name = order.branch or f"zenmesh/{re.sub(r'[^a-z0-9_-]', '-', order.asker)}-{order.review[:8]}"
     try:
-        proposal = Proposal(order.base, order.files, chunks, LOGGER.debug, with_commits=order.with_commits)
+        proposal = Proposal(
+            order.base, order.files, chunks, LOGGER.debug, with_commits=order.with_commits, strict=order.inert
+        )
         top = Path(os.path.expanduser(order.repo))
         if order.start.builds_on and not (repository := OwnRepository(top)).commit_of(proposal.commit):
             # `git gc` has removed the merge that the agent started from, since no branch had it.
             merged(repository, order.start.tip, [AcceptedChange(*astuple(one)) for one in order.start.builds_on])
+        (secrets := Secrets()).add_seen(order.subject)
         name, commit = proposal.make_branch(
-            top, name, request=order.subject, asker=order.asker, review=order.review, inert=order.inert
+            top,
+            name,
+            request=order.subject,
+            asker=order.asker,
+            review=order.review,
+            inert=order.inert,
+            mask=secrets.mask,
         )
     except (OSError, ZenmeshError) as error:
         return BranchMade(review=order.review, error=str(error))

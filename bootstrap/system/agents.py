@@ -16,10 +16,10 @@ import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
-from bootstrap.system.directories import data_directory
 from mesh.agents.presets import Preset
 from mesh.agents.sandbox.tools import interpreter_of
 from wire.errors import ZenmeshError
+from zenmesh._directories import data_directory
 
 NODE = 26  # the major version that the agents are tested with
 RATTLER = "py-rattler==0.30.0"  # conda's own library. It is large, so it is fetched for this one use

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
 from acp import schema
 
-from bootstrap.client.offers import Offer, coding_offers
 from frontends.acp.markdown import label
 from zenmesh import Client, Rejected, UsageError
 from zenmesh._policy import allowed_text
 from zenmesh._settings import offered_by
+from zenmesh._submission import several
+from zenmesh.conversation.offers import Offer, coding_offers
 
 DEFAULT, PLAN = "default", "plan"
 MODES = {
@@ -28,6 +29,7 @@ class Options:
 
     def __init__(self, chosen: dict[str, str]) -> None:
         self.chosen = chosen
+        self.defaults: Mapping[str, Any] = {}  # from the user's settings file
         self.offers: Sequence[Offer] = ()
         self._allowed: Sequence[str] | None = None  # the types that the policy allows, if nothing is on offer
         self.fixed_type: str | None = None  # the type of the conversation, once it has begun
@@ -39,8 +41,8 @@ class Options:
     @property
     def type(self) -> str | None:
         """The type that was chosen, or the only one on offer."""
-        types = {offer.type for offer in self.offers if self._swarm in ("", offer.swarm)}
-        named = self.fixed_type or self.chosen.get("lender", "").partition("@")[0]
+        types = {offer.type for offer in self.offers if self._admits(offer)}
+        named = self.fixed_type or self.chosen.get("lender", "").partition("@")[0] or self.defaults.get("type")
         return named or (types.pop() if len(types) == 1 else None)
 
     @property
@@ -60,7 +62,7 @@ class Options:
 
     def problem(self) -> str | None:
         """Say why no first turn can be sent."""
-        if self._matching():
+        if self.matching():
             return None
         if not self.offers and self._allowed is not None:
             return f"no coding agent is on offer: {allowed_text(self._allowed)}"
@@ -69,7 +71,8 @@ class Options:
         offered = ", ".join(sorted({f"{offer.type} of {offer.swarm}" for offer in self.offers}))
         if self._lender() == "@":
             return f"choose the lender, or start `zenmesh acp` with `--type`. On offer: {offered}"
-        return f"{self.type or 'a coding agent'} of {self._swarm or 'anybody'} is not on offer. On offer: {offered}"
+        lenders = " or ".join(self._swarms) or "anybody"
+        return f"{self.type or 'a coding agent'} of {lenders} is not on offer. On offer: {offered}"
 
     def for_turn(self) -> dict[str, Any]:
         """Return the arguments of `Client.submit`."""
@@ -115,17 +118,24 @@ class Options:
     def _lender(self) -> str:
         return f"{self.type or ''}{'@' * bool(self._swarm)}{self._swarm}" or "@"
 
-    def _matching(self) -> list[Offer]:
-        return [one for one in self.offers if one.type == self.type and self._swarm in ("", one.swarm)]
+    def matching(self) -> list[Offer]:
+        return [one for one in self.offers if one.type == self.type and self._admits(one)]
+
+    def _admits(self, offer: Offer) -> bool:
+        return not self._swarms or offer.swarm in self._swarms
+
+    @property
+    def _swarms(self) -> list[str]:
+        return several(self._swarm or (None if self.fixed_type else self.defaults.get("to")))
 
     def _offered(self, field: str) -> list[str]:
-        return [value for offer in self._matching() for value in getattr(offer, field)]
+        return [value for offer in self.matching() for value in getattr(offer, field)]
 
     def _values(self) -> dict[str, dict[str, tuple[str, str]]]:
         lenders = {self._lender(): (self._lender().replace("@", " of ") if self.type else "Choose a lender", "")}
         for offer in self.offers:
             if self.fixed_type in (None, type_ := offer.type):
-                lenders[type_] = f"{type_} of anybody", ""
+                lenders[type_] = f"{type_} of {' or '.join(several(self.defaults.get('to'))) or 'anybody'}", ""
                 lenders[f"{type_}@{offer.swarm}"] = f"{type_} of {offer.swarm}", label(offer.preset)
         values = {"lender": dict(sorted(lenders.items())), "mode": dict(MODES)}
         for name in ("model", "effort"):
@@ -136,6 +146,7 @@ class Options:
                 values[name] = first | {one: (one, "") for one in named}
         for name in CAPS:
             now = self.chosen.get(name, DEFAULT)
-            first = {DEFAULT: ("No limit", "")} if now == DEFAULT or self.fixed_type is None else {}
+            usual = f"${self.defaults[name]:g} (your settings)" if name in self.defaults else "No limit"
+            first = {DEFAULT: (usual, "")} if now == DEFAULT or self.fixed_type is None else {}
             values[name] = first | {one: (f"${one}", "") for one in sorted({*_DOLLARS, now} - {DEFAULT}, key=float)}
         return values

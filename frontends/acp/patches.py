@@ -17,18 +17,11 @@ from wire.text import counted
 from zenmesh import Task, ZenmeshError
 from zenmesh._async import in_thread
 from zenmesh._manifest import KIB, MIB, Kind
+from zenmesh.conversation.preview import previewed
 from zenmesh.files import Change
-from zenmesh.files.borrower.conversation import Conversation
-from zenmesh.files.borrower.forks import fork_on_disk
-from zenmesh.files.borrower.merging import Merge, Overlay
-from zenmesh.files.borrower.other_work import name_other_work
-from zenmesh.files.borrower.patch import Patch, describe
-from zenmesh.files.borrower.pending import Pending
-from zenmesh.files.borrower.working_tree import working_tree
-from zenmesh.files.git.unreadable import Form, form_of, warnings_of
+from zenmesh.files.git.unreadable import Form, form_of
 from zenmesh.files.git.visible import decoded, visible, visible_lines
 from zenmesh.files.trees.blobs import Blob, Edit
-from zenmesh.files.trees.errors import Report, explained
 
 MAX_FILE = 512 * KIB  # bytes of one version of a file that is shown
 MAX_SHOWN = 8 * MIB
@@ -48,38 +41,19 @@ class Review:
     warnings: Sequence[str] = ()  # about files that the diffs cannot show plainly
 
 
-def review_of(work: Task, directory: Path) -> Review:
-    """Merge the work of a turn with `directory` in memory. Conflicts get git's markers. Raises ZenmeshError."""
-    (sent, result), store, tell = work._roots(), work._session.chunks(), work._warn_once
-    with Report(tell) as report, explained():
-        conversation = Conversation(sent, store, directory)
-        patch = Patch(sent, result, store, report, conversation, checked=work._checked)
-        name_other_work(result, store, tell)
-        with working_tree(conversation.place) as tree:
-            own = Overlay(tree, {})
-            merge = Merge(
-                patch.only(Pending(patch, tree).paths) if patch.applied else patch,
-                own,
-                "the agent's",
-                fork_on_disk(conversation, own, ()),
-            )
-            steps = {path: (tree.get(path), new) for path, new in sorted(merge.writes.items())}
-            diffs: list[Content] = []
-            room = MAX_SHOWN
-            for path, (old, new) in list(steps.items())[:MAX_FILES]:
-                size = max(blob.size if blob else 0 for blob in (old, new))
-                fits = size <= min(MAX_FILE, room)
-                diffs += _diff(directory, os.fsdecode(path), old, new, fits=fits)
-                room -= 2 * size * fits
-            if rest := list(steps)[MAX_FILES:]:
-                names = ", ".join(_code(os.fsdecode(path)) for path in rest[:MAX_NAMED]) + " …" * (
-                    len(rest) > MAX_NAMED
-                )
-                whole = f"`zenmesh task diff {work.id}`"
-                diffs.append(text_content(f"{len(rest):,} more files: {whole}. Not shown: {names}"))
-        warnings = warnings_of(patch.edits)
-    conflicts = {os.fsdecode(path): why for path, why in merge.conflicts.items()}
-    return Review(describe(steps, patch.renames, merge.conflicts), conflicts, diffs, warnings)
+def review_of(work: Task, directory: Path, paths: Sequence[str] = ()) -> Review:
+    """Return the diffs of an apply, as far as they fit. Raises ZenmeshError."""
+    diffs, room = list[Content](), MAX_SHOWN
+    with previewed(work, directory, paths) as preview:
+        for path, (old, new) in list(preview.writes.items())[:MAX_FILES]:
+            size = max(blob.size if blob else 0 for blob in (old, new))
+            fits = size <= min(MAX_FILE, room)
+            diffs += _diff(directory, os.fsdecode(path), old, new, fits=fits)
+            room -= 2 * size * fits
+    if rest := list(preview.writes)[MAX_FILES:]:
+        names = ", ".join(_code(os.fsdecode(path)) for path in rest[:MAX_NAMED]) + " …" * (len(rest) > MAX_NAMED)
+        diffs.append(text_content(f"{len(rest):,} more files: `zenmesh task diff {work.id}`. Not shown: {names}"))
+    return Review(preview.changes, preview.conflicts, diffs, preview.warnings)
 
 
 def _diff(directory: Path, name: str, old: Blob | None, new: Blob | None, *, fits: bool) -> list[Content]:
@@ -107,9 +81,11 @@ def _code(name: str) -> str:
     return markdown.code(visible(name))
 
 
-async def offer(editor: Editor, work: Task, directory: Path, *, ask: bool = True, markers: bool = False) -> bool:
+async def offer(
+    editor: Editor, work: Task, directory: Path, *, ask: bool = True, markers: bool = False, paths: Sequence[str] = ()
+) -> bool:
     """Show the changes. With `ask`, apply them if the user allows it. Return False if there are none."""
-    review = await in_thread(lambda: review_of(work, directory))
+    review = await in_thread(lambda: review_of(work, directory, paths))
     if not review.changes:
         return False
     files = counted(len(review.changes), "file")
@@ -122,7 +98,7 @@ async def offer(editor: Editor, work: Task, directory: Path, *, ask: bool = True
     if not ask or (review.conflicts and not markers):
         editor.start_call(f"Changes to {files}", "edit", "completed", content=review.diffs or None)
         if ask:
-            editor.note("Nothing is applied. `/apply conflicts` writes git's markers, or ask the agent to redo it.")
+            editor.note("Nothing is applied. `/apply --conflicts` writes git's markers, or ask the agent to redo it.")
         return True
     button = "Apply with conflict markers" if review.conflicts else "Apply"
     call, chosen = await editor.permission(f"Apply changes to {files}", "edit", [button], "Not now", review.diffs)
@@ -130,7 +106,7 @@ async def offer(editor: Editor, work: Task, directory: Path, *, ask: bool = True
         editor.note("Nothing is applied. The agent keeps its work: go on, or take it with `/apply` or `/branch`.")
         return True
     applying = asyncio.ensure_future(
-        in_thread(lambda: work.apply(directory, conflicts=bool(review.conflicts), lacking=True))
+        in_thread(lambda: work.apply(directory, conflicts=bool(review.conflicts), paths=paths, lacking=True))
     )
     try:
         await asyncio.wait([applying])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import tempfile
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -13,14 +13,17 @@ from typing import Any, cast
 
 from acp import schema
 
-from bootstrap.system.directories import settings_file
 from frontends.acp import commands, markdown, notes, patches, prompts
 from frontends.acp.editor import Editor
 from frontends.acp.options import CAPS, DEFAULT, PLAN, Options
 from frontends.acp.turns import Turns
+from frontends.text.turns import review_lines
 from zenmesh import Client, Conversation, Task, TaskFailed, UsageError, ZenmeshError
 from zenmesh._async import in_thread
 from zenmesh._submission import TaskOptions
+from zenmesh.conversation.conversation import limits_after
+from zenmesh.conversation.opening import Wishes
+from zenmesh.conversation.settings import user_settings
 from zenmesh.files.git import git
 from zenmesh.personal.settings_file import UserSettings
 
@@ -56,6 +59,7 @@ class Session:
         if self._note.conversation is not None:
             await self._load(self._note.conversation)
         with suppress(ZenmeshError):
+            await in_thread(self._read_settings)
             await in_thread(lambda: self.options.look(self._client))
         await self.editor.flush()
         return self._list_options()
@@ -110,7 +114,7 @@ class Session:
         self._conversation = await in_thread(lambda: Conversation(self._client, id, repo=self._directory))
         self.options.fixed_type, last = found["type"], found["last_turn"]
         held = {"model": last.get("model"), "effort": last.get("effort"), "mode": last.get("plan") and PLAN}
-        limits: Mapping[str, object] = last.get("limits", {})
+        limits = limits_after(last)
         held |= {name: f"{limits[name]:g}" if name in limits else None for name in CAPS}
         for name, value in held.items():
             if name not in self.options.chosen or self._note.turn != last["id"]:  # it was sent from elsewhere
@@ -123,6 +127,11 @@ class Session:
             self.editor.note("This turn still runs. `/follow` shows the rest, and any other message steers it.")
         elif found.get("applied") is False:
             self.editor.note("The agent's changes are not applied: `/diff`, `/apply` or `/branch`.")
+
+    def _read_settings(self) -> UserSettings | None:
+        settings = user_settings(partial(self.editor.from_thread, self._warn), ignored=self._no_settings)
+        self.options.defaults = settings.values if settings else {}
+        return settings
 
     def _warn(self, warning: str) -> None:
         if warning not in self._warned:
@@ -164,27 +173,35 @@ class Session:
             self.options.chosen["model"] = argument
             self.tell_options()
             self.editor.note(f"The next turn asks for {markdown.code(argument)}.")
-        else:
-            await commands.run(command, argument, self.editor, self._conversation, self._directory)
+        elif words := await commands.run(command, argument, self.editor, self._conversation, self._directory):
+            return await self._send([schema.TextContentBlock(text=words)])
+        elif command == "rewind":
+            last = self._conversation.task
+            self._note.conversation, self._note.turn = self._conversation.id, last.id if last else None
+            self._turns.shown.update([last.id] if last else ())
+            notes.remember(self.id, self._note)
         return None
 
     async def _send(self, blocks: list[object]) -> Task:
         conversation, options = self._conversation, self.options
-        if is_first := conversation.task is None:
-            await in_thread(lambda: git.top_of(self._directory))
+        settings, is_first = await in_thread(self._read_settings), conversation.task is None
+        chosen = cast(TaskOptions, {"attached": True, **options.for_turn()})
+        if options.fixed_type is None:
             await in_thread(lambda: options.look(self._client))
             self.tell_options()
+            wishes = Wishes(self._directory, options.type, chosen, settings=settings)
+            conversation = self._conversation = wishes.new(self._client, options.type or "", options.matching())
+            if not wishes.only_words:
+                await in_thread(lambda: git.top_of(self._directory))
             if problem := options.problem():
                 raise UsageError(problem)
-            conversation.type = options.type
+        else:
+            conversation.options.pop("personal", None)
+            conversation.options |= Wishes(self._directory, options.type, chosen, settings=settings).resuming
         sent = conversation.task.info.get("sent_files") if conversation.task else None
         prompt = await prompts.read(self.editor, blocks, self._directory, sent)
-        conversation.options = cast(TaskOptions, {"repo": self._directory, "attached": True, **options.for_turn()})
 
         def send() -> Task:
-            if not self._no_settings:
-                settings = UserSettings(settings_file(), partial(self.editor.from_thread, self._warn))
-                conversation.options["personal"] = settings.values.get("personal", {})
             with tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
                 attach = prompt.attachments(Path(scratch))
                 task = conversation.send(prompt.text, attach=attach, plan=options.mode == PLAN)
@@ -218,6 +235,8 @@ class Session:
             raise TaskFailed(f"the turn failed: {turn.info['error']}{kept * bool(turn.info['files'])}")
         if turn.info["state"] == "CANCELLED":
             self.editor.note("The turn was stopped from elsewhere.")
+        elif lines := review_lines(turn.info):
+            self.editor.note("\n\n".join(lines))
         elif turn.info["files"]:
             await patches.offer(self.editor, turn, self._directory)
 

@@ -24,9 +24,9 @@ from frontends.chat.shell import run_in_shell
 from frontends.chat.slash import as_sent, is_slash_command
 from frontends.chat.talk import Talk
 from frontends.chat.view import Transfer, View, Warnings
-from frontends.chat.wishes import Wishes
 from wire.text import counted
 from zenmesh import Client, UsageError
+from zenmesh.conversation.opening import Wishes
 
 AGAIN_S = 2.0  # a second Ctrl-C within this time leaves the chat
 _SHIFT_ENTER = "\x1b[27;"  # prompt_toolkit reads these codes as a plain Enter

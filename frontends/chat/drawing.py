@@ -15,8 +15,8 @@ from rich.text import Text
 from rich.theme import Theme
 
 from frontends.chat.slash import as_typed
-from frontends.cli.console import harmless
-from frontends.cli.work.task_events import Row
+from frontends.text.controls import harmless
+from frontends.text.task_events import Row
 
 BLANK = Text()
 MIN_WIDTH = 8

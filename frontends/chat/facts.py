@@ -7,14 +7,16 @@ from typing import TYPE_CHECKING
 
 from rich.table import Table
 
-from bootstrap.client.offers import offline_members
 from frontends.chat.drawing import BLANK, Marked, note, plain
 from frontends.chat.slash import as_typed
 from frontends.chat.talk import Talk, branch_in
 from frontends.chat.waits import wait_of_turn
-from frontends.cli.work.usage import cost_text, usd_cell, usd_text
+from frontends.text.costs import cost_text, usd_cell, usd_text
 from wire.text import counted, shortened
 from zenmesh._async import in_thread
+from zenmesh._session import given
+from zenmesh.conversation.conversation import limits_after
+from zenmesh.conversation.offers import offline_members
 from zenmesh.files.borrower.switching import branch_text
 
 if TYPE_CHECKING:
@@ -100,8 +102,8 @@ def _spent(info: ConversationInfo) -> str | None:
 def _limits(talk: Talk, info: ConversationInfo | None) -> str:
     """Describe the limits of the next turn: those of the command line, or else of the last turn."""
     limits: Mapping[str, object] = {
-        **(info["last_turn"].get("limits", {}) if info else {}),
-        **talk.conversation.options,
+        **(limits_after(info["last_turn"]) if info else {}),
+        **given(**talk.conversation.options),
     }
     texts = {"max_usd": "for each turn", "max_tokens": "tokens for each turn", "conversation_usd": "for all turns"}
     return ", ".join(

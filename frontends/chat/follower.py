@@ -19,7 +19,7 @@ from frontends.chat.questions import ask
 from frontends.chat.slash import as_words
 from frontends.chat.transcript import Transcript
 from frontends.chat.view import View
-from frontends.cli.work.task_reviews import review_lines
+from frontends.text.turns import review_lines
 from zenmesh import Busy, Client, Conversation, NotRunning, Task, ZenmeshError
 from zenmesh._async import in_thread
 from zenmesh._submission import is_rewind

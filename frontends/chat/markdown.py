@@ -7,7 +7,7 @@ from itertools import dropwhile
 
 from rich.console import Console, ConsoleOptions, RenderResult
 
-from frontends.cli.console import harmless
+from frontends.text.controls import harmless
 
 MAX_LINES = 200  # of one block; a longer one is shown in parts
 MAX_CHARACTERS = 20_000

@@ -11,7 +11,7 @@ from rich.text import Text
 from frontends.chat.drawing import BLANK, Marked, plain, prompt
 from frontends.chat.talk import Talk
 from frontends.chat.waits import Wait, wait_of
-from frontends.cli.work.usage import usd_text
+from frontends.text.costs import usd_text
 from wire.text import counted, shortened
 
 FRAMES = "⠋⠙⠹⠸⠼⠴⠦⠧⠇⠏"

@@ -12,19 +12,19 @@ from typing import TYPE_CHECKING, NamedTuple, cast
 
 from rich.text import Text
 
-from bootstrap.client.offers import Offer, coding_offers
 from frontends.chat.choice import Choice, Option
 from frontends.chat.drawing import BLANK, Marked, note, plain
 from frontends.chat.follower import Follower
 from frontends.chat.view import View
-from frontends.chat.wishes import Wishes
-from frontends.cli.work.conversations import changes_text, last_turn_text
-from frontends.cli.work.usage import usd_cell
+from frontends.text.costs import usd_cell
+from frontends.text.turns import changes_text, last_turn_text
 from wire.text import counted, shortened
 from zenmesh import Client, Conversation, Rejected, TaskOptions, UsageError, ZenmeshError
 from zenmesh._async import in_thread
 from zenmesh._settings import SETTINGS
 from zenmesh._submission import several
+from zenmesh.conversation.offers import Offer, coding_offers
+from zenmesh.conversation.opening import Wishes
 from zenmesh.files.borrower.switching import Switch, branch_text, current_branch
 
 if TYPE_CHECKING:
@@ -90,10 +90,10 @@ class Talk:
         if not isinstance(chosen, list) or not chosen:
             return False
         type_, where = options[chosen[0]]
-        self.wishes.only_words = all(offer.works_on for offer in offers if offer.type == type_)
+        conversation = self.wishes.new(self.client, type_, offers)
         directory = ONLY_WORDS if self.wishes.only_words else str(self.wishes.directory)
         branch = None if self.wishes.only_words else await in_thread(lambda: branch_in(self.wishes.directory))
-        self._open(self.wishes.new(self.client, type_), f"{type_} {where}", directory, branch)
+        self._open(conversation, f"{type_} {where}", directory, branch)
         return True
 
     async def begin_again(self) -> None:

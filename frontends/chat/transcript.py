@@ -12,7 +12,7 @@ from rich.console import RenderableType
 
 from frontends.chat.drawing import BLANK, Marked, note, of_row, plain, prompt
 from frontends.chat.markdown import Blocks, Markdown
-from frontends.cli.work.task_events import EventView, is_note, styled_row
+from frontends.text.task_events import EventView, is_note, styled_row
 
 if TYPE_CHECKING:
     from zenmesh.results import TaskEvent, TaskInfo

@@ -16,7 +16,7 @@ from rich.console import RenderableType
 from frontends.chat.choice import Choice
 from frontends.chat.drawing import BLANK, note
 from frontends.chat.screen import Screen
-from frontends.cli.failures import complaint_of
+from frontends.text.complaints import complaint_of
 
 
 class Activity(NamedTuple):

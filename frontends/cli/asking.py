@@ -50,11 +50,24 @@ class _HomeTransport(SocketTransport):
 
 
 def node_of(
-    option: str | None, credentials: str | None, on_transfer: Callable[[int, int], None] | None = None
+    option: str | None,
+    credentials: str | None,
+    on_transfer: Callable[[int, int], None] | None = None,
+    *,
+    restricted: bool = False,
 ) -> zenmesh.Client:
-    """Return the client of a home, a URL or a task's socket. Raises ConfigError and UsageError."""
+    """Return the client of a home, a URL or a task's socket. Raises ConfigError and UsageError.
+
+    A `restricted` one follows the user's settings file.
+    """
     target = _HomeTransport(option) if is_home(option) and not credentials else option
-    return zenmesh.connect(target, credentials=credentials, on_warning=warn, on_transfer=on_transfer)
+    return zenmesh.connect(
+        target,
+        credentials=credentials,
+        on_warning=warn,
+        on_transfer=on_transfer,
+        restrictions="default" if restricted else None,
+    )
 
 
 def warn(text: str) -> None:

@@ -8,10 +8,10 @@ terminal.
 from __future__ import annotations
 
 import sys
-import unicodedata
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from frontends.text.controls import harmless
 from wire.text import clean
 
 if TYPE_CHECKING:
@@ -21,8 +21,6 @@ __all__ = ["clean", "facts", "harmless", "on_terminal", "rich_console", "say", "
 
 _GAP = "  "
 _WORD = 12  # a column as narrow as this is not folded
-# The bidirectional classes that change the direction of the following text.
-_BIDI_CONTROLS = frozenset({"LRE", "RLE", "LRO", "RLO", "PDF", "LRI", "RLI", "FSI", "PDI"})
 
 
 def on_terminal() -> bool:
@@ -48,11 +46,6 @@ def show_text(text: str) -> None:
     """
     for line in text.splitlines():
         _line(harmless(line))
-
-
-def harmless(line: str) -> str:
-    """Replace the control characters of one line by question marks."""
-    return line if line.isprintable() else "".join("?" if _is_control(one) else one for one in line)
 
 
 def facts(pairs: Mapping[str, object]) -> None:
@@ -97,11 +90,6 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
     for row in cells:
         drawn.add_row(*row)
     console.print(drawn)
-
-
-def _is_control(character: str) -> bool:
-    control = unicodedata.category(character) in ("Cc", "Cs") and character != "\t"
-    return control or unicodedata.bidirectional(character) in _BIDI_CONTROLS
 
 
 def _line(text: str) -> None:

@@ -21,6 +21,7 @@ from bootstrap.streams import keep_open, write_out
 from frontends.cli import failures
 from frontends.cli.helping import Command, Group
 from frontends.cli.misuse import misuse_of
+from frontends.text import complaints
 from wire.errors import FailureKind
 
 NAME = "zenmesh"
@@ -249,7 +250,7 @@ def _run(given: list[str]) -> int:
     except TyperException as error:
         return failures.tell(misuse_of(error), as_json="--json" in given)
     except Exception as error:
-        return failures.tell(failures.complaint_of(error), as_json="--json" in given)
+        return failures.tell(complaints.complaint_of(error), as_json="--json" in given)
     return code if isinstance(code, int) else 0
 
 

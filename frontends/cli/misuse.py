@@ -6,7 +6,7 @@ import re
 
 from typer.exceptions import TyperException
 
-from frontends.cli.failures import Complaint
+from frontends.text.complaints import Complaint
 from wire.errors import FailureKind
 
 _OF_COMMANDS = ("--home", "--json")  # users may wrongly put these before the command, as other programs allow

@@ -22,6 +22,7 @@ from bootstrap.run_options import LogFormat, RunOptions
 from bootstrap.streams import keep_open, write_out
 from frontends.cli import failures
 from frontends.cli.node.start_screen import StartScreen
+from frontends.text import complaints
 from wire.errors import FailureKind, ZenmeshError
 from zenmesh import _launch
 
@@ -57,14 +58,16 @@ def main(order_text: str) -> int:
     except KeyboardInterrupt:
         return INTERRUPTED
     except Exception as error:
-        complaint = failures.complaint_of(error) if failures.is_foreseen(error) else _crashed(error, Path(order.home))
+        complaint = (
+            complaints.complaint_of(error) if complaints.is_foreseen(error) else _crashed(error, Path(order.home))
+        )
         return failures.tell(complaint, order.as_json)
     finally:
         write_out()  # the reader may have closed the pipe long ago
     return 0
 
 
-def _crashed(error: Exception, home: Path) -> failures.Complaint:
+def _crashed(error: Exception, home: Path) -> complaints.Complaint:
     """Save the traceback of an internal error, since it may be hard to reproduce."""
     file = home / CRASH
     happened = "".join(traceback.format_exception(error))
@@ -74,7 +77,7 @@ def _crashed(error: Exception, home: Path) -> failures.Complaint:
     except OSError as refused:  # a full disk may be the original cause
         sys.stderr.write(happened)
         where = f"the traceback is above ({file} cannot be written: {refused.strerror}): keep it"
-    return failures.Complaint(kind=FailureKind.FAILED, message=failures.unforeseen(error, where))
+    return complaints.Complaint(kind=FailureKind.FAILED, message=complaints.unforeseen(error, where))
 
 
 def _run(order: Order) -> None:

@@ -28,7 +28,7 @@ OPTION_GROUPS: dict[str, dict[str, str]] = {
     },
     "task submit": {
         "Everyday options": "--type --text --repo --continue --wait --apply --branch",
-        "Pull request": "--pr --pr-base --pr-allow",
+        "Pull request": "--pr --pr-base --pr-allow --pr-draft",
         "Files to send": f"--dir {_FILES} --no-settings --dry-run",
         "Set-up and check": f"{_CHECK} --best-of",
         "Agent": "--to --model --effort --plan --lease",
@@ -39,7 +39,7 @@ OPTION_GROUPS: dict[str, dict[str, str]] = {
     },
     "task map": {
         "Everyday options": "--type --text --key",
-        "Files": f"--repo --dir {_FILES} --files",
+        "Files": f"--repo --dir {_FILES} --files --no-settings",
         "Set-up and check": _CHECK,
         "Agent": "--to --model --effort",
         "Limits of each task": _LIMITS,

@@ -40,13 +40,14 @@ _NOTE_BYTES = 2000  # of an error, or of warnings
 _warnings: ContextVar[list[str]] = ContextVar("warnings")  # of one call
 
 
-def make_server(target: str | None, credentials: str | None, root: Path) -> MCPServer:
+def make_server(target: str | None, credentials: str | None, root: Path, no_settings: bool = False) -> MCPServer:
     """Build the MCP server for one node. If the node is not running, each tool says how to start it."""
     node = Client(
         target,
         credentials=credentials,
         reconnect_s=_RECONNECT_S,
         on_warning=lambda text: _warnings.get().append(text),
+        restrictions=None if no_settings else "strict",
     )
     if is_home(target):
         git_variables.restore(home_named(target))

@@ -15,6 +15,7 @@ from typing import Any, Literal
 from zenmesh import Client, Task, UsageError, WaitTimeout
 from zenmesh._plan_file import PlanFile
 from zenmesh._quoting import MAX_BYTES, quoted
+from zenmesh.conversation.conversation import next_turn
 from zenmesh.files.borrower import origins
 from zenmesh.files.git import git
 from zenmesh.files.git.visible import files_of
@@ -119,7 +120,7 @@ class Tools:
     def continue_task(self, task: str, text: str, max_tokens: int | None = None, max_usd: float | None = None) -> str:
         """Send the next prompt to the agent of an ended task. It has the history and the files, with your edits."""
         last = self._own_turn(task)
-        return _submitted(self._node.submit(text=text, continues=last.id, max_tokens=max_tokens, max_usd=max_usd))
+        return _submitted(next_turn(self._node, last.id, text, {"max_tokens": max_tokens, "max_usd": max_usd}))
 
     def check_task(self, task: str, check: str = "") -> str:
         """Run a task's check, or the command `check`, on its changes in a closed sandbox of this machine.

@@ -18,6 +18,7 @@ from importlib.resources import files
 from pathlib import PurePath
 from typing import TypeVar
 
+import msgspec
 import trio
 from starlette.datastructures import MutableHeaders
 from starlette.exceptions import HTTPException
@@ -39,6 +40,7 @@ from mesh.api.server import Limits
 from mesh.protocol.commands import Failure, FailureKind
 from zenmesh import Client
 from zenmesh._settings import offered_by
+from zenmesh.conversation.settings import restricted_request
 from zenmesh.errors import UsageError, ZenmeshError, code_of
 
 T = TypeVar("T")
@@ -86,7 +88,7 @@ class App:
 
     def __init__(self, node: Client, logins: Logins, hosts: Collection[str]) -> None:
         self._node = node
-        self._peeking = Client(Peeking(node))
+        self._peeking = Client(Peeking(node), restrictions="default")
         self._logins = logins
         self._hosts = hosts
         self._page = page_files()
@@ -172,12 +174,24 @@ class App:
         asked = await _body(request)
         if name in _MAY_BEGIN_A_TURN and method == "POST":
             await self._in_thread(partial(_check_next_turn, self._peeking, asked))
+        if name == "task/submit" and request.state.certificate is None:  # another host has settings of its own
+            asked = await self._in_thread(partial(_restricted, self._peeking, asked))
         status, body = await self._in_thread(partial(node.request, method, PREFIX + name, asked))
         raw = name in FILE_OPERATIONS and status == 200
         return Response(body, status, media_type="application/octet-stream" if raw else "application/json")
 
     async def _in_thread(self, call: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=self._threads)  # type: ignore[call-arg]
+
+
+def _restricted(node: Client, body: bytes) -> bytes:
+    """Add the user's restrictions to a new task of the page."""
+    try:
+        fields = msgspec.json.decode(body, type=dict[str, object])
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        return body  # the node says what is wrong with the request
+    bound = restricted_request(node._session, fields)
+    return body if bound == fields else msgspec.json.encode(bound)
 
 
 def _check_next_turn(node: Client, body: bytes) -> None:

@@ -16,6 +16,7 @@ from pathlib import Path
 from zenmesh._manifest import MIB
 from zenmesh.files.borrower.secret_files import TOKEN, looks_secret
 from zenmesh.files.borrower.survey import Survey
+from zenmesh.files.git import git
 from zenmesh.files.git.rules import Rules, decoded
 from zenmesh.files.trees.errors import explained
 
@@ -34,6 +35,9 @@ _ASSIGNED = re.compile(
     re.ASCII,
 )
 _IN_HEADER = re.compile(r"""(?:bearer|authorization[\\"': ]{1,8}(?:basic|token)) ([\w+/=.~-]{16,500}+)""", re.ASCII)
+_IN_PROSE = re.compile(
+    r"""(?:passw(?:or)?d(?: is)?|(?:key|token|secret) is) [`"']?([\w+/=.~!@#%^&*-]{6,500}+)""", re.ASCII
+)
 _KEY = re.compile(
     r"-----BEGIN [A-Z ]{0,20}PRIVATE KEY[A-Z ]{0,20}-----((?:[^-]+|-(?!----))*)(-----END [A-Z ]*-----)?"
 )
@@ -59,14 +63,20 @@ class Secrets:
         listed = survey.known.tracked | survey.known.untracked
         for path in paths:
             if path in refused or not (include or path in listed):
-                with suppress(OSError), open(directory / os.fsdecode(path), "rb") as file:
-                    self._add_settings(decoded(file.read(MIB)))
+                self._add_file(directory / os.fsdecode(path))
+
+    def add_untracked_files(self, directory: Path) -> None:
+        """Add the values of the `.env` files that git does not track, also if a task got them."""
+        if paths := set(_env_files(directory)):
+            tracked = git.names(git.run(directory, "ls-files", "-z", codes=(0, 128)).stdout)
+            for path in sorted(paths.difference(tracked)):
+                self._add_file(directory / os.fsdecode(path))
 
     def add_seen(self, line: str) -> None:
         """Add the values that a line of a transcript shows as secrets. Their file may be gone, or elsewhere."""
         data = line.encode(errors="replace")
         small = data.translate(_SMALL_LETTERS).decode("latin-1")  # IGNORECASE is slow
-        for found in (*_ASSIGNED.finditer(small), *_IN_HEADER.finditer(small)):
+        for found in (*_ASSIGNED.finditer(small), *_IN_HEADER.finditer(small), *_IN_PROSE.finditer(small)):
             if _is_random(value := data[found.start(1) : found.end(1)].decode().rstrip(".")):
                 self._add(value, "a key or password")
         for body, _ in _KEY.findall(line):
@@ -91,6 +101,10 @@ class Secrets:
                 self.masked[label] += 1
             done = max(done, end)
         return "".join([*pieces, text[done:]])
+
+    def _add_file(self, path: Path) -> None:
+        with suppress(OSError), path.open("rb") as file:
+            self._add_settings(decoded(file.read(MIB)))
 
     def _add_settings(self, text: str) -> None:
         for name, *forms in _SETTING.findall(text):

@@ -9,6 +9,7 @@ import stat
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -17,12 +18,13 @@ import typer
 from frontends.cli.asking import node_of, warn
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import task_options as shared
-from frontends.cli.work.user_settings import NoSettingsOption, offer_personal, user_settings, with_defaults
+from frontends.cli.work.user_settings import NoSettingsOption, offer_personal
 from zenmesh import Client, TaskOptions, UsageError, ZenmeshError
 from zenmesh._submission import several
+from zenmesh.conversation.settings import user_settings, with_defaults
 
 if TYPE_CHECKING:
-    from frontends.chat.wishes import Wishes
+    from zenmesh.conversation.opening import Wishes
 
 PIPE_S = 3.0  # the wait for piped input, if the command line has a prompt too
 
@@ -66,7 +68,7 @@ def chat(
     options: TaskOptions,
 ) -> int:
     """Talk to a coding agent about this repository."""
-    from frontends.chat.wishes import Wishes
+    from zenmesh.conversation.opening import Wishes
 
     if last and resume:
         raise UsageError("--continue and --resume exclude each other")
@@ -92,7 +94,8 @@ def chat(
     for path in files:
         if not path.is_file():
             raise UsageError(f"--attach {path}: not a file")
-    settings = user_settings(ignored=no_settings)
+    connect = partial(node_of, home, credentials, restricted=not no_settings)
+    settings = user_settings(warn, ignored=no_settings)
     types, completed = with_defaults(settings, [type_] if type_ else [], options, None)
     only_words = bool(types) and _takes_only_words(home, credentials, types[0], several(completed.get("to")))
     directory = _directory(repo, needed=not (last or resume or only_words))
@@ -102,7 +105,7 @@ def chat(
     if is_interactive and not dry_run:
         _check_terminal(apply=apply)
         if not only_words:
-            offer_personal(settings, lambda: node_of(home, credentials).status())
+            offer_personal(settings, lambda: connect().status())
     wishes = Wishes(directory, type_, options, plan, files, only_words, settings)
     text = " ".join(words)
     if from_ is not None:
@@ -111,15 +114,15 @@ def chat(
         outbound = handover.prepared(from_, wishes)
         if dry_run:
             handover.show_all(outbound)
-        elif not handover.agreed(node_of(home, credentials), outbound, wishes, asks=is_interactive):
+        elif not handover.agreed(connect(), outbound, wishes, asks=is_interactive):
             return 0
     if dry_run:
-        _show_files(node_of(home, credentials), wishes, id_)
+        _show_files(connect(), wishes, id_)
         return 0
     if not is_interactive:
         from frontends.cli.work.tasks import wait
 
-        task = _send(node_of(home, credentials), wishes, id_, _with_piped(text))
+        task = _send(connect(), wishes, id_, _with_piped(text))
         return wait(task, apply=apply, home=home, credentials=credentials, as_json=as_json)
     import asyncio
 
@@ -128,7 +131,7 @@ def chat(
 
     async def run() -> None:
         transfer = Transfer()
-        await Chat(node_of(home, credentials, transfer.update), wishes, transfer).run(last or resume, id_, text)
+        await Chat(connect(transfer.update), wishes, transfer).run(last or resume, id_, text)
 
     asyncio.run(run())
     return 0
@@ -142,7 +145,7 @@ def _check_terminal(*, apply: bool) -> None:
 
 
 def _takes_only_words(home: str | None, credentials: str | None, type_: str, to: Sequence[str]) -> bool:
-    from bootstrap.client.offers import takes_only_words
+    from zenmesh.conversation.offers import takes_only_words
 
     with suppress(ZenmeshError):  # the chat reports the error later
         return takes_only_words(node_of(home, credentials), type_, to)
@@ -189,7 +192,7 @@ def _with_piped(text: str) -> str:
 
 def _send(node: Client, wishes: Wishes, id_: str | None, text: str) -> str:
     """Send `text` as a turn, and return its task id. If `text` is empty, return the id of the last turn."""
-    from bootstrap.client.offers import coding_offers
+    from zenmesh.conversation.offers import coding_offers
 
     if id_ is not None:
         conversation = wishes.resumed(node, id_)

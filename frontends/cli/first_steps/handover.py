@@ -5,14 +5,14 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 
-from bootstrap.client.offers import Offer, coding_offers
-from frontends.chat.wishes import Wishes
 from frontends.cli.asking import warn
 from frontends.cli.console import say, show_text
-from frontends.cli.work.conversations import ago
+from frontends.text.times import ago
 from wire.text import counted
 from zenmesh import Client, Rejected, UsageError
 from zenmesh._submission import several
+from zenmesh.conversation.offers import Offer, coding_offers
+from zenmesh.conversation.opening import Wishes
 from zenmesh.handover.messages import Role
 from zenmesh.handover.outbound import Outbound, first_prompt, prepare
 from zenmesh.handover.state import PROGRAMS

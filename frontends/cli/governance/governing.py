@@ -11,8 +11,8 @@ from frontends.cli.asking import Result, hand_over, node_of, typed_text, write_n
 from frontends.cli.console import facts, on_terminal, say, table
 from frontends.cli.governance.deciding import Asked, details_of, tell_decision
 from frontends.cli.governance.decision_text import Names, decision_facts, details_text, names_in, shown_id
-from frontends.cli.node.health_text import duration_text
 from frontends.cli.options import CredentialsOption, DeadlineOption, JsonOption, NodeOption, WaitOption, between
+from frontends.text.times import duration_text
 from wire.errors import UsageError
 
 ACTIONS = (

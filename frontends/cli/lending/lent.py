@@ -10,7 +10,7 @@ import typer
 from frontends.cli.asking import Result, hand_over, node_of, warn
 from frontends.cli.console import facts, say, table
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
-from frontends.cli.work.usage import cost_text, usd_cell
+from frontends.text.costs import cost_text, usd_cell
 from wire.errors import UsageError
 from wire.text import shortened
 

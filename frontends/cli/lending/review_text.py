@@ -7,10 +7,10 @@ from collections.abc import Iterator
 
 from frontends.cli.asking import Result
 from frontends.cli.console import facts, say, show_text, table
-from frontends.cli.node.health_text import duration_text
-from frontends.cli.work.task_reviews import size_text
 from frontends.cli.work.task_text import check_lines, tokens
-from frontends.cli.work.usage import cost_text
+from frontends.text.costs import cost_text
+from frontends.text.times import duration_text
+from frontends.text.turns import size_text
 from wire.text import shortened
 from zenmesh._project import FILE
 

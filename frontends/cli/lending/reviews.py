@@ -90,13 +90,14 @@ def accept(
     pr: pulls.PrOption = False,
     pr_base: pulls.BaseOption = None,
     pr_allow: pulls.AllowOption = None,
+    pr_draft: pulls.DraftOption = False,
 ) -> None:
     """Make a new branch of the change. Your files and your other branches stay as they are."""
     if branch == "":
         raise UsageError("--branch: the name is empty")
     fields = given(review=review, branch=branch, comment=comment and typed_text(comment))
     node = node_of(home, credentials)
-    if not (publisher := pulls.Publisher.of(pr, branch, pr_base, pr_allow)):
+    if not (publisher := pulls.Publisher.of(pr, branch, pr_base, pr_allow, pr_draft)):
         hand_over(node.call("review/accept", fields), as_json, _show_accepted)
         return
     if credentials or not is_home(home):

@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from frontends.cli.asking import Result, client_of, hand_over, home_of, warn
-from frontends.cli.console import facts, harmless, say, show_text
+from frontends.cli.console import facts, say, show_text
 from frontends.cli.options import HomeOption, JsonOption
+from frontends.text.controls import harmless
 from wire.errors import Busy, NotRunning, Rejected, UsageError, ZenmeshError
 
 if TYPE_CHECKING:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from frontends.text.times import duration_text
+
 # The abilities that a node loses without a quorum, by their names in the published schema.
 POWERS = {"decide": "decide proposals, or let members join or leave"}
 
@@ -32,12 +34,3 @@ def quorum_facts(quorum: dict[str, Any], governed_by: str) -> dict[str, object]:
         "it cannot": None if "decide" in quorum["can"] else POWERS["decide"],
         "to fix it": quorum["remedy"],
     }
-
-
-def duration_text(seconds: float) -> str:
-    """Return a duration in its two largest units."""
-    days, rest = divmod(int(seconds), 86400)
-    hours, rest = divmod(rest, 3600)
-    minutes, rest = divmod(rest, 60)
-    parts = [f"{count} {unit}" for count, unit in ((days, "d"), (hours, "h"), (minutes, "min"), (rest, "s")) if count]
-    return " ".join(parts[:2]) or "0 s"

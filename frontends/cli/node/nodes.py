@@ -12,9 +12,10 @@ from bootstrap.run_options import LogFormat, RunOptions
 from bootstrap.system import git_variables
 from frontends.cli.asking import Result, hand_over, home_of, node_of, warn
 from frontends.cli.console import facts, on_terminal, say, table
-from frontends.cli.node.health_text import duration_text, health_text, quorum_facts
+from frontends.cli.node.health_text import health_text, quorum_facts
 from frontends.cli.node.status_text import Activity, activity_of, attention, summary
 from frontends.cli.options import CredentialsOption, HomeOption, JsonOption, MapPortOption, NodeOption
+from frontends.text.times import duration_text
 from wire.errors import ZenmeshError
 
 if TYPE_CHECKING:

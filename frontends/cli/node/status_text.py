@@ -9,7 +9,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from frontends.cli.asking import Result
-from frontends.cli.node.health_text import POWERS, duration_text
+from frontends.cli.node.health_text import POWERS
+from frontends.text.times import duration_text
 from wire.text import counted, shortened
 from zenmesh.errors import UsageError
 

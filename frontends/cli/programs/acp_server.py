@@ -11,7 +11,7 @@ import typer
 
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work.task_options import MaxUsdOption
-from frontends.cli.work.user_settings import NoSettingsOption, run_by_agent
+from frontends.cli.work.user_settings import NoSettingsOption
 from wire.errors import UsageError
 from zenmesh import Client
 
@@ -44,4 +44,8 @@ def acp(
     lender = (type_ or "") + (f"@{to}" if to else "")
     chosen = {"lender": lender, "max_usd": f"{max_usd:g}" if max_usd else ""}
     given = {name: value for name, value in chosen.items() if value}
-    serve(partial(Client, home, credentials=credentials), given, no_settings or run_by_agent())
+    serve(
+        partial(Client, home, credentials=credentials, restrictions=None if no_settings else "default"),
+        given,
+        no_settings,
+    )

@@ -72,7 +72,7 @@ def attach(
     key_file = key_file and os.path.abspath(os.path.expanduser(key_file))
     pool = {"preset": preset, "lend_to": to, "key_file": key_file, "models": model, "model_url": model_url}
     with (
-        zenmesh.connect(place.path, reconnect_s=0, on_warning=warn) as node,
+        zenmesh.connect(place.path, reconnect_s=0, on_warning=warn, restrictions="strict") as node,
         closing(Journal(place.path / "hive.db")) as journal,
     ):
         swarm = node.status()["swarm"]

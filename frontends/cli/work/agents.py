@@ -9,10 +9,10 @@ import typer
 
 from frontends.cli.asking import Result, hand_over, node_of
 from frontends.cli.console import say, table
-from frontends.cli.node.health_text import duration_text
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, between
 from frontends.cli.work.all_agents import show_all_agents, show_policy
 from frontends.cli.work.bookings import give_back, show_bookings, show_negotiation
+from frontends.text.times import duration_text
 from mesh.protocol.agent_io import WAITS
 from zenmesh._checker import CHECKER
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from frontends.cli.asking import Result
 from frontends.cli.console import say, table
-from frontends.cli.node.health_text import duration_text
+from frontends.text.times import duration_text
 from zenmesh._policy import allowed_text
 from zenmesh._times import time_text
 

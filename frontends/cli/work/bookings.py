@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from frontends.cli.asking import Result, hand_over
 from frontends.cli.console import say, table
-from frontends.cli.node.health_text import duration_text
+from frontends.text.times import duration_text
 from wire.errors import UsageError
 from zenmesh._times import time_text
 

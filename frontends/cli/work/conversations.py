@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from itertools import islice
 from typing import Annotated
 
@@ -12,11 +11,12 @@ from frontends.cli.asking import Result, hand_over, node_of, warn
 from frontends.cli.console import facts, say, show_text, table
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work.task_text import tokens
-from frontends.cli.work.usage import cost_text, usd_cell
+from frontends.text.costs import cost_text, usd_cell
+from frontends.text.times import ago
+from frontends.text.turns import changes_text, last_turn_text
 from wire.text import counted, shortened
 
 TITLE = 40  # characters in the list
-_UNITS = (("d", 24 * 3600), ("h", 3600), ("min", 60))
 _COPIES = {
     "deleted": "has deleted its copies",
     "asked": "has not confirmed yet. Your node goes on asking",
@@ -24,7 +24,6 @@ _COPIES = {
     "too_old": "cannot delete its copies: its zenmesh is too old. Your node asks it once it is upgraded",
     "left": "cannot be asked: the node with the copies is no longer in the federation",
 }
-_APPLIED = {True: "applied", False: "not applied", None: None}
 
 
 def list_(
@@ -105,26 +104,6 @@ def show_removed(result: Result) -> None:
         say(f"{lender['swarm']} {_COPIES[lender['copies']]}")
     for warning in result.get("warnings", ()):
         warn(warning)
-
-
-def ago(at_ms: int) -> str:
-    """Return the time since `at_ms` in its largest unit, such as "3 h ago"."""
-    passed = time.time() - at_ms / 1000
-    return next((f"{passed // size:.0f} {unit} ago" for unit, size in _UNITS if passed >= size), "just now")
-
-
-def last_turn_text(row: Result) -> str:
-    """Describe the last turn, such as "running", "asks you", "failed 3 h ago", or only "3 h ago" if it is done."""
-    turn = row["last_turn"]
-    if not turn["ended_ms"]:
-        return "asks you" if turn.get("question") else str(turn["state"]).lower()
-    when = ago(row["updated_ms"])
-    return when if turn["state"] == "DONE" else f"{turn['state'].lower()} {when}"
-
-
-def changes_text(row: Result) -> str | None:
-    """Return "applied" or "not applied", or None if the conversation has no changes."""
-    return _APPLIED[row["applied"]]
 
 
 def _show_list(result: Result) -> None:

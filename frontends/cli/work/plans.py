@@ -15,22 +15,24 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 import zenmesh
-from bootstrap.client.offers import coding_offers
 from frontends.cli.asking import Result, hand_over, node_of, print_json, typed_text, warn
 from frontends.cli.console import clean, say, table
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import pull_requests as pulls
 from frontends.cli.work.checker import warn_of_checker
-from frontends.cli.work.conversations import ago
 from frontends.cli.work.task_branches import branch_row, show_branch
 from frontends.cli.work.task_options import ToOption
 from frontends.cli.work.task_progress import Bar
-from frontends.cli.work.usage import usd_text
+from frontends.cli.work.user_settings import NoSettingsOption
+from frontends.text.costs import usd_text
+from frontends.text.times import ago
 from wire.errors import FailureKind, UsageError
 from zenmesh import NotRunning, Plan
 from zenmesh._plan_file import PlanFile
 from zenmesh._plan_steps import works_on
 from zenmesh._submission import several
+from zenmesh.conversation.offers import coding_offers
+from zenmesh.conversation.settings import restrictions
 from zenmesh.files.trees.errors import some
 
 if TYPE_CHECKING:
@@ -61,14 +63,16 @@ def run(
     ] = False,
     pr_base: pulls.BaseOption = None,
     pr_allow: pulls.AllowOption = None,
+    pr_draft: pulls.DraftOption = False,
+    no_settings: NoSettingsOption = False,
 ) -> int:
     """Run the steps of a plan. A second run does only what is missing or has changed."""
-    publisher = pulls.Publisher.of(pr, None, pr_base, pr_allow)
+    publisher = pulls.Publisher.of(pr, None, pr_base, pr_allow, pr_draft)
     with _each_fault_on_a_line(as_json), Bar() as bar:
         read = PlanFile(file)
         if publisher:
             publisher.check_plan(read)
-        node = node_of(home, credentials, bar.transfer)
+        node = node_of(home, credentials, bar.transfer, restricted=not no_settings)
         plan = node.run_plan(read, dry_run=dry_run, keep_base=keep_base)
     warn_of_checker(home, _checked_here(read, plan.info))
     if dry_run:
@@ -118,8 +122,8 @@ def draft(
 
     if out.exists() or not out.parent.is_dir():
         raise UsageError(f"{out} exists, or its directory does not: name another file with --out")
-    node = node_of(home, credentials)
-    type_ = type_ or coding_offers(node, to=to or ())[0].type
+    node = node_of(home, credentials, restricted=True)
+    type_ = type_ or coding_offers(node, to=to or several(restrictions().get("to")))[0].type
     with _each_fault_on_a_line(as_json), Bar() as bar:
         bar.show("an agent writes the plan", 0, None)
         text = written(node, typed_text(goal), type_, out, tuple(to or ()))
@@ -203,7 +207,7 @@ def _follow(plan: Plan, file: PlanFile, as_json: bool, publisher: pulls.Publishe
     except (KeyboardInterrupt, NotRunning):
         warn(f"the plan goes on: `zenmesh plan status {plan.name}`, or `zenmesh plan cancel {plan.name}`")
         raise
-    by_place = plan.branches(file.branch, inert=bool(publisher))
+    by_place = publisher.branches(plan) if publisher else plan.branches(file.branch)
     branches = [{"directory": place, **branch_row(made)} for place, made in by_place.items()]
     if publisher and plan.info["state"] == "DONE":
         saved = publisher.plan(plan, file, by_place)

@@ -1,4 +1,4 @@
-"""`--pr`: its options, the question before a push, and the result. `bootstrap/pulls` does the work."""
+"""`--pr`: its options, the question before a push, and the result. `zenmesh/conversation/pulls` does the work."""
 
 from __future__ import annotations
 
@@ -14,27 +14,29 @@ import typer
 from frontends.cli.asking import Result, warn
 from frontends.cli.console import say
 from frontends.cli.work.task_branches import branch_row
+from frontends.text.controls import harmless
 from zenmesh import OperationFailed, Task, UsageError, ZenmeshError
 from zenmesh._target import StrPath
 from zenmesh._task import _path
 
 if TYPE_CHECKING:
-    from bootstrap.pulls.destination import Wishes
-    from bootstrap.pulls.pull import Pull, PullRequest
     from zenmesh import Plan
     from zenmesh._plan_file import PlanFile
+    from zenmesh.conversation.pulls.destination import Wishes
+    from zenmesh.conversation.pulls.pull import Pull, PullRequest
     from zenmesh.files import Branch
     from zenmesh.results import Review
 
-KINDS = ("ci", "uncommitted", "unpushed", "messages", "hook")
+KINDS = ("ci", "uncommitted", "unpushed", "messages", "hook", "removed", "private")
 
 PrOption = Annotated[bool, typer.Option("--pr", help="Push the branch, and open or update its pull request.")]
+DraftOption = Annotated[bool, typer.Option("--pr-draft", help="With --pr: open it as a draft.")]
 BaseOption = Annotated[
     str | None, typer.Option("--pr-base", metavar="BRANCH", help="With --pr: its base, such as dev or upstream/main.")
 ]
 AllowOption = Annotated[
     list[str] | None,
-    typer.Option("--pr-allow", metavar="KIND", help=f"With --pr: do not ask about {', '.join(KINDS)}."),
+    typer.Option("--pr-allow", metavar="KIND", help="With --pr: do not ask about this, such as ci. Repeatable."),
 ]
 
 
@@ -46,23 +48,25 @@ class Publisher:
     allowed: frozenset[str]
 
     @classmethod
-    def of(cls, pr: bool, branch: str | None, base: str | None, allow: Sequence[str] | None) -> Publisher | None:
+    def of(
+        cls, pr: bool, branch: str | None, base: str | None, allow: Sequence[str] | None, draft: bool = False
+    ) -> Publisher | None:
         """Check the options. Return None without `--pr`."""
         if not pr:
-            if base is not None or allow:
-                raise UsageError("--pr-base and --pr-allow need --pr")
+            if base is not None or allow or draft:
+                raise UsageError("--pr-draft, --pr-base and --pr-allow need --pr")
             return None
-        from bootstrap.pulls.destination import Wishes
+        from zenmesh.conversation.pulls.destination import Wishes
 
         allowed = frozenset(kind.strip() for one in allow or () for kind in one.split(","))
         if unknown := sorted(allowed.difference(KINDS)):
             raise UsageError(f"--pr-allow {unknown[0]}: there are {', '.join(KINDS)}")
-        return cls(Wishes(branch, base, prompts=_has_user()), allowed)
+        return cls(Wishes(branch, base, prompts=_has_user(), draft=draft), allowed)
 
     def check_task(self, turn: Task | None, repo: StrPath | None, *, may_exist: bool = False) -> None:
         """With `may_exist`, the task and its branch may be there already, so the branch's name is not judged."""
-        from bootstrap.pulls import sources
-        from bootstrap.pulls.destination import Wishes
+        from zenmesh.conversation.pulls import sources
+        from zenmesh.conversation.pulls.destination import Wishes
 
         if repo is None and turn is None:
             raise UsageError("--pr needs a repository: add --repo DIR")
@@ -77,8 +81,8 @@ class Publisher:
         self, task: Task, repo: StrPath | None, source: str | None = None, include: Sequence[str] = ()
     ) -> Result:
         """Make the branch and its pull request, and return both as JSON fields."""
-        from bootstrap.pulls import sources
-        from bootstrap.pulls.pull import Pull
+        from zenmesh.conversation.pulls import sources
+        from zenmesh.conversation.pulls.pull import Pull
 
         with _explained(f"`zenmesh task apply {task.id[:8]} --pr`"):
             to = sources.task_destination(task, _path(repo), self.wishes)
@@ -87,8 +91,8 @@ class Publisher:
         return {"branch": branch_row(branch), "pull_request": saved[0] if saved else None}
 
     def check_plan(self, file: PlanFile) -> None:
-        from bootstrap.pulls import sources
-        from bootstrap.pulls.destination import Ended
+        from zenmesh.conversation.pulls import sources
+        from zenmesh.conversation.pulls.destination import Ended
 
         if not (places := dict.fromkeys(step.repo for step in file.steps if step.repo)):
             raise UsageError("--pr needs a step with a repo. The owner of a project opens her own pull request")
@@ -102,11 +106,16 @@ class Publisher:
         if len(ended) == len(places):
             raise UsageError(f'{ended[0]}, as branch = "NAME" at the top of {file.path}')
 
+    def branches(self, plan: Plan) -> dict[str, Branch]:
+        from zenmesh.conversation.pulls import sources
+
+        return sources.plan_branches(plan)
+
     def plan(self, plan: Plan, file: PlanFile, branches: dict[str, Branch]) -> dict[str, PullRequest]:
         """Return the pull requests by directory. None is pushed before all are allowed."""
-        from bootstrap.pulls import sources
-        from bootstrap.pulls.destination import Ended
-        from bootstrap.pulls.pull import Pull
+        from zenmesh.conversation.pulls import sources
+        from zenmesh.conversation.pulls.destination import Ended
+        from zenmesh.conversation.pulls.pull import Pull
 
         pulls, links = dict[str, Pull](), list[str]()
         with _explained(f"`zenmesh plan run {file.path} --keep-base --pr`"):
@@ -120,24 +129,28 @@ class Publisher:
             return dict(zip(pulls, self._publish(list(pulls.values()), links), strict=True))
 
     def check_review(self, review: Result, base: str) -> None:
-        from bootstrap.pulls import sources
+        from zenmesh.conversation.pulls import sources
 
         with _explained():
             sources.review_destination(cast("Review", review), base, self.wishes)
 
     def review(self, review: Result, base: str) -> PullRequest:
-        from bootstrap.pulls import sources
-        from bootstrap.pulls.pull import Pull
+        from zenmesh.conversation.pulls import sources
+        from zenmesh.conversation.pulls.pull import Pull
 
         with _explained(f"The review stays accepted. `zenmesh review accept {review['id'][:8]} --pr`"):
             to = sources.review_destination(cast("Review", review), base, self.wishes)
             return self._publish([Pull(to, sources.review_work(cast("Review", review), to))])[0]
 
     def _publish(self, pulls: list[Pull], links: Sequence[str] = ()) -> list[PullRequest]:
-        from bootstrap.pulls.pull import publish
+        from zenmesh.conversation.pulls.pull import publish
 
         sys.stdout.flush()
         for pull in pulls:
+            if not pull.url:
+                pull.description = pull.draft()
+                for line in pull.description.splitlines():
+                    print(f"  | {harmless(line)}".rstrip(), file=sys.stderr)
             for text in (*(f"before the push: {one.text}" for one in pull.concerns), *pull.news()):
                 warn(f"{pull.to.target.path}: {text}" if len(pulls) > 1 else text)
             if any(one.kind not in self.allowed for one in pull.concerns):
@@ -172,7 +185,7 @@ def _agrees() -> bool:
 @contextmanager
 def _explained(again: str = "", place: Path | None = None) -> Iterator[None]:
     """Add the repository to an error, or the command that goes on without new work."""
-    from bootstrap.pulls.destination import Ended
+    from zenmesh.conversation.pulls.destination import Ended
 
     try:
         yield

@@ -23,6 +23,7 @@ from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import task_options as shared
 from frontends.cli.work.memories import parsed
 from frontends.cli.work.task_progress import Bar
+from frontends.cli.work.user_settings import NoSettingsOption
 from wire.errors import FailureKind
 from wire.text import saved_text
 from zenmesh import TaskFailed, TaskOptions, UsageError
@@ -41,12 +42,13 @@ def map_(
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
+    no_settings: NoSettingsOption = False,
 ) -> int:
     """Run one task for each line of a file. The results are JSON lines, in order.
 
     A failed task prints null, and the exit code is 6. After Ctrl-C, the same command goes on where it was.
     """
-    node, inputs = node_of(home, credentials), _read_inputs(file, text)
+    node, inputs = node_of(home, credentials, restricted=not no_settings), _read_inputs(file, text)
     places = [os.path.abspath(place) for place in (options["repo"], options["dir"]) if place]
     rows, failed = [], 0
     with _batch_key(key, [home, type_, text, inputs, places, options]) as (key, resumed), Bar() as bar:

@@ -21,11 +21,11 @@ from frontends.cli.work.task_reviews import check_own_files
 from wire.errors import UsageError
 from wire.text import counted
 from zenmesh import Client, OperationFailed, Task, ZenmeshError
+from zenmesh._task import UNFINISHED
 
 if TYPE_CHECKING:
     from zenmesh.files import Change, Preview
 
-_UNFINISHED = {"FAILED": "failed", "CANCELLED": "was cancelled"}
 _BOLD = "1"
 _COLOURS = {"+": "32", "-": "31", "@": "36"}
 _LONG_DIFF = 500  # lines; the start of a longer diff may have left the terminal's history
@@ -91,9 +91,10 @@ def apply(
     pr: pulls.PrOption = False,
     pr_base: pulls.BaseOption = None,
     pr_allow: pulls.AllowOption = None,
+    pr_draft: pulls.DraftOption = False,
 ) -> int:
     """Merge the agent's changes into your files. A conflict changes nothing."""
-    publisher = pulls.Publisher.of(pr, branch, pr_base, pr_allow)
+    publisher = pulls.Publisher.of(pr, branch, pr_base, pr_allow, pr_draft)
     if source is not None and branch is None and not pr:
         raise UsageError("--from needs --branch NAME")
     if branch is not None and (undo or conflicts):
@@ -110,17 +111,14 @@ def apply(
     elif found is None:
         raise UsageError("the id of the task is missing: `zenmesh task list` shows it")
     elif publisher:
-        _warn_if_unfinished(found)
         hand_over({"id": found.id, **publisher.task(found, repo, source, include or ())}, as_json, _show_published)
         return 0
     elif branch is not None:
         made = make_branch(found, branch, repo, source, include or ())
-        if made["commits"]:
-            _warn_if_unfinished(found)
         hand_over({"id": found.id, "branch": made}, as_json, show_branch)
         return 0
-    elif changes := apply_changes(found, repo, include or (), conflicts):
-        _warn_if_unfinished(found)
+    else:
+        changes = apply_changes(found, repo, include or (), conflicts)
     hand_over({"id": found and found.id, "changes": changes}, as_json, show_changes)
     return int(any(change["status"] == "conflict" for change in changes))
 
@@ -147,7 +145,7 @@ def _show_proposed(task: Task, as_json: bool) -> None:
     if as_json:
         print_json({"id": task.id, "diff": task.diff().decode(), "review": task.info["review"]})
     elif task.info["state"] != "DONE":
-        warn(f"task {task.id[:8]} {_UNFINISHED[task.info['state']]}, so it proposes no change")
+        warn(f"task {task.id[:8]} {UNFINISHED[task.info['state']]}, so it proposes no change")
     else:
         show_patch(task.diff())
 
@@ -155,11 +153,6 @@ def _show_proposed(task: Task, as_json: bool) -> None:
 def _show_published(result: Result) -> None:
     show_branch(result)
     pulls.show_pull_request(result["pull_request"])
-
-
-def _warn_if_unfinished(task: Task) -> None:
-    if (state := task.info["state"]) != "DONE":
-        warn(f"task {task.id[:8]} {_UNFINISHED.get(state, 'has not ended')}, so its changes may be unfinished")
 
 
 def _undo(task: Task | None, directory: str | None, conflicts: bool) -> list[Result]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from frontends.cli.asking import Result
 from frontends.cli.console import say, table
-from frontends.cli.work.usage import cost_text
+from frontends.text.costs import cost_text
 from wire.text import counted
 
 NAMED = 2  # the most test files that one table row names

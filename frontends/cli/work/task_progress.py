@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Self
 
 from frontends.cli.asking import Result, warn
 from frontends.cli.console import clean, on_terminal, rich_console
-from frontends.cli.work.task_events import EventView, LastWords, Row, is_note, plain_row, styled_row
 from frontends.cli.work.task_questions import ask
+from frontends.text.task_events import EventView, LastWords, Row, is_note, plain_row, styled_row
 from zenmesh import Event, Task
 from zenmesh._times import expected_text
 

@@ -6,30 +6,17 @@ import os
 import select
 import sys
 import termios
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from frontends.cli.asking import Result, warn
-from frontends.cli.console import harmless
+from frontends.text.controls import harmless
 from zenmesh import Rejected, Task
 
 if TYPE_CHECKING:
     from zenmesh.results import QuestionField, TaskEvent
 
 LOOK_S = 1.0  # between two checks whether somebody else has answered
-
-
-def question_lines(question: Result) -> Iterator[tuple[str, str]]:
-    """Yield the lines of a question or plan, each with its style. The options are numbered."""
-    fields = question.get("fields", ())
-    yield from ((line, "") for line in question["text"].splitlines())
-    for field in fields:
-        if len(fields) > 1:
-            yield f"{field['name']}: {field['text']}", "bold"
-        elif field["text"] not in ("", question["text"]):
-            yield field["text"], "bold"
-        for number, option in enumerate(field["options"], 1):
-            yield f"  {number}. {option['label']}{': ' * bool(option['description'])}{option['description']}", ""
 
 
 def how_to_answer(task: Result) -> str:

@@ -10,8 +10,9 @@ from frontends.cli import console
 from frontends.cli.asking import hand_over, node_of, typed_text
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import task_options as shared
-from frontends.cli.work.task_questions import ask, chosen, has_keyboard, how_to_answer, question_lines
+from frontends.cli.work.task_questions import ask, chosen, has_keyboard, how_to_answer
 from frontends.cli.work.tasks import deliver_turns
+from frontends.text.turns import question_lines
 from zenmesh import Client, Task, UsageError
 
 if TYPE_CHECKING:

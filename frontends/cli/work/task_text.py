@@ -12,9 +12,9 @@ from functools import partial
 from frontends.cli.asking import Result, print_json, warn
 from frontends.cli.console import facts, say, show_text, table
 from frontends.cli.work.task_comparison import show_comparison
-from frontends.cli.work.task_questions import how_to_answer, question_lines
-from frontends.cli.work.task_reviews import review_lines, review_text
-from frontends.cli.work.usage import cost_text
+from frontends.cli.work.task_questions import how_to_answer
+from frontends.text.costs import cost_text
+from frontends.text.turns import question_lines, review_lines, review_text
 from wire.text import shortened
 from zenmesh import Task
 from zenmesh._times import expected_text

@@ -26,8 +26,8 @@ from frontends.cli.work.task_options import PRIORITIES as PRIORITIES
 from frontends.cli.work.task_progress import Bar, follow, has_live_output, show_events
 from frontends.cli.work.task_questions import how_to_answer
 from frontends.cli.work.task_reviews import check_own_files, tell_review
-from frontends.cli.work.usage import cost_text
-from frontends.cli.work.user_settings import NoSettingsOption, user_settings, with_defaults
+from frontends.cli.work.user_settings import NoSettingsOption
+from frontends.text.costs import cost_text
 from wire.errors import FailureKind
 from wire.text import counted, dump_json
 from zenmesh import Client, NotRunning, Task, TaskOptions, UsageError
@@ -36,6 +36,7 @@ from zenmesh._conversation_list import turn_to_continue
 from zenmesh._session import given
 from zenmesh._settings import Derived
 from zenmesh._submission import text_bytes
+from zenmesh.conversation.settings import user_settings, with_defaults
 
 if TYPE_CHECKING:
     from zenmesh.results import TaskEvent
@@ -113,14 +114,17 @@ def submit(
     pr: pulls.PrOption = False,
     pr_base: pulls.BaseOption = None,
     pr_allow: pulls.AllowOption = None,
+    pr_draft: pulls.DraftOption = False,
 ) -> int:
     """Have an idle agent of the federation do a task. Your own agents come first."""
-    settings = user_settings(ignored=no_settings or not (options["repo"] or continues))
+    settings = user_settings(warn, ignored=no_settings or not (options["repo"] or continues))
     type_, options = with_defaults(settings, type_ or (), options, Derived.TURN if continues else None)
     if dry_run:
-        show_preview(node_of(home, credentials).preview(continues=continues, **options), as_json)
+        show_preview(
+            node_of(home, credentials, restricted=not no_settings).preview(continues=continues, **options), as_json
+        )
         return 0
-    publisher = pulls.Publisher.of(pr, branch, pr_base, pr_allow)
+    publisher = pulls.Publisher.of(pr, branch, pr_base, pr_allow, pr_draft)
     takes_files = apply or branch is not None or pr
     wait = wait or raw or takes_files
     if not type_ and continues is None:
@@ -140,7 +144,7 @@ def submit(
     options["attached"] = wait and delivery.attached
     sent = options["repo"] or options["dir"]
     with ExitStack() as opened, Bar() as bar:
-        node = node_of(home, credentials, bar.transfer)
+        node = node_of(home, credentials, bar.transfer, restricted=not no_settings)
         before = None if continues is None else turn_to_continue(node._session, continues, sent, key)
         if before is not None and takes_files:
             check_own_files(before)
@@ -179,9 +183,10 @@ def wait(
     pr: pulls.PrOption = False,
     pr_base: pulls.BaseOption = None,
     pr_allow: pulls.AllowOption = None,
+    pr_draft: pulls.DraftOption = False,
 ) -> int:
     """Wait for a task, and print its result. Exit 0 if it is done, 6 if it failed."""
-    publisher = pulls.Publisher.of(pr, branch, pr_base, pr_allow)
+    publisher = pulls.Publisher.of(pr, branch, pr_base, pr_allow, pr_draft)
     delivery = _Delivery(
         out=out, apply=apply, branch=branch, raw=raw, quiet=quiet, as_json=as_json, publisher=publisher
     )

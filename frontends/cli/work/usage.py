@@ -10,6 +10,7 @@ import typer
 from frontends.cli.asking import Result, hand_over, node_of
 from frontends.cli.console import say, table
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.text.costs import usd_cell, usd_text
 
 
 def usage(
@@ -20,27 +21,6 @@ def usage(
 ) -> None:
     """Show tokens and their cost, as lender and as borrower."""
     hand_over(node_of(home, credentials).call("usage", {"days": days}), as_json, _show)
-
-
-def usd_text(usd: float | None) -> str | None:
-    from mesh.protocol.spending import dollars, micro_usd
-
-    return None if usd is None else dollars(micro_usd(usd))
-
-
-def usd_cell(cost: Result | None) -> str | None:
-    """Format a cost for a table. A plus sign says that some tokens have no price."""
-    if not cost or cost["usd"] is None:
-        return None
-    return f"{usd_text(cost['usd'])}{'+' if cost['unpriced_tokens'] else ''}"
-
-
-def cost_text(cost: Result | None) -> str | None:
-    """Describe the estimated cost of a task, such as "about $0.12". Return None if it is unknown."""
-    if not cost or cost["usd"] is None:
-        return None
-    more = f", and {cost['unpriced_tokens']:,} tokens without a price" if cost["unpriced_tokens"] else ""
-    return f"about {usd_text(cost['usd'])}{more}"
 
 
 def _show(result: Result) -> None:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import re
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Annotated, cast
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -14,40 +13,11 @@ from frontends.cli.console import say
 from wire.text import counted
 
 if TYPE_CHECKING:
-    from zenmesh import TaskOptions
-    from zenmesh._settings import Derived
     from zenmesh.personal.settings_file import UserSettings
 
 NoSettingsOption = Annotated[
     bool, typer.Option("--no-settings", help="Ignore your settings file: no defaults, no personal files.")
 ]
-
-
-def run_by_agent() -> bool:
-    """Return True if an agent runs this command. It must read no settings file: its HOME may be the lender's."""
-    return bool(os.environ.get("ZENMESH_SOCKET"))
-
-
-def user_settings(*, ignored: bool = False) -> UserSettings | None:
-    """Read the settings file, unless an agent runs this command. Raises UsageError."""
-    from bootstrap.system.directories import settings_file
-    from zenmesh.personal.settings_file import UserSettings
-
-    if ignored or run_by_agent():
-        return None
-    return UserSettings(settings_file(), warn)
-
-
-def with_defaults(
-    settings: UserSettings | None, types: Sequence[str], options: TaskOptions, turn: Derived | None
-) -> tuple[list[str], TaskOptions]:
-    """Return the types and options of a command, with the user's defaults for those that it does not name."""
-    if settings is None:
-        return list(types), options
-    defaults = {name: value for name, value in settings.defaults(types, turn).items() if not options.get(name)}
-    if not types and turn is None and "type" in settings.values:
-        types = [settings.values["type"]]
-    return list(types), cast("TaskOptions", {**options, **defaults})
 
 
 def offer_personal(settings: UserSettings | None, check: Callable[[], object] = lambda: None) -> None:

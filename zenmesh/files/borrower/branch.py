@@ -10,31 +10,39 @@ from __future__ import annotations
 import os
 import re
 import tempfile
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from zenmesh._manifest import ManifestError, shown
 from zenmesh.files.borrower.branch_files import BranchFiles, Changes
 from zenmesh.files.borrower.conversation import Conversation
+from zenmesh.files.borrower.git_files import GitFiles
+from zenmesh.files.borrower.merging import Merge, Overlay, SentFiles
 from zenmesh.files.borrower.other_work import other_work, tell_other_work
 from zenmesh.files.borrower.patch import Patch, Target
 from zenmesh.files.borrower.unchecked import OWN_VERSION, tell_unchecked
+from zenmesh.files.borrower.working_tree import working_tree
 from zenmesh.files.git import git
 from zenmesh.files.git.base_tree import BaseTree
 from zenmesh.files.git.branch_names import check_name
+from zenmesh.files.git.building import Gate, Step, build, lines_of, names_of, summary_of
 from zenmesh.files.git.commit_writer import CommitWriter, plain_message, subject_of
-from zenmesh.files.git.commits import BASE, GitData, Work
+from zenmesh.files.git.commits import BASE, OF_A_STEP, Commit, GitData, Work
 from zenmesh.files.git.inert import inert as made_inert
 from zenmesh.files.git.inert import quoted
 from zenmesh.files.git.returned import edits_of
+from zenmesh.files.git.versions import changed_between, versions_in, with_lost_lines
+from zenmesh.files.trees.blobs import Blob, Edit, Edits
 from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, some
 from zenmesh.files.trees.store import Chunks
 
-_HERS = "Add the uncommitted changes that were sent"
-_LEFT = "The agent left these changes uncommitted."
-_KEPT = "conflicts with your commits. Warning: the branch has the agent's version, without your changes"
+HERS = "Add the uncommitted changes that were sent"
+LEFT = "The agent left these changes uncommitted."
 _FORMAT = "--format=%H %T %P%n%B"
+
+Describe = Callable[[str, str], str]  # returns a message for the change from one tree to another, or nothing
+Mask = Callable[[str], str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +53,7 @@ class Branch:
     commits: list[tuple[str, str]]  # the id and the subject of each, the oldest first
     unchecked: list[str] = field(default_factory=list)  # how its files differ from those on which the check passed
     uncommitted: list[str] = field(default_factory=list)  # the files that the user had not committed at first
+    removed: list[str] = field(default_factory=list)  # the files with changes that she has taken back since
 
 
 def check_branch(directory: Path, name: str, conversation: str = "") -> str:
@@ -77,12 +86,15 @@ def make_branch(
     include: Sequence[str] = (),
     checked: str | None = None,
     inert: bool = False,
+    describe: Describe | None = None,
+    masker: Callable[[Path], Mask] = lambda _: str,
 ) -> Branch:
     """Create the branch `name`, or update it if this conversation made it. Raises DirectoryError.
 
     `subject` is for the commit of what the agent left uncommitted. `source` names another branch of the agent.
     If a check has passed, `checked` names its tree, or is empty. Then a warning says what it has not seen.
-    With `inert`, no message makes a forge act, or vouches in somebody's name.
+    With `inert`, no message makes a forge act, or vouches in somebody's name, and the `Gate` is strict.
+    `describe` writes the messages that the agent has not. `masker` returns the mask for a directory's secrets.
     """
     with Report(tell) as report, explained(), tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
         opened = Conversation(sent, store, directory)
@@ -90,7 +102,7 @@ def make_branch(
             raise DirectoryError("--branch needs a task that was submitted with --repo")
         old = check_branch(opened.place, name, conversation)
         writer = CommitWriter(git.top_of(opened.place), opened.sent.prefix, Path(scratch))
-        builder = _Builder(opened, result, store, writer, old, inert)
+        builder = _Builder(opened, result, store, writer, old, inert, describe, masker(opened.place), tell)
         unchecked: list[str] = []
 
         def tell_of_check(warning: str) -> None:
@@ -123,8 +135,6 @@ def make_branch(
                     f"warning: the check ran in the agent's working tree, and not on {shown(source.encode())}"
                 )
         tell_other_work(work, others, tell)
-        for path in opened.origin.kept if opened.origin else ():
-            report(os.fsencode(path), _KEPT)
         if tip is None:
             return Branch(name, [])
         if tip != old:
@@ -134,7 +144,10 @@ def make_branch(
         if old and writer.ask("rev-list", "-1", old, f"^{tip}"):
             tell(f"commits of {shown(os.fsencode(name))} were replaced by the agent's new ones; it was at {old[:12]}")
         commits = [(one.id, one.message.partition("\n")[0]) for one in builder.log(tip)]
-        return Branch(name, commits, unchecked, sorted(map(os.fsdecode, builder.hers)))
+        if builder.removed:
+            tell(f"warning: the branch has changes that your files no longer have: {names_of(builder.removed)}")
+        hers, removed = (sorted(map(os.fsdecode, paths)) for paths in (builder.hers, builder.removed))
+        return Branch(name, commits, unchecked, hers, removed)
 
 
 def _has_changes(conversation: Conversation, result: bytes, store: Chunks, work: Work) -> bool:
@@ -165,10 +178,20 @@ class _Builder:
     """Builds the commits of a branch. It reuses identical commits from `old`, the branch's previous tip."""
 
     def __init__(
-        self, conversation: Conversation, result: bytes, store: Chunks, writer: CommitWriter, old: str, inert: bool
+        self,
+        conversation: Conversation,
+        result: bytes,
+        store: Chunks,
+        writer: CommitWriter,
+        old: str,
+        inert: bool,
+        describe: Describe | None,
+        mask: Mask,
+        tell: Tell,
     ) -> None:
         self._conversation, self._result, self._writer = conversation, result, writer
-        self._inert = inert
+        self._inert, self._describe, self._mask, self._tell = inert, describe, mask, tell
+        self.removed: list[bytes] = []
         self.hers: Changes = {}  # the user's uncommitted changes
         self._tree, self._place = tree, place = BaseTree(conversation.root, store), conversation.place
         self._start = tree.record.head if tree.record else git.commit_of(place, "HEAD")
@@ -202,16 +225,56 @@ class _Builder:
         Return the last, and the files and the submodules in which it differs from that tree. The commit is None if
         the branch would have nothing of the agent's.
         """
-        files, last = self._files(report, patch.left_out), work.commit_of(work.head)
-        first, tip = self._commit_all(files, data, work, last)
+        merged = self._merged_with_start(patch)
+        files, last = self._files(report, {*patch.left_out, *merged}), work.commit_of(work.head)
+        files.hers = {path: blob for path, blob in files.hers.items() if path not in merged}
+        final = Overlay(SentFiles(self._tree.tree), {path: edit.result for path, edit in patch.tree.items()})
+        first, tip = self._commit_all(files, data, work, last, final)
         committed = {one.path for commit in work.leading_to(last) for one in commit.changes} - patch.left_out.keys()
         rest = files.of_working_tree(patch.tree, committed, self._differing(tip))
+        rest |= {path: blob for path, blob in merged.items() if path in rest}
+        self.removed = self._removed({path: rest[path] for path in rest.keys() - merged.keys()}, patch.applied)
         made = self._unless_empty(first, self._commit_rest(tip, rest, subject))
         return made, files.kept() | rest, files.changed_submodules()
 
     def build_other(self, data: GitData, work: Work, last: str, report: Report) -> str | None:
         """Build the agent's commits up to `last`, without its working tree, and return the last one."""
-        return self._unless_empty(*self._commit_all(self._files(report), data, work, last))
+        files, changes, at = self._files(report), Changes(), last
+        for commit in reversed(work.leading_to(last)):
+            if commit.id == at:
+                changes, at = files.of_commit(data, commit) | changes, next(iter(commit.parents), BASE)
+        self.removed = self._removed(files.hers | changes, ())
+        final = Overlay(SentFiles(self._tree.tree), self._tree.older | changes)
+        return self._unless_empty(*self._commit_all(files, data, work, last, final))
+
+    def _merged_with_start(self, patch: Patch) -> Changes:
+        """Merge the files that the agent has from before a pull or a switch. Raises DirectoryError for a conflict."""
+        origin, tree = self._conversation.origin, self._tree
+        paths = patch.edits.keys() & (map(os.fsencode, origin.kept) if origin else tree.tree.local)
+        start = GitFiles(self._place, self._writer, tree.own).read(self._start, paths)
+        edits = {
+            path: Edit(old, old, patch.edits[path].result) for path in paths if (old := tree.own(path)) != start[path]
+        }
+        merge = Merge(Edits(edits), Overlay(SentFiles(tree.tree), start))
+        if merge.conflicts:
+            raise DirectoryError(
+                f"no branch was made: the agent's work conflicts with your commits in {names_of(merge.conflicts)}. "
+                "Apply it with --conflicts and resolve them. Then commit, or send another turn"
+            )
+        return {path: merge.writes.get(path, start[path]) for path in edits}
+
+    def _removed(self, final: Changes, applied: Collection[bytes]) -> list[bytes]:
+        """Return the files with uncommitted changes that the user has had, and has removed since the last turn."""
+        with working_tree(self._place) as disk:
+            had = {path: blob if path in applied else self._tree.own(path) for path, blob in final.items()}
+            paths = [path for path, blob in final.items() if disk.get(path) not in (had[path], blob)]
+            start = versions_in(self._place, self._start, paths)
+            return [
+                path
+                for path in paths
+                if disk.get(path) == self._tree.own(path)
+                or (lines_of(had[path]) & lines_of(final[path])) - lines_of(start.get(path), disk.get(path))
+            ]
 
     def _files(self, report: Report, refused: Collection[bytes] = ()) -> BranchFiles:
         return BranchFiles(self._conversation, self._tree, self._writer.modes_in(self._start), report, refused)
@@ -219,18 +282,53 @@ class _Builder:
     def _unless_empty(self, first: str, tip: str) -> str | None:
         return None if tip == first and not self._old else tip or None
 
-    def _commit_all(self, files: BranchFiles, data: GitData, work: Work, last: str) -> tuple[str, str]:
+    def _commit_all(
+        self, files: BranchFiles, data: GitData, work: Work, last: str, final: Overlay
+    ) -> tuple[str, str]:
         """Commit the user's changes, then the agent's commits up to `last`. Return the commit after each."""
-        commits = [(commit, files.of_commit(data, commit)) for commit in work.leading_to(last)]
-        made = {BASE: self._commit_hers(files.hers, [changes for _, changes in commits])}
-        for commit, changes in commits:
-            above = [made.get(parent, parent) for parent in commit.parents or (BASE,)]
-            tree = self._writer.tree(above[0], changes)
-            if commit.changes and not changes and len(above) == 1:
-                made[commit.id] = above[0]
-            else:
-                made[commit.id] = self._commit(tree, above, plain_message(commit.message.encode("latin-1")))
-        return made[BASE], made.get(last, last)
+        self.hers, withdrawn = files.hers, self._withdrawn(files.hers, final)
+        first = Overlay(SentFiles(self._tree.tree), self._tree.older | withdrawn)
+        gate = Gate(first.get, final.get, strict=self._inert, is_public=self._is_in_history)
+        gate.folded.update(withdrawn)
+        steps = [
+            Step(one.id, one.parents, self._message(one), gate.passed(files.of_commit(data, one)), not one.changes)
+            for one in work.leading_to(last)
+        ]
+        gate.tell(self._tell)
+        hers = {path: blob for path, blob in files.hers.items() if path not in withdrawn}
+        base = self._commit_hers(hers, [dict(step.changes) for step in steps])
+
+        def commit(step: Step, tree: str, parents: Sequence[str]) -> str:
+            return self._commit(tree, parents, step.message or self._described(parents[0], tree))
+
+        return base, build(self._writer, base, steps, commit).get(last, last)
+
+    def _withdrawn(self, hers: Changes, final: Overlay) -> Changes:
+        """Return her commit's version of each file with uncommitted lines that neither she nor the agent has kept."""
+        paths = [path for path, blob in hers.items() if blob and blob != final.get(path)]
+        start = versions_in(self._place, self._start, paths)
+        with working_tree(self._place) as disk:
+            return {
+                path: start.get(path)
+                for path in paths
+                if lines_of(hers[path]) - lines_of(start.get(path), final.get(path), disk.get(path))
+            }
+
+    def _is_in_history(self, path: bytes, blob: Blob) -> bool:
+        """Return True for a version from the sent history, as a rebase repeats it."""
+        if not ((record := self._tree.record) and record.history):
+            return False
+        options = "-1", "-s", "--format=%H", "--ignore-missing", f"--find-object={git.id_of(blob).decode()}"
+        return bool(self._writer.ask("log", *options, record.head, "--", f":(literal){os.fsdecode(path)}"))
+
+    def _message(self, commit: Commit) -> str:
+        if self._inert and commit.author == OF_A_STEP:  # its message is a prompt
+            return "Merge parallel steps" if commit.parents[1:] else ""
+        return plain_message(commit.message.encode("latin-1"))
+
+    def _described(self, parent: str, tree: str) -> str:
+        trees = self._writer.tree_of(parent), tree
+        return (self._describe and self._describe(*trees)) or summary_of(changed_between(self._place, *trees))
 
     def _check(self, work: Work) -> None:
         """Raise ManifestError unless each commit follows the base, a commit before it, or one of the sent history."""
@@ -262,30 +360,38 @@ class _Builder:
         for changes in commits:
             if all(path in all_hers and final[path] == all_hers[path] for path in changes):
                 hers = {path: blob for path, blob in hers.items() if path not in changes}
-        self.hers = all_hers
         tree = self._writer.tree(self._start, hers)
-        return self._start if tree == self._writer.tree_of(self._start) else self._commit(tree, [self._start], _HERS)
+        return self._start if tree == self._writer.tree_of(self._start) else self._commit(tree, [self._start], HERS)
 
     def _commit_rest(self, tip: str, changes: Changes, subject: str) -> str:
         final = self._writer.tree(tip, changes)
         # A turn without new commits adds to the branch, so that a branch that was pushed can be pushed again.
         below = {one.id: one for one in self._old}
         parent = self._old[-1].id if self._old else tip
-        while parent != tip and parent in below and below[parent].message.endswith(_LEFT):
+        while parent != tip and parent in below and below[parent].message.endswith(LEFT):
             parent = next(iter(below[parent].parents), "")
-        parent = self._old[-1].id if parent == tip and self._old else tip
+        parent = self._to_add_to(tip, final) if parent == tip and self._old else tip
         if final == self._writer.tree_of(parent):
             return parent
         if parent != tip and (earlier := next((one.id for one in self._old if one.tree == final), "")):
             subject = f"Take back the changes since {earlier[:12]}"
-        return self._commit(final, [parent], f"{subject_of(subject)}\n\n{_LEFT}")
+        message = subject_of(self._mask(subject)) if subject else self._described(parent, final)
+        return self._commit(final, [parent], f"{message}\n\n{LEFT}")
+
+    def _to_add_to(self, tip: str, final: str) -> str:
+        """Return the old branch, or only its pushed part if the rest has a prompt or lines that are gone since."""
+        old = self._old[-1].id
+        unpushed = self._writer.ask("rev-list", old, "--not", "--remotes", *filter(None, [tip]), "--").split()
+        if unpushed and (self._inert or with_lost_lines(git.top_of(self._place), unpushed, final)):
+            return git.commit_of(self._place, f"{unpushed[-1]}^")
+        return old
 
     def _commit(self, tree: str, above: Iterable[str], message: str) -> str:
+        message = self._mask(message)
         message = made_inert(quoted(message)) if self._inert else message
         ids = tuple(dict.fromkeys(filter(None, above)))
         same = (one.id for one in self._old if (one.tree, one.parents, one.message) == (tree, ids, message))
         return next(same, None) or self._writer.commit(tree, ids, message)
 
     def _differing(self, tip: str) -> list[bytes]:
-        trees = map(self._writer.tree_of, (self._start, tip))
-        return git.names(git.run(self._place, "diff-tree", "-r", "-z", "--name-only", "--relative", *trees).stdout)
+        return changed_between(self._place, *map(self._writer.tree_of, (self._start, tip)))

@@ -13,7 +13,7 @@ from zenmesh.files.git import git
 from zenmesh.files.git.base_tree import BaseTree
 from zenmesh.files.git.commit_writer import why_git_refuses
 from zenmesh.files.git.commits import Commit, GitData, digest_of
-from zenmesh.files.git.rules import under
+from zenmesh.files.git.rules import EXCLUDED, under
 from zenmesh.files.trees.blobs import Blob, Edit
 from zenmesh.files.trees.paths import parents
 
@@ -48,15 +48,20 @@ class BranchFiles:
             return digest_of(path) in tree.record.dirty if tree.record else path in tracked and bool(tree.base(path))
 
         new = [path for path in tree.base_paths() if path not in tracked and not self._in_submodule(path)]
+        later = {path for path in tree.older if tree.own(path) not in (None, tree.base(path))}  # since the first turn
+        untracked = sorted({*new, *(path for path in later - tracked.keys() if not self._in_submodule(path))})
         # The user has sent these with --include, and has not staged them.
-        self._private = {path for path in git.ignored_among(conversation.place, new) if not is_dirty(path)}
-        for path in self._unstaged_secrets([path for path in new if path not in self._private]):
+        self._private = {path for path in git.ignored_among(conversation.place, untracked) if not is_dirty(path)}
+        for path in self._unstaged_secrets([path for path in untracked if path not in self._private]):
             self._private.add(path)
             self._leave_out(path, _SECRET)
+        paths = *filter(is_dirty, tracked.keys() - self._submodules), *new
+        for path in sorted(filter(conversation.rules.exclusion(), later.union(paths))):
+            self._private.add(path)
+            self._leave_out(path, f"{EXCLUDED}: left out")
         # People hide local passwords in such files, and a branch gets pushed.
         self._unwatched = {one for one in git.unwatched_in(conversation.place) if tree.base(one) or tree.sent(one)}
         self._private |= self._unwatched
-        paths = *filter(is_dirty, tracked.keys() - self._submodules), *new
         self.hers: Changes = {path: tree.base(path) for path in paths if path not in self._private}
 
     def of_commit(self, data: GitData, commit: Commit) -> Changes:
@@ -100,7 +105,8 @@ class BranchFiles:
 
         A branch gets pushed, so it must not have them.
         """
-        found = {path for path in new if (blob := self._tree.base(path)) and looks_secret(path, blob.size, blob.read)}
+        versions = ((path, blob) for path in new for blob in (self._tree.base(path), self._tree.own(path)) if blob)
+        found = {path for path, blob in versions if looks_secret(path, blob.size, blob.read)}
         staged = git.names(git.run(self._conversation.place, "ls-files", "-z").stdout) if found else ()
         return sorted(found.difference(staged))
 

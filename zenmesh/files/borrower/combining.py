@@ -27,8 +27,20 @@ from zenmesh.files.borrower.forks import files_of, paths_of
 from zenmesh.files.borrower.merging import Fork, Merge, Overlay, SentFiles, Writes
 from zenmesh.files.borrower.patch import Patch, Target
 from zenmesh.files.git.base_tree import BaseTree
+from zenmesh.files.git.building import Gate
 from zenmesh.files.git.commit_writer import subject_of
-from zenmesh.files.git.commits import BASE, MAX_COMMITS, MODES, WORK, Commit, Sent, Version, Work, write_files
+from zenmesh.files.git.commits import (
+    BASE,
+    MAX_COMMITS,
+    MODES,
+    OF_A_STEP,
+    WORK,
+    Commit,
+    Sent,
+    Version,
+    Work,
+    write_files,
+)
 from zenmesh.files.git.diffing import diff_of
 from zenmesh.files.git.git_rules import GitRules
 from zenmesh.files.git.ignoring import MAX_TEXT
@@ -39,8 +51,6 @@ from zenmesh.files.trees.memo import remembering
 from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.paths import parents
 from zenmesh.files.trees.store import Chunks
-
-_AUTHOR = "agent <agent@localhost> 946684800 +0000"
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +136,10 @@ class _History:
             report(path, "is not among the files of this task, so an earlier change of it is left out")
         fork = Fork(files_of(earlier.tree), partial(self._moved_since, earlier), self._unsafe)
         merge = Merge(edits, self._files, fork=fork)
-        tip = BASE if earlier.older else self._add_commits(earlier, part.result, patch.left_out)
+        # Under other rules, a commit may have a copy of a file that this task's lender must not get.
+        last = Overlay(SentFiles(earlier.tree), {path: edit.result for path, edit in edits.edits.items()})
+        gate = None if same_rules else Gate(earlier.base, last.get, strict=True)
+        tip = BASE if earlier.older else self._add_commits(earlier, part.result, patch.left_out, gate)
         rest, subject = self._between(self._at(tip).writes, merge.writes), subject_of(part.subject)
         if rest or merge.conflicts:  # an empty commit lets us see if a later result builds on these conflicts
             tip = self._commit((tip,), subject, rest)
@@ -227,7 +240,7 @@ class _History:
         """Return the unsafe writes. `Patch` applies the other rules when the combination lands."""
         return {path: why for path, blob in writes.items() if (why := unsafe(self._tree.tree.prefix + path, blob))}
 
-    def _add_commits(self, earlier: BaseTree, result: bytes, left_out: Container[bytes]) -> str:
+    def _add_commits(self, earlier: BaseTree, result: bytes, left_out: Container[bytes], gate: Gate | None) -> str:
         """Add an agent's commits and return the last, or BASE if they are damaged or do not start at the base."""
         names = {BASE: BASE}
         try:
@@ -240,7 +253,7 @@ class _History:
                 blobs = {one.path: data.blob(one) for one in commit.changes if one.path not in left_out}
                 safe = {path: blob for path, blob in blobs.items() if not unsafe(self._tree.tree.prefix + path, blob)}
                 above = tuple(names[parent] for parent in commit.parents) or (BASE,)
-                changes = self._replayed(safe, earlier, above[0])
+                changes = self._replayed(gate.passed(safe) if gate else safe, earlier, above[0])
                 if commit.changes and not changes and len(above) == 1:
                     names[commit.id] = above[0]
                 else:
@@ -261,7 +274,7 @@ class _History:
 
     def _commit(self, above: tuple[str, ...], subject: str, changes: Writes) -> str:
         message = f"{subject}\n".encode(errors="replace").decode("latin-1")
-        return self._keep(Commit(BASE, above, _AUTHOR, _AUTHOR, message, ()), changes)
+        return self._keep(Commit(BASE, above, OF_A_STEP, OF_A_STEP, message, ()), changes)
 
     def _keep(self, commit: Commit, changes: Writes) -> str:
         versions = tuple(

@@ -6,11 +6,11 @@ are merged onto her last commit in memory. The working tree is only read: whatev
 
 from __future__ import annotations
 
-import os
 import re
 import tempfile
-from collections.abc import Collection, Container, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Collection, Container, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
@@ -28,16 +28,20 @@ from zenmesh.files.borrower.unchecked import OWN_VERSION, differing_on_disk, tel
 from zenmesh.files.borrower.working_tree import WorkingTree, working_tree
 from zenmesh.files.git import git
 from zenmesh.files.git.base_tree import BaseTree
+from zenmesh.files.git.building import Gate, Step, build
 from zenmesh.files.git.commit_writer import CommitWriter, plain_message, subject_of, why_git_refuses
 from zenmesh.files.git.commits import BASE, Commit, Work, digest_of
+from zenmesh.files.git.inert import quoted
+from zenmesh.files.git.own_commit import NO_HOOKS, CommitFailed, OwnGit, commit_hooks
 from zenmesh.files.git.returned import edits_of
 from zenmesh.files.git.rules import under
+from zenmesh.files.git.versions import changed_between
 from zenmesh.files.trees.blobs import Edit, Edits
 from zenmesh.files.trees.caches import is_cache
 from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, some
 from zenmesh.files.trees.store import Chunks
 
-_HOOKS = ("pre-commit", "prepare-commit-msg", "commit-msg", "post-commit")
+_REST = "rest"  # the step for what the agent left uncommitted
 _MARKER = re.compile(rb"^<{7} ", re.MULTILINE)  # of a conflict, from `apply` or from git
 
 
@@ -68,48 +72,87 @@ def check_commit(place: Path) -> str:
     return branch
 
 
-def commit(
-    turns: Sequence[Turn],
-    store: Chunks,
-    tell: Tell,
-    directory: Path | None = None,
-    message: str = "",
-    *,
-    checked: str | None = None,
-) -> Branch:
-    """Commit the applied work of `turns`, of which the last is the newest. Raises DirectoryError.
+class Planned(NamedTuple):
+    """What a commit of the work would make now."""
 
-    `message` is for what the agent left uncommitted. By default it is the prompt that began that work.
+    messages: list[str]  # of the agent's commits
+    rest: tuple[str, str] | None  # the trees before and after what it left uncommitted
+    edited: list[bytes]  # its files in which further edits of the user would stay uncommitted
+
+
+@dataclass
+class Commits:
+    """The commits for the applied work of `turns`, of which the last is the newest. Raises DirectoryError.
+
     If a check has passed, `checked` names its tree, or is empty. Then a warning says what it has not seen.
     """
-    with Report(tell) as report, explained(), tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
-        sent, result, _ = turns[-1]
-        conversation = Conversation(sent, store, directory)
-        place, survey = conversation.place, conversation.survey
-        assert survey is not None
-        with working_tree(place, lock=True) as disk:
-            branch, head = check_commit(place), git.commit_of(place, "HEAD")
-            writer = CommitWriter(git.top_of(place), conversation.sent.prefix, Path(scratch))
-            plan = _Plan(turns, store, disk, writer, head, survey.known)
-            plan.admit(conversation, report)
-            tip, made, commits = head, list[tuple[str, str]](), plan.commits(message)
-            for text, changes in commits:
-                if (tree := writer.tree(tip, changes)) != writer.tree_of(tip):
-                    tip = writer.commit(tree, filter(None, [tip]), text)
-                    made.append((tip, text.partition("\n")[0]))
-            if made:
-                plan.stage(
-                    tip, report, Path(scratch)
-                )  # first: a kill then leaves the work staged, and not its reverse
-                writer.ask("update-ref", "-m", f"commit (zenmesh): {made[-1][1]}", f"refs/heads/{branch}", tip, head)
-                _tell_skipped(place, tell)
-                if message and not commits[-1][1]:
-                    tell("the agent has committed all its work, so its messages stay: `git commit --amend` edits one")
-                if checked is not None:
-                    patch = Patch(sent, result, store, lambda path, what: None, conversation, checked=checked)
-                    plan.tell_unchecked(patch, tip, tell)
+
+    turns: Sequence[Turn]
+    store: Chunks
+    tell: Tell
+    directory: Path | None = None
+    checked: str | None = None
+    mask: Callable[[str], str] = str
+    strict: bool = False  # as for `Gate`
+    whole: set[bytes] = field(default_factory=set)  # the files to commit as the working tree has them
+
+    def planned(self) -> Planned:
+        """Build the commits on no branch."""
+        messages, rest = list[str](), None
+
+        def note(step: Step, tree: str, parents: Sequence[str]) -> str:
+            nonlocal rest
+            if step.id == _REST:
+                rest = plan.writer.tree_of(parents[0]), tree
+            else:
+                messages.append(self.mask(step.message))
+            return tree
+
+        with self._opened() as (_, plan, _):
+            build(plan.writer, plan.head, plan.steps("", self.strict, self.tell), note)
+            return Planned(messages, rest, plan.still_edited())
+
+    def make(self, message: str = "", own: OwnGit | None = None) -> Branch:
+        """Commit. `message` is for what the agent left uncommitted, by default the prompt that began that work."""
+        own, made = own or OwnGit(), dict[str, tuple[str, str]]()
+
+        def commit(step: Step, tree: str, parents: Sequence[str]) -> str:
+            if git.commit_of(top, "HEAD") != parents[0]:
+                raise DirectoryError("your branch has moved meanwhile: commit again")
+            with plan.staged(parents[0], tree, report):
+                tip = own.commit(top, tree, self.mask(step.message), plan.writer.identity, self.tell)
+            made[step.id] = tip, plan.writer.ask("log", "-1", "--no-show-signature", "--format=%s", tip, "--")
+            return tip
+
+        with self._opened() as (conversation, plan, report):
+            top = git.top_of(conversation.place)
             plan.tell_mixed(report)
-    return Branch(branch, made)
+            tip = build(plan.writer, plan.head, plan.steps(message, self.strict, self.tell), commit)[_REST]
+            if made and not own.hooks and (names := commit_hooks(top)):
+                self.tell(f"your hooks did not run ({', '.join(names)})")
+            if made and message and _REST not in made:
+                self.tell(
+                    "the agent has committed all its work, so its messages stay: `git commit --amend` edits one"
+                )
+            if made and self.checked is not None:
+                sent, result, _ = self.turns[-1]
+                patch = Patch(sent, result, self.store, lambda path, what: None, conversation, checked=self.checked)
+                plan.tell_unchecked(patch, tip, self.tell)
+        return Branch(git.branch_of(top), list(made.values()))
+
+    @contextmanager
+    def _opened(self) -> Iterator[tuple[Conversation, _Plan, Report]]:
+        with Report(self.tell) as report, explained(), tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
+            conversation = Conversation(self.turns[-1].sent, self.store, self.directory)
+            place, survey = conversation.place, conversation.survey
+            assert survey is not None
+            with working_tree(place, lock=True) as disk:
+                check_commit(place)
+                writer = CommitWriter(git.top_of(place), conversation.sent.prefix, Path(scratch))
+                turns = [turn._replace(prompt=self.mask(turn.prompt)) for turn in self.turns]
+                plan = _Plan(turns, self.store, disk, writer, git.commit_of(place, "HEAD"), survey.known, self.whole)
+                plan.admit(conversation, report)
+                yield conversation, plan, report
 
 
 class _Plan:
@@ -123,8 +166,9 @@ class _Plan:
         writer: CommitWriter,
         head: str,
         known: git.Known,
+        whole: Collection[bytes],
     ) -> None:
-        self._disk, self._writer, self._head, self._known = disk, writer, head, known
+        self._disk, self.writer, self.head, self._known = disk, writer, head, known
         self._base = base = BaseTree(turns[-1].sent, store)
         self._changed = uncommitted(disk.directory, known)
         self._unreachable = _unreachable(disk.directory, known)
@@ -143,7 +187,8 @@ class _Plan:
         held = Merge(wanted, disk)  # she may have edited or removed some of the agent's lines
         self._mixed.update(held.writes, held.conflicts)
         self.final = {path: one.result for path, one in wanted.edits.items()}
-        self.final |= {path: disk.get(path) for path in self._mixed}
+        self._whole = self._old.keys() & whole
+        self.final |= {path: disk.get(path) for path in self._mixed | self._whole}
         self.final = {path: blob for path, blob in self.final.items() if blob != self._old[path]}
 
     def admit(self, conversation: Conversation, report: Report) -> None:
@@ -161,49 +206,86 @@ class _Plan:
                 leave_out(path, "was changed by the agent, and you have moved or deleted it")
             elif why := why_git_refuses(path, blob):  # `rules` take the work of earlier turns for hers
                 leave_out(path, why)
-        rules = BranchFiles(conversation, self._base, self._writer.modes_in(self._head), leave_out)
+        rules = BranchFiles(conversation, self._base, self.writer.modes_in(self.head), leave_out)
         for changes in (*(changes for _, changes in self._commits), self.final):
             rules.taken({path: blob for path, blob in changes.items() if path in self.final}, ())
-        if marked := sorted(filter(self._has_open_conflict, self._mixed)):
+        if marked := sorted(filter(self._has_open_conflict, self._mixed | self._whole)):
             raise DirectoryError(f"nothing was committed: resolve the conflict in {some(list(map(shown, marked)))}")
         for path, why in sorted(self._refused.items()):
             report(path, f"{why}: not committed")
 
-    def commits(self, message: str) -> list[tuple[str, Changes]]:
-        """Return the message and the changes of each commit. The last has what the agent left uncommitted."""
+    def steps(self, message: str, strict: bool, tell: Tell) -> list[Step]:
+        """Return the commits. The last has what the agent left uncommitted."""
         found = [
-            (text, {path: blob for path, blob in changes.items() if path in self.final})
+            (
+                text,
+                {
+                    path: self.final[path] if path in self._whole else changes[path]
+                    for path in changes.keys() & self.final
+                },
+            )
             for text, changes in self._commits
         ]
         for path in self._mixed.intersection(self.final):
             for _, changes in [one for one in found if path in one[1]][-1:]:
                 changes[path] = self.final[path]
-        done = self._old | {path: blob for _, changes in found for path, blob in changes.items()}
+        gate, steps, done, last = (
+            Gate(self._old.get, self.final.get, strict=strict),
+            list[Step](),
+            dict(self._old),
+            BASE,
+        )
+        gate.folded |= self._mixed
+        for number, (text, changes) in enumerate(found):
+            new = {path: blob for path, blob in gate.passed(changes).items() if blob != done[path]}
+            steps.append(Step(str(number), (last,), quoted(text), new))
+            done, last = done | new, str(number)
+        gate.tell(tell)
         rest = {path: blob for path, blob in self.final.items() if blob != done[path]}
         prompt = next((prompt for path, prompt in self._prompts.items() if path in rest), "")
-        return [*found, (plain_message(message.encode(errors="replace")) if message else subject_of(prompt), rest)]
+        text = plain_message(message.encode(errors="replace")) if message else subject_of(prompt)
+        return [*steps, Step(_REST, (last,), text, rest)]
 
-    def stage(self, tip: str, report: Report, scratch: Path) -> None:
-        """Bring the committed files into the index. What the user has staged in them stays staged, if it fits."""
-        place, quiet = self._disk.directory, ("-c", f"core.hooksPath={os.devnull}")
-        options = "--cached", "-z", "--name-only", "--no-renames", "--relative"
-        paths = self.final.keys() & git.names(git.run(place, "diff", *options).stdout)
-        index = git.run(place, *quiet, "write-tree").stdout.decode().strip() if paths else ""
-        staged = self._git.read(index, paths)
-        edits = self._edits_to({path: self.final[path] for path in staged})
-        merge = Merge(Edits(edits), Overlay(self._disk, staged))
+    @contextmanager
+    def staged(self, parent: str, tree: str, report: Report) -> Iterator[None]:
+        """Stage the files of the commit that the block makes. What the user has staged in them stays, if it fits.
+
+        That comes first, so that a kill leaves the work staged, and not its reverse. A failure restores the index.
+        """
+        place, start = self._disk.directory, self.writer.tree_of(parent)
+        index = git.run(place, *NO_HOOKS, "write-tree").stdout.decode().strip()
+        paths = changed_between(place, start, tree)
+        hers = set(changed_between(place, start, index)).intersection(paths)
+        old, new, staged = (self._git.read(one, hers) for one in (start, tree, index))
+        merge = Merge(
+            Edits({path: Edit(old[path], old[path], new[path]) for path in hers}), Overlay(self._disk, staged)
+        )
         both = {path: merge.writes.get(path, blob) for path, blob in staged.items() if path not in merge.conflicts}
-        names = scratch / "staged"  # not a pipe: a kill would cut it off, and half a name can match her other files
-        names.write_bytes(b"".join(b":(literal)%s\0" % path for path in self.final))
-        from_file = f"--pathspec-from-file={names}", "--pathspec-file-nul"
-        git.run(place, *quiet, "reset", "-q", *from_file, self._writer.tree(tip, both))
-        for path in sorted(staged.keys() - both.keys()):
-            if staged[path] not in (None, self._disk.get(path), self._agents[path]):  # only the index had it
-                report(path, f"was staged with other lines. `git show {index[:12]}:./FILE` has them")
+        lost = [
+            one for one in hers - both.keys() if staged[one] not in (None, self._disk.get(one), self._agents.get(one))
+        ]
+        before = _digests(place, paths)
+        _reset(place, self.writer.tree(tree, both), paths)
+        try:
+            yield
+        except CommitFailed as failure:
+            _reset(place, index, paths)
+            failure.rewritten = {path for path, _ in before.items() ^ _digests(place, paths).items()}
+            raise
+        top = git.top_of(place)
+        _reset(top, "HEAD", changed_between(top, tree, "HEAD"))  # a hook has staged these
+        self._changed.update(changed_between(place, tree, "HEAD"))
+        for path in sorted(lost):
+            report(path, f"was staged with other lines. `git show {index[:12]}:./FILE` has them")
+
+    def still_edited(self) -> list[bytes]:
+        """Return the agent's files that differ from the last commit afterwards."""
+        paths = sorted(self._old.keys() - self._refused.keys())
+        return [path for path in paths if self.final.get(path, self._old[path]) != self._disk.get(path)]
 
     def tell_unchecked(self, patch: Patch, tip: str, tell: Tell) -> None:
         """Warn unless the commit `tip` has exactly the checked files."""
-        found, modes = differing_on_disk(patch, self._disk), self._writer.modes_in(tip)
+        found, modes = differing_on_disk(patch, self._disk), self.writer.modes_in(tip)
         checked = {entry.path for entry in self._base.tree.files()}.union(patch.tree)
         submodules = [one[:-1] for one in self._known.submodules]
         in_submodules = set(under(submodules, checked))
@@ -218,11 +300,10 @@ class _Plan:
 
     def tell_mixed(self, report: Report) -> None:
         """Name the files that have changes of both the user and the agent."""
-        for path in sorted(self._old):
-            if path in self._mixed and path in self.final:
-                report(path, "is committed with your edits, since they touch the agent's")
-            elif path not in self._refused and self.final.get(path, self._old[path]) != self._disk.get(path):
-                report(path, "still has uncommitted changes")
+        for path in sorted(self._mixed.intersection(self.final) - self._whole):
+            report(path, "is committed with your edits, since they touch the agent's")
+        for path in self.still_edited():
+            report(path, "still has uncommitted changes")
 
     def _has_open_conflict(self, path: bytes) -> bool:
         versions = self.final.get(path), self._old[path], self._agents[path]
@@ -236,13 +317,13 @@ class _Plan:
             for path, edit in edits_of(tree.tree, turn.result, store).items()
             if edit.sent != edit.result and (tree.base(path) or not is_cache(path))
         }
-        if is_last or (tree.record and tree.record.head == self._head):  # else she has heard of them before
+        if is_last or (tree.record and tree.record.head == self.head):  # else she has heard of them before
             paths = (path for path in edits.keys() & self._unreachable if self._disk.get(path) != edits[path].base)
             self._refused |= {path: self._unreachable[path] for path in paths}
         edits = {
             path: edit for path, edit in edits.items() if path in self._changed and path not in self._unreachable
         }
-        moved = edits and tree.record and committed_between(self._disk.directory, tree.record.head, self._head)
+        moved = edits and tree.record and committed_between(self._disk.directory, tree.record.head, self.head)
         return _Step(turn.prompt, edits, moved or ())
 
     def _replay_turns(self, steps: Sequence[_Step]) -> Changes:
@@ -290,6 +371,22 @@ class _Plan:
         return {path: Edit(self._old[path], self._old[path], blob) for path, blob in files.items()}
 
 
+def _reset(place: Path, tree: str, paths: Collection[bytes]) -> None:
+    """Set these paths of the user's index to those of `tree`."""
+    if paths:
+        with tempfile.NamedTemporaryFile() as names:  # a kill would cut a pipe off, and half a name can match more
+            names.write(b"".join(b":(literal)%s\0" % path for path in paths))
+            names.flush()
+            git.run(
+                place, *NO_HOOKS, "reset", "-q", f"--pathspec-from-file={names.name}", "--pathspec-file-nul", tree
+            )
+
+
+def _digests(place: Path, paths: Collection[bytes]) -> dict[bytes, bytes]:
+    with working_tree(place) as disk:
+        return {path: blob.digest for path in paths if (blob := disk.get(path))}
+
+
 def _unreachable(place: Path, known: git.Known) -> dict[bytes, str]:
     """Return the files that no commit of this repository takes, each with the reason."""
     inner = under((path[:-1] for path in known.submodules), known.tracked | known.untracked)
@@ -318,12 +415,3 @@ def _commits_of(base: BaseTree, result: bytes, paths: Collection[bytes]) -> list
             files |= changes
         return steps
     return []
-
-
-def _tell_skipped(place: Path, tell: Tell) -> None:
-    """Say what `git commit` would have done too. A hook could run the agent's code outside of every sandbox."""
-    hooks = place / os.fsdecode(git.run(place, "rev-parse", "--git-path", "hooks").stdout.removesuffix(b"\n"))
-    if names := [name for name in _HOOKS if os.access(hooks / name, os.X_OK)]:
-        tell(f"your hooks did not run ({', '.join(names)}): `git commit --amend` runs them for the last commit")
-    if git.run(place, "config", "--type=bool", "commit.gpgSign", codes=(0, 1)).stdout.strip() == b"true":
-        tell("the commits are not signed: `git commit --amend` signs the last one")

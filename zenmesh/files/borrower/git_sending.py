@@ -15,6 +15,7 @@ from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.comparison import comparison_of_packed
 from zenmesh.files.borrower.conversation import Conversation, place_of
 from zenmesh.files.borrower.history import check_history, hidden_files, pack_history, paths_in_history
+from zenmesh.files.borrower.removals import Removals
 from zenmesh.files.borrower.spellings import respelled
 from zenmesh.files.git import git
 from zenmesh.files.git.base_tree import BaseTree
@@ -31,7 +32,10 @@ from zenmesh.files.git.commits import (
     digest_of,
     write_files,
 )
+from zenmesh.files.git.returned import edits_of
 from zenmesh.files.git.rules import Rules
+from zenmesh.files.git.versions import changed_between
+from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.errors import DirectoryError, Tell, explained, some
 from zenmesh.files.trees.store import Chunks, Entries, page_of, root_of
 
@@ -115,7 +119,13 @@ class _NextTurn:
         self._old, self._new = old, new = BaseTree(sent, store), BaseTree(root, store)
         self._paths = sorted({*differing_paths(sent, root, store), *old.older, *new.tree.local})
         # These were sent before, and the user's rules have become stricter since.
-        self._private = rules.refused([path for path in self._paths if old.base(path) and not new.sent(path)])
+        hers = [path for path in self._paths if (old.base(path) or old.own(path)) and not new.sent(path)]
+        self._private = rules.refused(hers)
+        self._copies = {
+            blob.digest for path in self._private for blob in (old.base(path), old.own(path)) if blob and blob.size
+        }
+        self._is_excluded = rules.exclusion()
+        self._removals = Removals(place, old, edits_of(old.tree, result, store), new, self._paths)
 
     def private_in_history(self, head: str) -> list[bytes]:
         """Return the files in the unsent commits up to `head` that the conversation must not send."""
@@ -133,11 +143,11 @@ class _NextTurn:
 
     def carry(self, record: Sent, files: Files, tell: Tell) -> Sent:
         """Add the agent's work to `files`, and return `record` with the base."""
-        old, new, before = self._old, self._new, self._old.record or Sent(record.head)
+        new, before = self._new, self._old.record or Sent(record.head)
         committed = committed_between(self._place, before.head, record.head)
         base, dirty = [], set(record.dirty | before.dirty)
         for path in self._paths:
-            blob = new.own(path) if path in committed else old.base(path)
+            blob = new.own(path) if path in committed else self._removals.base(path)
             if path in self._private:
                 blob = None
                 dirty.discard(digest_of(path))
@@ -157,21 +167,22 @@ class _NextTurn:
         data = self._old.latest(self._result)
         if (work := data.work()) is None:
             return {}
-        work = self._rebased(work, committed, moved=before.head != record.head)
+        blobs: dict[str, Blob] = {}
+        work = self._rebased(data, work, blobs, committed, moved=before.head != record.head)
         if work.head == before.branch != record.branch:  # the user changed branches, and the agent follows
             tip = work.commit_of(work.head)
             refs = {name: one for name, one in work.refs.items() if name != work.head}
             work = replace(
                 work, head=record.branch or tip, refs=refs | ({record.branch: tip} if record.branch else {})
             )
-        blobs = {one.file: blob for commit in work.commits for one in commit.changes if (blob := data.blob(one))}
         # `digest` reads each blob now, so that a damaged one is detected here and does not stop the conversation.
         files = {name: blob.pieces() for name, blob in blobs.items() if name.startswith("blob-") and blob.digest}
         return files | {WORK: [msgspec.json.encode(work)]}
 
-    def _rebased(self, work: Work, committed: Container[bytes], *, moved: bool) -> Work:
-        """Remove the files that the user has committed from the agent's current branch, and drop commits that get
-        empty.
+    def _rebased(
+        self, data: GitData, work: Work, blobs: dict[str, Blob], committed: Container[bytes], *, moved: bool
+    ) -> Work:
+        """Take what the user has committed, removed or ruled out from the agent's commits, and fill `blobs`.
 
         Nothing is lost: the changes to such a file that the user did not commit are still in the working tree.
         """
@@ -182,8 +193,10 @@ class _NextTurn:
             return dropped.get(one, one if one in known or not moved else BASE)
 
         for commit in work.commits:
-            gone = committed if commit.id in current else ()
-            changes = tuple(one for one in commit.changes if one.path not in gone and one.path not in self._private)
+            carried = (self._carried(one, data.blob(one), committed, commit.id in current) for one in commit.changes)
+            versions = dict(filter(None, carried))
+            blobs |= {one.file: blob for one, blob in versions.items() if blob}
+            changes = tuple(versions)
             parents = tuple(map(now, commit.parents))
             if commit.id in current and commit.changes and not changes and len(set(parents)) <= 1:
                 dropped[commit.id] = parents[0] if parents else BASE
@@ -195,6 +208,24 @@ class _NextTurn:
             head=work.head if work.head.startswith("refs/") else now(work.head),
             refs={name: now(tip) for name, tip in work.refs.items()},
         )
+
+    def _carried(
+        self, version: Version, blob: Blob | None, committed: Container[bytes], is_current: bool
+    ) -> tuple[Version, Blob | None] | None:
+        """Return one change of a commit as the next turn gets it, or None."""
+        path, removals, new = version.path, self._removals, blob
+        if path in self._private or (self._is_excluded(path) and not self._new.sent(path)):
+            return None
+        if blob and self._copies and blob.digest in self._copies and blob != self._new.sent(path):
+            return None
+        if is_current:
+            return None if path in committed or removals.are_in(path, blob) else (version, blob)
+        # No working tree has the work of another branch or a stash, so it is merged. A whole file would revert hers.
+        if blob and path in committed:
+            new = removals.merged(path, self._old.base(path), self._new.own(path), blob, "the agent's")
+        if (new := removals.without(path, new)) == blob:
+            return version, blob
+        return (Version(version.name, MODES[new.kind], f"blob-{new.digest.hex()}"), new) if new else None
 
 
 class _Everything:
@@ -208,7 +239,7 @@ def committed_between(place: Path, old: str, new: str) -> Container[bytes]:
         return ()
     if not old or not new or not git.commit_of(place, old):
         return _Everything()
-    return set(git.names(git.run(place, "diff-tree", "-r", "-z", "--name-only", "--relative", old, new).stdout))
+    return set(changed_between(place, old, new))
 
 
 def _respelled_files(place: Path) -> dict[bytes, bytes]:

@@ -67,6 +67,13 @@ def keep_rules(later: bytes, earlier: bytes) -> None:
         remember(earlier, replace(origin, exclude=list(rules.exclude), rules=rules))
 
 
+def add_excludes(root: bytes, patterns: Iterable[str]) -> None:
+    """Add patterns to the rules of a root that was sent already."""
+    if (origin := recall(root)) and origin.rules:
+        rules = origin.rules.joined(Rules(tuple(patterns)))
+        remember(root, replace(origin, exclude=list(rules.exclude), rules=rules))
+
+
 def note_applied(sent: bytes, result: bytes, place: Path, *, applied: bool, rest: Iterable[bytes] = ()) -> None:
     """Record whether `result` was applied in `place`, but for `rest`. Do nothing unless `sent` came from there."""
     if (origin := recall(sent)) is not None and origin.directory == str(place):
@@ -87,6 +94,11 @@ def note_branch(task: str, sent: bytes) -> None:
     origin, file = recall(sent), _branch(task)
     if origin is not None and origin.branch is not None and not os.path.exists(file):
         write_note(file, os.fsencode(origin.branch))
+
+
+def move_to_branch(task: str, name: str) -> None:
+    """Record that a task's conversation belongs to another branch from now on."""
+    write_note(_branch(task), os.fsencode(name))
 
 
 def branch_of(task: str, sent: bytes) -> str | None:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
 from zenmesh._manifest import shown
 from zenmesh.files.borrower import origins
 from zenmesh.files.git import git
+from zenmesh.files.git.versions import pathspecs
 from zenmesh.files.trees.blobs import Blob
 
 # The files that git keeps in a worktree's own directory while a command waits for the user.
@@ -22,7 +23,6 @@ _UNFINISHED = {
     "REVERT_HEAD": "revert",
 }
 _RENAMED = re.compile(rb"^Branch: renamed refs/heads/(\S+) to ", re.MULTILINE)
-_PATHS_A_CALL = 100
 
 
 class Switch(NamedTuple):
@@ -80,16 +80,11 @@ def once_committed(place: Path, since: str, versions: Mapping[bytes, Blob]) -> s
     """Return the paths that had exactly these versions in a commit between `since` and HEAD."""
     options = "--no-show-signature", "-z", "--format=", "--raw", "--no-abbrev", "--no-renames", "--relative"
     found = set[bytes]()
-    for names in _pathspecs(versions):
+    for names in pathspecs(versions):
         rows = git.names(git.run(place, "log", *options, f"{since}..HEAD", "--", *names, codes=(0, 128)).stdout)
         pairs = zip(rows[::2], rows[1::2], strict=True)
         found.update(path for row, path in pairs if row.split()[3] == git.id_of(versions.get(path)))
     return found
-
-
-def _pathspecs(paths: Collection[bytes]) -> list[list[str]]:
-    names = [f":(literal){os.fsdecode(path)}" for path in paths]
-    return [names[at : at + _PATHS_A_CALL] for at in range(0, len(names), _PATHS_A_CALL)]
 
 
 def _own_directory(place: Path) -> Path:

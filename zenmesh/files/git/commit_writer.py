@@ -49,9 +49,11 @@ class CommitWriter:
     ) -> None:
         self._top, self._prefix, self._scratch, self._exact = top, prefix, scratch, exact
         self._variables = {"GIT_INDEX_FILE": str(scratch / "index"), **(variables or {})}
+        self.identity: dict[str, str] = {}  # the variables that name an author, if git knows none
         for role in ("AUTHOR", "COMMITTER"):
             if git.run(top, "var", f"GIT_{role}_IDENT", codes=(0, 128), variables=variables).returncode:
-                self._variables |= {f"GIT_{role}_{part}": value for part, value in _NOBODY.items()}
+                self.identity |= {f"GIT_{role}_{part}": value for part, value in _NOBODY.items()}
+        self._variables |= self.identity
         self._has_modes = exact or self.ask("config", "--type=bool", "--default=true", "core.fileMode") == "true"
         self._trees = {"": self.ask("hash-object", "-t", "tree", "--stdin")}  # by commit
         self._converted: dict[bytes, tuple[str, Blob]] = {}  # each file's last version, after git's object of it

@@ -41,6 +41,7 @@ from zenmesh.files.trees.store import Caps, Chunks, Contents, listed, root_of
 
 SENT, WORK = "sent.json", "work.json"
 BASE = "base"  # stands for the id of the commit that the agent began with
+OF_A_STEP = "agent <agent@localhost> 946684800 +0000"  # the author of what an earlier step left uncommitted
 MAX_COMMITS = 1000
 MAX_CHANGES = Caps(size=1 * GIB)  # of all commits together
 MAX_RECORD = 64 * MIB  # bytes of `sent.json` or `work.json`

@@ -181,7 +181,9 @@ def _with_repository(
         and all(before.base(path) == after.base(path) for path in paths)
     ):
         return difference
-    if _root(old, store).rules != _root(new, store).rules and any(map(before.base, filterfalse(after.base, paths))):
+    if _root(old, store).rules != _root(new, store).rules and any(
+        before.base(path) or (before.own(path) and not after.sent(path)) for path in filterfalse(after.base, paths)
+    ):
         raise ManifestError("new rules may have withdrawn a file, which would stay among git's objects")
     if (work or Work()).worktrees:
         raise ManifestError("the agent may be in one of its worktrees, which have to be made anew")

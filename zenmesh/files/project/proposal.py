@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -19,6 +19,7 @@ from zenmesh.files.borrower.patch import Change, Patch, Target, describe
 from zenmesh.files.borrower.unchecked import tell_unchecked
 from zenmesh.files.git import git
 from zenmesh.files.git.branch_names import check_name
+from zenmesh.files.git.building import Step, build, summary_of
 from zenmesh.files.git.commit_writer import CommitWriter, plain_message, subject_of
 from zenmesh.files.git.commits import BASE, GitData, Work
 from zenmesh.files.git.diffing import patch_of
@@ -41,6 +42,7 @@ class Proposal:
 
     `tell` gets the agent's work that is left out. If a check has passed, `checked` names its tree, and `tell` also
     gets what that check has not seen. Without `with_commits`, the branch has a single commit.
+    `strict` is as for `Gate`.
     """
 
     def __init__(
@@ -51,6 +53,7 @@ class Proposal:
         tell: Tell,
         checked: str | None = None,
         with_commits: bool = True,
+        strict: bool = False,
     ) -> None:
         with Report(tell) as report, explained():
             record = GitData(base, store).sent()
@@ -66,7 +69,7 @@ class Proposal:
             self.commits: list[KeptCommit] = []
             if with_commits:
                 data = GitData(result, store)
-                self.commits = kept_commits(data, patch.edits, sent, tell)
+                self.commits = kept_commits(data, patch.edits, sent, tell, strict)
                 _tell_other_work(data, tell)
 
     @classmethod
@@ -109,12 +112,20 @@ class Proposal:
                 yield commit.message, patch_of(Edits(commit.edits), b"") if commit.edits else b""
 
     def make_branch(
-        self, top: Path, name: str, *, request: str, asker: str, review: str, inert: bool = False
+        self,
+        top: Path,
+        name: str,
+        *,
+        request: str,
+        asker: str,
+        review: str,
+        inert: bool = False,
+        mask: Callable[[str], str] = str,
     ) -> tuple[str, str]:
         """Make the branch `name` in the repository at `top`. Return its name and its commit.
 
         If a branch has the commit of `review` already, that one is returned. So a retry after a crash makes no second
-        branch. With `inert`, no message makes a forge act.
+        branch. With `inert`, no message makes a forge act or has the request. `mask` hides secrets in messages.
         """
         repository, mark = OwnRepository(top), f"{MARK}: {review}"
         if not repository.commit_of(self.commit):
@@ -126,7 +137,9 @@ class Proposal:
             self._check_tree(repository, tree)
             if made := self._made(repository, tree, mark):
                 return made
-            commit = self._write_commits(writer, tree, _message(request), f"Requested-by: {asker}", mark, inert)
+            message = summary_of(self._patch.edits) if inert else _message(mask(request))
+            written = (lambda text: made_inert(mask(text))) if inert else mask
+            commit = self._write_commits(writer, tree, message, f"Requested-by: {asker}", mark, written)
             check_name(top, name, "name another one with --branch", may_exist=False, variables=repository.variables)
             try:
                 options = "--no-deref", "-m", f"zenmesh: accepted from {asker}"
@@ -138,17 +151,21 @@ class Proposal:
         return name, commit
 
     def _write_commits(
-        self, writer: CommitWriter, final: str, message: str, trailer: str, mark: str, inert: bool
+        self, writer: CommitWriter, final: str, message: str, trailer: str, mark: str, written: Callable[[str], str]
     ) -> str:
         """Write the commits up to the tree `final`, and return the last. Only that one has `mark`."""
-        made, tip = {BASE: self.commit}, self.commit
-        written: Callable[[str], str] = made_inert if inert else str
-        for commit in self.commits:
-            parents = [made[parent] for parent in commit.parents]
-            tree = writer.tree(parents[0], {path: edit.result for path, edit in commit.edits.items()})
-            if commit is self.commits[-1] and tree == final:
-                return writer.commit(tree, parents, f"{written(commit.message)}\n\n{trailer}\n{mark}")
-            tip = made[commit.id] = writer.commit(tree, parents, f"{written(commit.message)}\n\n{trailer}")
+        steps = [
+            Step(one.id, one.parents, one.message, {path: edit.result for path, edit in one.edits.items()}, True)
+            for one in self.commits
+        ]
+
+        def commit(step: Step, tree: str, parents: Sequence[str]) -> str:
+            trailers = f"{trailer}\n{mark}" if step is steps[-1] and tree == final else trailer
+            return writer.commit(tree, parents, f"{written(step.message)}\n\n{trailers}")
+
+        tip = build(writer, self.commit, steps, commit)[steps[-1].id if steps else BASE]
+        if steps and writer.tree_of(tip) == final:
+            return tip
         return writer.commit(final, [tip], f"{written(message)}\n\n{trailer}\n{mark}")
 
     def _check_tree(self, repository: OwnRepository, tree: str) -> None:

@@ -1,4 +1,4 @@
-"""Chooses the commit for the remote's branch, and pushes it. Only commits that zenmesh has pushed are replaced."""
+"""Chooses the commit for the remote's branch, and pushes it. Commits of others are never replaced unasked."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import os
 import shlex
 from collections.abc import Collection
 
-from bootstrap.pulls.destination import Destination
-from bootstrap.pulls.hook import applied_files, has_hook
-from zenmesh import OperationFailed
+from zenmesh.conversation.pulls.destination import Destination
+from zenmesh.conversation.pulls.hook import applied_files, has_hook
+from zenmesh.errors import OperationFailed
 from zenmesh.files.git import git
 from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.project.starting import AcceptedChange, Unusable, merged
@@ -17,19 +17,25 @@ _OPTIONS = "--quiet", "--no-follow-tags", "--no-recurse-submodules"
 
 
 class Push:
-    """The push of the work that ends at `tip`, and consists of the commits `made`. Raises ZenmeshError."""
+    """The push of the work that ends at `tip`, and consists of the commits `made`. Raises ZenmeshError.
 
-    def __init__(self, destination: Destination, tip: str, made: Collection[str]) -> None:
-        self._to, self._tip = destination, tip
+    A branch that `is_hers` is pushed as it is, and never merged.
+    """
+
+    def __init__(self, destination: Destination, tip: str, made: Collection[str], is_hers: bool = False) -> None:
+        self._to, self._tip, self._is_hers = destination, tip, is_hers
         self.repository = OwnRepository(destination.top)
         destination.fetch()
         remote = destination.remote_commit
-        if remote and not destination.pushed.tips and remote not in made:
+        if remote and is_hers:
+            self._check_included(remote)
+        elif remote and not destination.pushed.tips and remote not in made:
             raise destination.taken()
         self._known = list(filter(None, (destination.base_commit, remote)))
-        self.commit = self._joined(remote) if remote and not self._may_replace(remote) else tip
+        self.commit = self._joined(remote) if remote and not (is_hers or self._may_replace(remote)) else tip
         self.merge = "" if self.commit in (tip, remote) else self.commit
         self.new = self.between(self.commit, *self._known)  # the commits that the forge gets, the newest first
+        self.replaced = self.between(remote, self.commit) if remote else []
         self.runs_hook = self.commit != remote and has_hook(destination.top)
 
     def between(self, tip: str, *others: str) -> list[str]:
@@ -61,7 +67,8 @@ class Push:
         """Note the commits, and let the user's hook judge them. A dry run does that before anything is uploaded."""
         to = self._to
         to.pushed.tips += [self._tip] * (to.pushed.tips[-1:] != [self._tip])
-        to.pushed.commits = list(dict.fromkeys([*to.pushed.commits, *self.new]))
+        if not self._is_hers:
+            to.pushed.commits = list(dict.fromkeys([*to.pushed.commits, *self.new]))
         to.remember()
         if not self.runs_hook:
             return
@@ -90,6 +97,16 @@ class Push:
     def _what(self) -> list[str]:
         to, ref = self._to, f"refs/heads/{self._to.branch}"
         return [f"--force-with-lease={ref}:{to.remote_commit}", "--", to.source.name, f"{self.commit}:{ref}"]
+
+    def _check_included(self, remote: str) -> None:
+        """As `git push --force-if-includes`: she may replace only commits that her branch has once had."""
+        to, run = self._to, self.repository.run
+        earlier = run("rev-list", "--walk-reflogs", "--max-count=500", f"refs/heads/{to.branch}", "--", may_fail=True)
+        if self.between(remote, self._tip, *earlier.decode().split()):
+            pull = shlex.join(["git", "pull", "--rebase", to.source.name, to.branch])
+            raise OperationFailed(
+                f"nothing was pushed: {to.source.name}/{to.branch} has commits that you lack: `{pull}`"
+            )
 
     def _may_replace(self, remote: str) -> bool:
         return set(self.between(remote, self._tip, self._to.base_commit)) <= set(self._to.pushed.commits)

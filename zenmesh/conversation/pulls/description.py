@@ -1,4 +1,8 @@
-"""Writes the title and the text of a pull request. All that others wrote is made inert, and stands in code."""
+"""Writes the text of a pull request. All that an agent wrote is made inert.
+
+A *description* is a title with a text below it. It is written once, and then belongs to people. The facts about the
+commits, the check and the cost stand between two marks, and each update replaces them.
+"""
 
 from __future__ import annotations
 
@@ -6,11 +10,10 @@ import re
 import textwrap
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
-from mesh.protocol.spending import dollars, micro_usd
-from wire.text import shortened
-from zenmesh.files.git.commit_writer import plain_message, subject_of
+from zenmesh._text import shortened
+from zenmesh.files.git.commit_writer import plain_message
 from zenmesh.files.git.inert import BREAK, inert
 
 if TYPE_CHECKING:
@@ -19,28 +22,21 @@ if TYPE_CHECKING:
 BEGIN = "<!-- zenmesh replaces the text from here -->"
 END = "<!-- zenmesh replaces the text up to here -->"
 
-_ROOM = 36_000  # characters of all sections. GitHub takes 65,536, and people add their own
-_MAX_SECTION = 8_000
-_MAX_SECTIONS = 24
+_MAX_TITLE = 200  # characters
+_MAX_TEXT = 30_000  # GitHub takes 65,536, and people add their own
+_MAX_COMMITS = 30
+_COMMENT = re.compile(r"<!--.*?-->", re.DOTALL)
+_EMBEDS = re.compile(r"<(?=[A-Za-z/!?])|!(?=\[)")  # HTML and images
+_FENCE = re.compile(r"^ {0,3}(`{3,}(?!.*`)|~{3,})(.*)", re.MULTILINE)
 _MAX_REMARKS = 3_000
 _WIDTH = 100  # a forge does not wrap the lines of a code block
 _MARKUP = re.compile(r"`(?=``)|<(?=!-- zenmesh)")  # these could end the code block, or imitate END
-_OF_BREAKS = "Mind when you copy: zero-width spaces above keep a name, an issue or a command from acting."
-
-
-class Section(NamedTuple):
-    """A request or an answer. The heading is Markdown, and the text is not."""
-
-    heading: str
-    text: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
     """All that the text tells about the work."""
 
-    title: str
-    sections: Sequence[Section]
     agents: Sequence[str]
     check: ProjectCheck | None
     checker: str  # the swarm that reports the check
@@ -50,17 +46,31 @@ class Facts:
     notes: Sequence[str] = ()  # Markdown
 
 
-def title_of(facts: Facts) -> str:
-    return inert(subject_of(_plain(facts.title).strip()))
+def description_of(text: str) -> str:
+    """Make a draft fit to publish: it makes no forge act, loads nothing, and hides nothing that follows it."""
+    title, body = split(_plain(text))
+    body, fence = shortened(_EMBEDS.sub(rf"\g<0>{BREAK}", inert(_COMMENT.sub("", body))), _MAX_TEXT), ""
+    for marks, rest in _FENCE.findall(body):
+        fence = "" if fence and marks.startswith(fence) and not rest.strip() else fence or marks
+    return f"{inert(title)}\n\n{body}\n{fence}".strip()
 
 
-def text_of(facts: Facts, commit: str, remarks: Sequence[str], links: Sequence[str]) -> str:
-    """Return the text for the pushed `commit`. `remarks` say how that differs from the work."""
-    parts = [*facts.notes, *_sections(facts.sections)]
+def split(description: str) -> tuple[str, str]:
+    """Return the title and the text."""
+    title, _, body = description.strip().partition("\n")
+    return shortened(title.strip(), _MAX_TITLE), body.strip()
+
+
+def text_of(
+    facts: Facts, commit: str, remarks: Sequence[str], links: Sequence[str], subjects: Sequence[str] = ()
+) -> str:
+    """Return the facts about the pushed `commit`. `remarks` say how that differs from the work."""
+    parts = list(facts.notes)
+    if subjects:
+        more = [f"- and {len(subjects) - _MAX_COMMITS:,} more"] * (len(subjects) > _MAX_COMMITS)
+        parts += "### Commits", "\n".join([*(f"- {code(one)}" for one in subjects[:_MAX_COMMITS]), *more])
     parts += "### Check", *_check(facts, commit, [*facts.remarks, *remarks])
     parts += "### Cost", _cost(facts)
-    if any(BREAK in part.replace(f"`{BREAK}`", "") for part in parts):
-        parts.append(_OF_BREAKS)
     if links:
         parts += "### Other pull requests of this plan", "\n".join(f"- {link}" for link in links)
     return "\n\n".join([BEGIN, *parts, END])
@@ -81,17 +91,6 @@ def code(text: str) -> str:
     marks = "``" if "`" in line else "`"
     line = re.sub(r"`(?=`)|<(?=!--)", rf"\g<0>{BREAK}", inert(line, in_code=True))
     return f"{marks} {line} {marks}" if "`" in line else f"`{line or ' '}`"
-
-
-def _sections(sections: Sequence[Section]) -> Iterator[str]:
-    sections = [one for one in sections if one.text.strip()]
-    left_out = max(0, len(sections) - _MAX_SECTIONS)
-    room = min(_MAX_SECTION, _ROOM // max(1, len(sections) - left_out))
-    for number, section in enumerate(sections):
-        if number == 2 and left_out:
-            yield f"{left_out:,} requests and answers are left out here."
-        if not 2 <= number < 2 + left_out:
-            yield f"### {section.heading}\n\n{_block(section.text, room)}"
 
 
 def _check(facts: Facts, commit: str, remarks: Sequence[str]) -> Iterator[str]:
@@ -115,7 +114,7 @@ def _cost(facts: Facts) -> str:
     cost, usage, parts = facts.cost, facts.usage, []
     if cost and cost["usd"] is not None:
         unpriced = f", without {cost['unpriced_tokens']:,} tokens that have no price" * bool(cost["unpriced_tokens"])
-        parts.append(f"About {dollars(micro_usd(cost['usd']))} at list prices{unpriced}.")
+        parts.append(f"About ${cost['usd']:,.{2 if cost['usd'] >= 0.01 else 4}f} at list prices{unpriced}.")
     else:
         parts.append("No price is known.")
     if usage and (usage["input_tokens"] or usage["output_tokens"]):

@@ -16,9 +16,9 @@ from functools import cached_property
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from bootstrap.pulls.programs import Programs
-from bootstrap.pulls.remotes import Remote
-from zenmesh import OperationFailed
+from zenmesh.conversation.pulls.programs import Programs
+from zenmesh.conversation.pulls.remotes import Remote
+from zenmesh.errors import OperationFailed
 
 KNOWN = {"github.com": "gh", "gitlab.com": "glab"}
 
@@ -56,23 +56,25 @@ class Forge(ABC):
         with self._understood():
             return max(self._list(), key=lambda one: (one.state == "open", one.number), default=None)
 
-    def save(self, old: Found | None, base: str, title: str, body: str) -> Found:
-        """Open a pull request, or update `old`."""
+    def save(self, old: Found | None, base: str, title: str, body: str, draft: bool) -> Found:
+        """Open a pull request, perhaps as a `draft`, or update `old`."""
         with self._understood():
-            return self._save(old, base, title, body)
+            return self._save(old, base, title, body, draft)
 
     @abstractmethod
     def _list(self) -> list[Found]: ...
 
     @abstractmethod
-    def _save(self, old: Found | None, base: str, title: str, body: str) -> Found: ...
+    def _save(self, old: Found | None, base: str, title: str, body: str, draft: bool) -> Found: ...
 
-    def _api(self, method: str, path: str, fields: Mapping[str, object] | None = None) -> Any:
-        command = [*self._command, "api", "--hostname", self._target.host, "--method", method, path]
+    def _api(self, method: str, path: str, fields: Mapping[str, object] | None = None, remote: str = "") -> Any:
+        """Call the API of the target's host, or the one that the program finds for the URL `remote`."""
+        host = () if remote else ("--hostname", self._target.host)
+        command = [*self._command, "api", *host, "--method", method, path]
         if fields is None:
-            return json.loads(self._programs.run(command))
+            return json.loads(self._programs.run(command, remote=remote))
         command += "--header", "Content-Type: application/json", "--input", "-"
-        return json.loads(self._programs.run(command, json.dumps(fields).encode()))
+        return json.loads(self._programs.run(command, json.dumps(fields).encode(), remote))
 
     @contextmanager
     def _understood(self) -> Iterator[None]:
@@ -102,14 +104,21 @@ class GitHub(Forge):
         rows = self._api("GET", f"repos/{target}/pulls?{urlencode({'head': self._head, 'state': 'all'})}")
         return [self._read(row) for row in rows if (row["head"]["repo"] or {}).get("full_name") == source]
 
-    def _save(self, old: Found | None, base: str, title: str, body: str) -> Found:
+    def _save(self, old: Found | None, base: str, title: str, body: str, draft: bool) -> Found:
         source, target = self._names
         if old is not None:
             fields = {"body": body} | ({} if base == old.base else {"base": base})
             return self._read(self._api("PATCH", f"repos/{target}/pulls/{old.number}", fields))
         fields = {"title": title, "body": body, "base": base, "head": self._head}
         fields |= {} if source == target else {"head_repo": source}  # one owner may have both
-        return self._read(self._api("POST", f"repos/{target}/pulls", fields))
+        new = {**fields, "draft": draft}
+        try:
+            return self._read(self._api("POST", f"repos/{target}/pulls", new))
+        except OperationFailed as error:
+            if not re.search("fork.collab", str(error), re.IGNORECASE):
+                raise
+        # By default, maintainers may push to the fork. The token of an app, or of a mere member, cannot grant that.
+        return self._read(self._api("POST", f"repos/{target}/pulls", new | {"maintainer_can_modify": False}))
 
     def _read(self, row: Mapping[str, Any]) -> Found:
         state = "merged" if row.get("merged_at") else row["state"]
@@ -120,24 +129,35 @@ class GitLab(Forge):
     """GitLab, through `glab`."""
 
     @cached_property
-    def _ids(self) -> tuple[int, int]:
-        paths = self._source.path, self._target.path
-        ids = {path: int(self._api("GET", f"projects/{quote(path, safe='')}")["id"]) for path in dict.fromkeys(paths)}
-        return ids[paths[0]], ids[paths[1]]
+    def _projects(self) -> tuple[int, int, str]:
+        """The ids of the source and the target, and the URL by which glab finds their server.
+
+        Only glab knows a login's port, subfolder and host for ssh, and `--hostname` takes none of them.
+        """
+        remotes = {one.path: one for one in (self._source, self._target)}
+        try:
+            rows = {path: self._api("GET", "projects/:fullpath", remote=one.url) for path, one in remotes.items()}
+            url = self._target.url
+        except OperationFailed as error:
+            if "HTTP " in str(error):  # the server has answered
+                raise
+            # With a token from the environment, glab has no login to match the URL with.
+            rows, url = {path: self._api("GET", f"projects/{quote(path, safe='')}") for path in remotes}, ""
+        return int(rows[self._source.path]["id"]), int(rows[self._target.path]["id"]), url
 
     def _list(self) -> list[Found]:
-        source, target = self._ids
+        source, target, url = self._projects
         query = urlencode({"source_branch": self._branch, "per_page": 100})
-        rows = self._api("GET", f"projects/{target}/merge_requests?{query}")
+        rows = self._api("GET", f"projects/{target}/merge_requests?{query}", remote=url)
         return [self._read(row) for row in rows if row["source_project_id"] == source]
 
-    def _save(self, old: Found | None, base: str, title: str, body: str) -> Found:
-        source, target = self._ids
+    def _save(self, old: Found | None, base: str, title: str, body: str, draft: bool) -> Found:
+        source, target, url = self._projects
         fields: dict[str, object] = {"description": body, "target_branch": base}
         if old is not None:
-            return self._read(self._api("PUT", f"projects/{target}/merge_requests/{old.number}", fields))
-        fields |= {"title": title, "source_branch": self._branch, "target_project_id": target}
-        return self._read(self._api("POST", f"projects/{source}/merge_requests", fields))
+            return self._read(self._api("PUT", f"projects/{target}/merge_requests/{old.number}", fields, url))
+        fields |= {"title": "Draft: " * draft + title, "source_branch": self._branch, "target_project_id": target}
+        return self._read(self._api("POST", f"projects/{source}/merge_requests", fields, url))
 
     def _read(self, row: Mapping[str, Any]) -> Found:
         state = "open" if row["state"] in ("opened", "locked") else row["state"]
@@ -150,9 +170,10 @@ class OwnCommand(Forge):
     def _list(self) -> list[Found]:
         return [self._read(row)] if (row := self._call(action="find")) else []
 
-    def _save(self, old: Found | None, base: str, title: str, body: str) -> Found:
+    def _save(self, old: Found | None, base: str, title: str, body: str, draft: bool) -> Found:
         number, title = (None, title) if old is None else (old.number, old.title)
-        return self._read(self._call(action="save", number=number, base=base, title=title, body=body))
+        more = {"draft": True} if draft and old is None else {}
+        return self._read(self._call(action="save", number=number, base=base, title=title, body=body, **more))
 
     def _call(self, **fields: object) -> Any:
         fields |= {"host": self._target.host, "repository": self._target.path}

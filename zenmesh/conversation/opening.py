@@ -1,19 +1,22 @@
-"""The options of `zenmesh chat`. They start a new conversation or resume one."""
+"""Begins or resumes a conversation, with the options of a chat or an editor and the user's settings."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from frontends.cli.work.user_settings import with_defaults
-from zenmesh import Client, Conversation, TaskOptions
-from zenmesh._settings import Derived
+from zenmesh._client import Client
+from zenmesh._settings import Derived, TaskOptions
+from zenmesh.conversation.conversation import Conversation
+from zenmesh.conversation.offers import Offer
+from zenmesh.conversation.settings import with_defaults
 from zenmesh.personal.settings_file import UserSettings
 
 
 @dataclass
 class Wishes:
-    """The options of the command. `type` and `options` are completed from `settings`, for a new conversation."""
+    """The user's options. `type` and `options` are completed from `settings`, for a new conversation."""
 
     directory: Path  # the directory that a new conversation sends
     type: str | None = None
@@ -34,8 +37,10 @@ class Wishes:
         """The options for an existing conversation. No default replaces its agent, its lender or its limits."""
         return with_defaults(self.settings, [], self._given, Derived.CHAT)[1]
 
-    def new(self, client: Client, type_: str) -> Conversation:
-        """Return a conversation that has no turn yet."""
+    def new(self, client: Client, type_: str, offers: Sequence[Offer] = ()) -> Conversation:
+        """Return a conversation that has no turn yet. `offers` tell whether its agent takes files."""
+        if own := [offer for offer in offers if offer.type == type_]:
+            self.only_words = all(offer.works_on for offer in own)
         options, self.first = self.options | self.first, {}
         if self.only_words:
             options["history"] = self._given.get("history", False)

@@ -7,9 +7,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from zenmesh import Client, Rejected
 from zenmesh._checker import CHECKER
+from zenmesh._client import Client
 from zenmesh._policy import allowed_text, forbidden_text
+from zenmesh.errors import Rejected
 
 STARTING_S = 10  # after its start, a node may not have all offers
 _LOOK_S = 0.2

@@ -6,13 +6,13 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-from bootstrap.pulls.forges import KNOWN, Found, forge_for
-from bootstrap.pulls.notes import Notes, Pushed
-from bootstrap.pulls.programs import Programs
-from bootstrap.pulls.remotes import Remote, Remotes
-from bootstrap.system.directories import settings_file
-from wire.text import is_text
-from zenmesh import UsageError
+from zenmesh._directories import settings_file
+from zenmesh._text import is_text
+from zenmesh.conversation.pulls.forges import KNOWN, Found, forge_for
+from zenmesh.conversation.pulls.notes import Notes, Pushed
+from zenmesh.conversation.pulls.programs import Programs
+from zenmesh.conversation.pulls.remotes import Remote, Remotes
+from zenmesh.errors import UsageError
 from zenmesh.files.git import git
 from zenmesh.personal.settings_file import FORGES, UserSettings
 
@@ -24,6 +24,11 @@ class Wishes:
     branch: str | None = None
     base: str | None = None
     prompts: bool = False
+    draft: bool = False
+
+
+class NameTaken(UsageError):
+    """The branch is the base, the default branch, or somebody else's."""
 
 
 class Ended(UsageError):
@@ -46,6 +51,7 @@ class Destination:
             raise UsageError("an agent opens no pull request: only the user's own command does")
         self.top, self.owner, self.programs = top, owner, Programs(top, prompts=wishes.prompts)
         self._notes, self._has_named_base = Notes(top, owner), wishes.base is not None
+        self.draft = wishes.draft
         noted = self._notes.read()
         self.branch = next(reversed(noted), default) if wishes.branch is None else wishes.branch
         self.pushed = noted.get(self.branch, Pushed())
@@ -75,7 +81,7 @@ class Destination:
 
     def taken(self) -> UsageError:
         """Return the error for a branch of the remote that has nothing to do with this work."""
-        return UsageError(f"{self.source.name} has a branch {self.branch} with other work: name another one")
+        return NameTaken(f"{self.source.name} has a branch {self.branch} with other work: name another one")
 
     def fetch(self) -> None:
         """Get the commits of the base and of the remote's branch. No ref moves."""
@@ -103,12 +109,13 @@ class Destination:
     def _find_base(self, chosen: str, usual: list[str]) -> tuple[str, str]:
         """Return `chosen`, or the first of `usual` that the target has, or its default branch; and the commit."""
         heads, default = self._heads(self.target, [chosen] if chosen else usual)
+        self.default = default
         base = chosen or next((name for name in usual if name in heads), default)
         if base not in heads:
             what = f"branch {base}" if base else "default branch"
             raise UsageError(f"{self.target.name} has no {what}: push it first, or name another base")
         if self.branch in (base, default) and self.source.path == self.target.path:
-            raise UsageError(f"a pull request needs a branch of its own, not {self.branch}: name another one")
+            raise NameTaken(f"a pull request needs a branch of its own, not {self.branch}: name another one")
         return base, heads[base]
 
     def _heads(self, remote: Remote, names: list[str]) -> tuple[dict[str, str], str]:

@@ -9,12 +9,13 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from wire.text import clean, shortened
-from zenmesh import OperationFailed, UsageError
+from zenmesh._text import clean, shortened
+from zenmesh.errors import OperationFailed, UsageError
 from zenmesh.files.git import git
 
 FORGE_S = 120  # for one call of a forge
 GIT_S = 1800  # for one transfer
+SIGNING = ("gpg.program", "gpg.openpgp.", "gpg.x509.", "gpg.ssh.program", "gpg.ssh.defaultkeycommand")
 
 _STDERR = 2
 _MAX_COMPLAINT = 1500  # characters
@@ -27,10 +28,10 @@ _SEARCH_PATHS = ("PATH", "PYTHONPATH", "NODE_PATH")
 class Programs:
     """Runs programs for the repository at `top`. With `prompts`, git and ssh may ask on the terminal.
 
-    All methods raise UsageError and OperationFailed.
+    No file of the repository may have git's `guarded` settings. All methods raise UsageError and OperationFailed.
     """
 
-    def __init__(self, top: Path, *, prompts: bool) -> None:
+    def __init__(self, top: Path, *, prompts: bool, guarded: tuple[str, ...] = _CHOOSE_PROGRAMS) -> None:
         self.top, self._prompts = top, prompts
         self._trees = _working_trees(top)
         self._environment = {name: value for name, value in os.environ.items() if name not in _DROPPED} | _QUIET
@@ -39,7 +40,7 @@ class Programs:
             self._environment[name] = os.pathsep.join(p for p in places if os.path.isabs(p) and not self._holds(p))
         if not prompts:
             self._environment["GIT_TERMINAL_PROMPT"] = "0"
-        self._check_git_config()
+        self._check_git_config(guarded)
 
     def check_outside(self, file: str | Path, role: str) -> None:
         """Refuse a file of the repository."""
@@ -57,9 +58,12 @@ class Programs:
             self.check_outside(file, "would run with your login")
         return [program, *arguments]
 
-    def run(self, command: Sequence[str], stdin: bytes = b"") -> str:
-        """Run a command in an empty directory, and return its output."""
+    def run(self, command: Sequence[str], stdin: bytes = b"", remote: str = "") -> str:
+        """Run a command in an empty directory, or an empty repository with the URL `remote`. Return its output."""
         with tempfile.TemporaryDirectory(prefix="zenmesh-") as empty:
+            if remote:
+                git.run(Path(empty), "init", "--quiet", "--template=", scratch=True)
+                git.run(Path(empty), "remote", "add", "--", "origin", remote, scratch=True)
             return self._run(os.path.basename(command[0]), self.find(command), Path(empty), stdin, FORGE_S)
 
     def git(self, *arguments: str, hooks: bool = False) -> str:
@@ -106,11 +110,11 @@ class Programs:
             for tree in self._trees
         )
 
-    def _check_git_config(self) -> None:
+    def _check_git_config(self, guarded: tuple[str, ...]) -> None:
         """Refuse a file that git's settings include from the working tree, if it can choose a program or a URL."""
         rows = git.names(git.run(self.top, "config", "-z", "--list", "--show-origin", "--name-only").stdout)
         for origin, name in zip(map(os.fsdecode, rows[::2]), map(os.fsdecode, rows[1::2]), strict=True):
-            if origin.startswith("file:") and name.startswith(_CHOOSE_PROGRAMS):
+            if origin.startswith("file:") and name.startswith(guarded):
                 self.check_outside(self.top / origin.removeprefix("file:"), f"sets git's {clean(name)}")
 
 

@@ -5,21 +5,55 @@ from __future__ import annotations
 import os
 from collections.abc import Container, Generator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Unpack, cast
+from typing import TYPE_CHECKING, Any, Unpack, cast
 
 from zenmesh._client import Client
-from zenmesh._conversation_list import LAST, last_of_branch, show
+from zenmesh._conversation_list import LAST, last_of_branch, show, turn_to_continue
+from zenmesh._session import given
 from zenmesh._submission import Patterns, TaskOptions, is_rewind, several, work_of
 from zenmesh._target import StrPath
 from zenmesh._task import ENDED, Task, _path, printable
+from zenmesh.conversation import notes
 from zenmesh.errors import UsageError, ZenmeshError
 
 if TYPE_CHECKING:
     from zenmesh.files import Branch, Change
+    from zenmesh.files.borrower.committing import Commits
     from zenmesh.files.borrower.journal import Applied
     from zenmesh.files.borrower.switching import Switch
     from zenmesh.results import ConversationTurns, TaskInfo, Turn
+
+_OF_A_TURN = ("max_usd", "max_tokens")
+
+
+def limits_after(last: TaskInfo) -> dict[str, Any]:
+    """Return the limits of a chat's next turn. A turn from elsewhere can lower one, but neither raise nor drop it."""
+    limits: dict[str, Any] = dict(last.get("limits", {}))
+    return limits | {name: min(own, limits.get(name, own)) for name, own in notes.recall(last).limits.items()}
+
+
+def next_turn(
+    client: Client,
+    last: Task | str | None,
+    text: str,
+    options: TaskOptions,
+    type_: str | None = None,
+    replaced: str | None = None,
+) -> Task:
+    """Submit the turn of a chat after `last`, or a first one with the settings of the turn `replaced`."""
+    if isinstance(last, str):
+        last = turn_to_continue(client._session, last, None)
+    if last and last.info.get("works_on"):
+        options = options | {"repo": None}
+    parent = client.task(replaced) if replaced else last
+    kept = {name: most for name, most in limits_after(parent.info).items() if name in _OF_A_TURN} if parent else {}
+    options = cast(TaskOptions, kept | given(**options))
+    task = client.submit(type_, text=text, continues=last, keep_limits=True, settings_of=replaced, **options)
+    if limits := {name: most for name, most in task.info.get("limits", {}).items() if name in _OF_A_TURN}:
+        notes.remember(task.info, replace(notes.recall(task.info), limits=limits))
+    return task
 
 
 class Conversation:
@@ -32,7 +66,7 @@ class Conversation:
             One of the branch that is checked out there comes first.
         type: the type of agent for a new conversation.
         options: as for `Client.submit`. Each turn gets them, and you may change `options` between turns.
-            A limit that they do not name stays as it was in the last turn.
+            A limit that they do not name stays as it was, also after a turn from elsewhere.
     """
 
     def __init__(
@@ -95,9 +129,7 @@ class Conversation:
             return self.task
         options = self.options.copy()
         options.update({"attach": attach, "plan": plan})
-        self.task = self._client.submit(
-            self.type, text=text, continues=last, keep_limits=True, settings_of=self._replaced, **options
-        )
+        self.task = next_turn(self._client, last, text, options, self.type, self._replaced)
         self.id, self._replaced = self.id or self.task.id, None
         return self.task
 
@@ -145,6 +177,7 @@ class Conversation:
         if (work := self.last_work()) is None:
             return b""
         self._tell_taken_away(work)
+        work._warn_of_outcome()
         arguments = *work._roots(), work._session.chunks(), work._warn_once, limit, _path(self._directory)
         return diff(*arguments, several(include), checked=work._checked, choose=lacking)
 
@@ -164,18 +197,30 @@ class Conversation:
             raise UsageError("nothing of this conversation is applied")
         return self._undo(place, applies[0], conflicts)
 
-    def commit(self, message: str = "") -> Branch:
+    def commit(self, message: str = "", *, hooks: bool = False) -> Branch:
         """Apply the agent's new work, and commit all its work on the current branch. Your changes stay uncommitted.
 
-        Its commits keep their messages. `message` is for what it left uncommitted. No hook runs.
+        Its commits keep their messages. `message` is for what it left uncommitted. Your own git makes the commits,
+        and signs them if it can. Your hooks run only with `hooks`: they may run the agent's code.
         """
-        from zenmesh.files.borrower import committing, origins
+        from zenmesh.files.git.own_commit import OwnGit
 
+        work = self._finished_work()
+        self._apply_for_commit(work)
+        return self._commits(work).make(message, OwnGit(hooks=hooks, must_sign=hooks))
+
+    def _finished_work(self) -> Task:
         if (work := self.last_work()) is None:
             raise UsageError("the agent has saved no work yet")
         self._check_ended("its work may be unfinished")
+        return work
+
+    def _apply_for_commit(self, work: Task) -> None:
+        from zenmesh.files.borrower import committing, origins
+
         sent, result = work._roots()
         committing.check_commit(self._place(sent.hex()))
+        work._warn_of_outcome()
         origin = origins.recall(sent)
         if origin is None or result.hex() not in origin.applied:
             work.apply(self._directory)
@@ -183,20 +228,20 @@ class Conversation:
             work.apply(self._directory, lacking=True)
         elif rest := origin.unapplied.get(result.hex()):  # and not the files that the user has taken back
             work.apply(self._directory, paths=rest)
+
+    def _commits(self, work: Task) -> Commits:
+        from zenmesh.files.borrower import committing
+
+        sent, result = work._roots()
         turns: dict[str, committing.Turn] = {}  # of the turns that got the same files, the last has all changes
         for turn in self.lineage():
             if (got := turn.get("sent_files")) and (gave := turn["files"]):
                 prompt = turns[name].prompt if (name := work_of(turn)) in turns else turn["prompt"]
                 turns[name] = committing.Turn(bytes.fromhex(got), bytes.fromhex(gave), prompt)
         turns.setdefault(work_of(work.info), committing.Turn(sent, result, work.info.get("summary", "")))
-        arguments = work._session.chunks(), work._warn_once, _path(self._directory), message
-        made = committing.commit(list(turns.values()), *arguments, checked=work._checked)
-        if made.commits and (check := work.info.get("check")):
-            work._warn_of_check()
-            if check["status"] != "passed":
-                outcome = "has failed" if check["status"] == "failed" else "has not run"
-                work._warn_once(f"warning: the check `{printable(check['command'])}` {outcome} on this work")
-        return made
+        mask = work._secrets(self._place(sent.hex())).mask
+        arguments = work._session.chunks(), work._warn_once, _path(self._directory)
+        return committing.Commits(list(turns.values()), *arguments, work._checked, mask)
 
     def lineage(self) -> list[Turn]:
         """List the turns that the next one builds on, the oldest first: all but those that were rewound."""

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from frontends.cli.console import harmless
-from frontends.cli.work.task_questions import question_lines
-from frontends.cli.work.usage import usd_text
+from frontends.text.controls import harmless
+from frontends.text.costs import usd_text
+from frontends.text.turns import question_lines
 from wire.text import counted
 
 if TYPE_CHECKING:

@@ -9,8 +9,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from urllib.parse import unquote, urlsplit
 
-from bootstrap.pulls.programs import Programs
-from zenmesh import OperationFailed, UsageError
+from zenmesh.conversation.pulls.programs import Programs
+from zenmesh.errors import OperationFailed, UsageError
 from zenmesh.files.git import git
 
 _LIKE_SCP = re.compile(r"(?:[^@/]+@)?(\[[^\]]+\]|[^:/]+):(?!//)(.*)")
@@ -25,6 +25,7 @@ class Remote:
     host: str  # without a port: that of ssh says nothing about the API
     path: str  # such as "group/project"
     location: str  # for `git fetch`: the remote's name, or its URL for pushes if that is another
+    url: str = ""  # as the forge spells it, without a password
 
 
 class Remotes:
@@ -73,12 +74,13 @@ class Remotes:
         url = self._ask("remote", "get-url", "--push", "--", name) if for_push else fetched
         written = (for_push and self._setting(f"remote.{name}.pushurl")) or self._setting(f"remote.{name}.url")
         # With `url.*.insteadOf`, either spelling may be the forge's: the other is a shorthand, or a mirror.
-        host, path, by_ssh = parse_url(url)
+        (host, path, by_ssh), spelled = parse_url(url), url
         if host not in self._hosts and (other := parse_url(written))[0] in self._hosts:
-            host, path, by_ssh = other
+            (host, path, by_ssh), spelled = other, written
         if host not in self._hosts and by_ssh:
             host = self._behind_alias(host)
-        return Remote(name, host, path, name if url == fetched else url)
+        public = f"git@{host}:{path}.git" if by_ssh else re.sub(r"(?<=://)[^/]*@", "", spelled)
+        return Remote(name, host, path, name if url == fetched else url, public)
 
     def _behind_alias(self, host: str) -> str:
         """Return the host for which `host` stands in the user's settings of ssh, if that has a known forge."""

@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
-from bootstrap.pulls.description import Facts, Section, code
-from bootstrap.pulls.destination import Destination, Ended, Wishes
-from wire.text import counted, dump_json
-from zenmesh import Conversation, Plan, Task, UsageError, ZenmeshError
-from zenmesh._plan import branch_owner
+from zenmesh._plan import Plan, branch_owner
 from zenmesh._plan_file import PlanFile
 from zenmesh._submission import is_rewind, work_of
-from zenmesh._task import _path
+from zenmesh._task import UNFINISHED, Task
+from zenmesh._text import counted
+from zenmesh.conversation.drafts import Drafts
+from zenmesh.conversation.pulls.description import Facts, code
+from zenmesh.conversation.pulls.destination import Destination, Ended, Wishes
+from zenmesh.conversation.pulls.work import Work
+from zenmesh.errors import UsageError, ZenmeshError
 from zenmesh.files import Branch, DirectoryError, check_branch
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.conversation import place_of
@@ -29,23 +31,12 @@ from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.project.proposal import MARK
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.errors import explained
+from zenmesh.handover.masking import Secrets
 
 if TYPE_CHECKING:
     from zenmesh.results import ConversationTurns, ModelCost, Review, TaskInfo, Tokens, Turn
 
 _SPARE_NAMES = 20
-_UNFINISHED = {"FAILED": "failed", "CANCELLED": "was cancelled"}
-
-
-@dataclass(frozen=True, slots=True)
-class Work:
-    """The commits for one pull request. `tip` is empty if the agent changed nothing."""
-
-    tip: str
-    made: Collection[str]  # the commits that zenmesh has built
-    uncommitted: Collection[str]  # the paths of the user's own changes in them
-    facts: Facts
-    is_final: bool = False  # the user cannot send another turn
 
 
 def task_destination(turn: Task | None, directory: Path | None, wishes: Wishes) -> Destination:
@@ -61,18 +52,6 @@ def task_destination(turn: Task | None, directory: Path | None, wishes: Wishes) 
         place = place_of(SentTree(root, turn._session.chunks()).checkout, directory, origins.recall(root))
     start = origins.branch_of(work_of(turn.info), root) or ""
     return Destination(git.top_of(place), owner, start, f"zenmesh/{owner[:8]}", wishes)
-
-
-def conversation_work(conversation: Conversation, line: str) -> tuple[Destination, Work]:
-    """Make the branch for `/pr [BRANCH [BASE]]`, and return its destination and its work."""
-    if len(words := line.split()) > 2 or any(word.startswith("-") for word in words):
-        raise UsageError("/pr takes the name of a branch and then its base, or nothing")
-    if (task := conversation.last_work()) is None:
-        raise UsageError("the agent has saved no work yet")
-    conversation._check_ended("its work may be unfinished")
-    directory = _path(conversation._directory)
-    to = task_destination(task, directory, Wishes("".join(words[:1]) or None, "".join(words[1:]) or None))
-    return to, task_work(task, to, directory)[1]
 
 
 def local_name(to: Destination) -> str:
@@ -99,49 +78,49 @@ def task_work(
     """Make the branch of a task, and return it with its work."""
     if (name := local_name(to)) != to.branch:
         task._session.warn(f"you have checked out or moved {to.branch}, so the work is on your branch {name}")
-    branch = task.branch(name, directory, source=source, include=include, inert=True)
+    drafts = Drafts(task, directory)
+    branch = task._branch(name, directory, source, include, describe=drafts.commit)
+    facts, turns = task_facts(task, branch.unchecked)
+    return branch, _work(to, task, branch, turns, facts, drafts)
+
+
+def task_facts(task: Task, unchecked: Sequence[str]) -> tuple[Facts, list[Turn]]:
+    """Return the facts about a conversation up to `task`, and its turns."""
     conversation = cast("ConversationTurns", task._session.retry("conversation/show", {"conversation": task.id}))
     turns = _lineage(conversation["turns"], task.id)
-    sections: list[Section] = []
-    for number, turn in enumerate(turns, 1):
-        suffix = f" {number}" * (len(turns) > 1)
-        sections += (
-            Section(f"Request{suffix}", turn["prompt"]),
-            Section(f"The agent's summary{suffix}", _answer(turn)),
-        )
     notes = []
     if (state := task.info["state"]) != "DONE":
-        notes.append(f"**The turn {_UNFINISHED.get(state, 'has not ended')}, so the work may be unfinished.**")
+        notes.append(f"**The turn {UNFINISHED.get(state, 'has not ended')}, so the work may be unfinished.**")
     if earlier := {one for turn in turns for one in turn.get("after", ())} - {turn["id"] for turn in turns}:
-        notes.append(f"It builds on {counted(len(earlier), 'earlier task')}, which the text and the cost leave out.")
+        notes.append(f"It builds on {counted(len(earlier), 'earlier task')}, which the cost leaves out.")
     facts = Facts(
-        title=turns[0]["prompt"] if turns else task.info.get("summary", ""),
-        sections=sections,
         agents=[_agent(turn) for turn in turns if turn["swarm"]],
         check=task.info.get("check"),
         checker=_checker(task.info),
-        remarks=branch.unchecked,
+        remarks=unchecked,
         usage=conversation["usage"],
         cost=conversation["cost"],
         notes=notes,
     )
-    return branch, _work(to, task, branch, turns, facts)
+    return facts, turns
 
 
 def plan_destination(file: PlanFile, directory: Path, start: str | None, wishes: Wishes) -> Destination:
     """Return the destination for one repository of a plan. Without `start`, the plan has not begun."""
     top = git.top_of(directory)
     start = git.branch_of(top) if start is None else start
-    return Destination(
-        top, branch_owner(file.name), start, file.branch, Wishes(file.branch, wishes.base, wishes.prompts)
-    )
+    return Destination(top, branch_owner(file.name), start, file.branch, replace(wishes, branch=file.branch))
+
+
+def plan_branches(plan: Plan) -> dict[str, Branch]:
+    """Make a plan's branches for a push."""
+    return plan._branches(None, True, lambda task: Drafts(task).commit)
 
 
 def plan_works(
     plan: Plan, file: PlanFile, branches: Mapping[str, Branch], wishes: Wishes
 ) -> Iterator[tuple[str, Destination, Work] | Ended]:
     """Yield the directory, the destination and the work of each of a plan's branches that has commits."""
-    texts = {step.name: step.fields["text"] for step in file.steps}
     groups: dict[str, dict[str, Task]] = {}
     for step in plan.info["steps"]:
         if step["origin"]:
@@ -151,17 +130,11 @@ def plan_works(
         root = bytes.fromhex(last.info.get("sent_files") or "00")
         if not ((origin := origins.recall(root)) and (branch := branches.get(origin.directory)) and branch.commits):
             continue
-        own, sections = [name for name in tasks if name in texts], list[Section]()
-        for name in own:
-            sections.append(Section(f"Request of step {code(name)}", texts[name]))
-            sections.append(Section("The agent's summary", _answer(tasks[name].info)))
         infos = [task.info for task in tasks.values()]
         notes = [f"This is the work of the plan {code(plan.name)} on this repository."]
         if not last.info.get("check") and any(info.get("check") for info in infos):
             notes.append("The checks of earlier steps did not run on the final files.")
         facts = Facts(
-            title=texts[own[0]] if len(own) == 1 else f"{plan.name}: {', '.join(own)}",
-            sections=sections,
             agents=[_agent(info) for info in infos if info["swarm"]],
             check=last.info.get("check"),
             checker=_checker(last.info),
@@ -175,7 +148,7 @@ def plan_works(
         except Ended as ended:  # a service is often merged before its clients
             yield ended
         else:
-            yield origin.directory, to, _work(to, last, branch, infos, facts)
+            yield origin.directory, to, _work(to, last, branch, infos, facts, Drafts(last))
 
 
 def review_destination(review: Review, base: str, wishes: Wishes) -> Destination:
@@ -197,13 +170,11 @@ def review_work(review: Review, to: Destination) -> Work:
     remarks = [warning for warning in review.get("warnings", ()) if "check" in warning]
     if not repository.commit_of(accepted) or repository.tree_of(tip) != repository.tree_of(accepted):
         remarks.append("the owner has changed the branch since")
-    sections = [
-        Section("The owner's comment" if one["by"] == "owner" else f"Request of {code(review['swarm'])}", one["text"])
-        for one in review["requests"]
-    ]
+    (secrets := Secrets()).add_untracked_files(to.top)
+    for text in (*(one["text"] for one in review["requests"]), review["answer"]):
+        secrets.add_seen(text)
     facts = Facts(
-        title=review["requests"][0]["text"] if review["requests"] else "",
-        sections=[*sections, Section("The agent's summary", review["answer"])],
+        notes=[f"{code(review['swarm'])} has asked for this change, and its owner has reviewed it."],
         agents=[review["type"]],
         check=review["check"],
         checker="",
@@ -211,7 +182,9 @@ def review_work(review: Review, to: Destination) -> Work:
         usage=review["usage"],
         cost=review["cost"],
     )
-    return Work(tip, _commits_of(repository, review, tip), (), facts, is_final=True)
+    return Work(
+        tip, _commits_of(repository, review, tip), (), facts, is_final=True, secrets=secrets, summary=review["answer"]
+    )
 
 
 def _commits_of(repository: OwnRepository, review: Review, tip: str) -> list[str]:
@@ -230,7 +203,9 @@ def _commits_of(repository: OwnRepository, review: Review, tip: str) -> list[str
     return found if is_inside else []
 
 
-def _work(to: Destination, task: Task, branch: Branch, turns: Sequence[TaskInfo], facts: Facts) -> Work:
+def _work(
+    to: Destination, task: Task, branch: Branch, turns: Sequence[TaskInfo], facts: Facts, drafts: Drafts
+) -> Work:
     if not branch.commits:
         return Work("", (), (), facts)
     with explained():
@@ -240,7 +215,10 @@ def _work(to: Destination, task: Task, branch: Branch, turns: Sequence[TaskInfo]
     sent = [record.head, *(record.history.refs.values() if record.history else ())] if record else []
     listed = OwnRepository(to.top).run("rev-list", "--ignore-missing", tip, "--not", *filter(None, sent), "--")
     made = set(listed.decode().split()).intersection(one for one, _ in branch.commits)  # without merged ones
-    return Work(tip, made, {os.fsdecode(tree.tree.prefix + path) for path in hers}, facts)
+    uncommitted = {os.fsdecode(tree.tree.prefix + path) for path in hers}
+    return Work(
+        tip, made, uncommitted, facts, is_built=True, removed=branch.removed, secrets=drafts.secrets, drafts=drafts
+    )
 
 
 def _uncommitted(
@@ -271,11 +249,6 @@ def _lineage(turns: Sequence[Turn], last: str) -> list[Turn]:
         found += [] if is_rewind(turn) else [turn]
         last = turn.get("continues") or ""
     return found[::-1]
-
-
-def _answer(turn: TaskInfo) -> str:
-    result = turn["result"]
-    return result if isinstance(result, str) else "" if result is None else dump_json(result)
 
 
 def _agent(turn: TaskInfo) -> str:

@@ -1,0 +1,71 @@
+"""Describes the state of a conversation: its last turn, its open question and its review."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from frontends.text.times import ago, duration_text
+from wire.text import counted
+
+_APPLIED = {True: "applied", False: "not applied", None: None}
+
+
+def last_turn_text(row: Mapping[str, Any]) -> str:
+    """Describe the last turn, such as "running", "asks you", "failed 3 h ago", or only "3 h ago" if it is done."""
+    turn = row["last_turn"]
+    if not turn["ended_ms"]:
+        return "asks you" if turn.get("question") else str(turn["state"]).lower()
+    when = ago(row["updated_ms"])
+    return when if turn["state"] == "DONE" else f"{turn['state'].lower()} {when}"
+
+
+def changes_text(row: Mapping[str, Any]) -> str | None:
+    """Return "applied" or "not applied", or None if the conversation has no changes."""
+    return _APPLIED[row["applied"]]
+
+
+def question_lines(question: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield the lines of a question or plan, each with its style. The options are numbered."""
+    fields = question.get("fields", ())
+    yield from ((line, "") for line in question["text"].splitlines())
+    for field in fields:
+        if len(fields) > 1:
+            yield f"{field['name']}: {field['text']}", "bold"
+        elif field["text"] not in ("", question["text"]):
+            yield field["text"], "bold"
+        for number, option in enumerate(field["options"], 1):
+            yield f"  {number}. {option['label']}{': ' * bool(option['description'])}{option['description']}", ""
+
+
+def size_text(review: Mapping[str, Any]) -> str:
+    """Return text such as "2 files, +10 -3"."""
+    return f"{counted(review['files_changed'], 'file')}, +{review['added']:,} -{review['removed']:,}"
+
+
+def review_text(task: Mapping[str, Any]) -> str | None:
+    """Return a sentence on the state of a task's review, or None if it has no review."""
+    if not (review := task.get("review")):
+        return None
+    owner = task["swarm"]
+    return {
+        "accepted": f"{owner} has accepted the change, as the branch {review['branch']}",
+        "rejected": f"{owner} has rejected the change",
+        "sent_back": f"{owner} has sent the change back",
+        "expired": f"{owner} has not reviewed the change in time",
+        "replaced": "a later turn has replaced the change",
+    }.get(review["state"], f"the change waits for the review of {owner}")
+
+
+def review_lines(task: Mapping[str, Any]) -> list[str] | None:
+    """Return the review's state, the owner's comment and warnings. The comment is quoted: it imitates no state."""
+    if (text := review_text(task)) is None:
+        return None
+    review = task["review"]
+    if review["state"] == "waiting":
+        left_s = max(0, review["expires_ms"] / 1000 - time.time())
+        text += f" for up to {duration_text(left_s)}: {size_text(review)}"
+    words = (review["comment"] or "").expandtabs().strip().splitlines()
+    warnings = (f"warning: {' '.join(warning.split())}" for warning in review.get("warnings", ()))
+    return [text, *(f"  | {line}".rstrip() for line in words), *filter(None, [review.get("note")]), *warnings]

@@ -1,0 +1,112 @@
+"""`/commit`: the user accepts a message and decides about her hooks, and her own git commits."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from zenmesh._async import in_thread
+from zenmesh._task import Task, _path
+from zenmesh._text import clean, counted
+from zenmesh.conversation.conversation import Conversation
+from zenmesh.conversation.drafts import Drafts
+from zenmesh.conversation.hooks import Hooks
+from zenmesh.conversation.pulls.programs import SIGNING, Programs
+from zenmesh.conversation.user import User, approved, waiting
+from zenmesh.files import Branch
+from zenmesh.files.borrower.committing import Commits, Planned
+from zenmesh.files.git import git
+from zenmesh.files.git.building import names_of
+from zenmesh.files.git.own_commit import CommitFailed, OwnGit
+from zenmesh.files.trees.errors import some
+
+_FOR_THE_AGENT = "My git hooks have refused the commit. Mend the cause, and leave the hooks as they are. They said:"
+
+
+class Committing:
+    """One commit of `work`. Afterwards, `prompt` has the words that the user wants to send to the agent."""
+
+    def __init__(self, user: User, conversation: Conversation, work: Task) -> None:
+        self._user, self._conversation, self._work = user, conversation, work
+        self.drafts = Drafts(work, _path(conversation._directory))
+        self.prompt = ""
+
+    async def run(self, message: str = "", hooks: bool | None = None) -> bool:
+        """Return False if work stays uncommitted, because the user has declined or git has failed."""
+        user = self._user
+        commits, known = await waiting(user, "Writing your files", self._prepare)
+        if hooks is not None:
+            known.decide(hooks)
+        planned = await waiting(user, "Comparing", commits.planned)
+        if planned.edited and not message:
+            question = f"You have further edits in {names_of(planned.edited)}"
+            if (chosen := await user.choose(question, ["Leave them uncommitted", "Commit them too"])) is None:
+                return self._declined()
+            if chosen:
+                commits.whole.update(planned.edited)
+                planned = await waiting(user, "Comparing", commits.planned)
+        if not (planned.messages or planned.rest):
+            user.tell("There is nothing of the agent's to commit")
+            return True
+        if (accepted := message or await self._message(planned)) is None or not await self._decide(known):
+            return self._declined()
+        if made := await self._make(commits, accepted, bool(known.allowed)):
+            user.done(f"Made {counted(len(made.commits), 'commit')} on {made.name}", commits=made.commits)
+        return made is not None
+
+    def _prepare(self) -> tuple[Commits, Hooks]:
+        self._conversation._apply_for_commit(self._work)
+        commits, top = self._conversation._commits(self._work), git.top_of(self.drafts.files.place)
+        commits.strict = True
+        Programs(top, prompts=False, guarded=SIGNING)
+        return commits, Hooks(top)
+
+    async def _message(self, planned: Planned) -> str | None:
+        """Show all messages. Return the one for what the agent left uncommitted, or None if the user declines."""
+        user = self._user
+        if planned.messages:
+            user.tell(f"The agent has made {counted(len(planned.messages), 'commit')}:")
+        for message in planned.messages:
+            user.quote(message)
+        if planned.rest is None:
+            return None if await user.choose("Commit that in your name?", ["Yes"]) is None else ""
+        if draft := await waiting(user, "The agent drafts a message", partial(self.drafts.commit, *planned.rest)):
+            return await approved(user, "message", draft, "Commit with this message?") or None
+        return await user.edit("commit message", "") or None
+
+    async def _decide(self, hooks: Hooks) -> bool:
+        if hooks.allowed is None:
+            if hooks.changed:
+                self._user.tell(
+                    f"Files of your hooks have changed: {some(list(map(clean, hooks.changed)))}", warning=True
+                )
+            question = f"Run this repository's hooks ({', '.join(hooks.names)})? They may run the agent's code here"
+            if (chosen := await self._user.choose(question, ["Commit without hooks", "Run the hooks"])) is None:
+                return False
+            hooks.decide(bool(chosen))
+            self._user.tell(f"That holds for this repository, until you type /commit --{'no-' * chosen}hooks")
+        return True
+
+    async def _make(self, commits: Commits, message: str, hooks: bool) -> Branch | None:
+        user = self._user
+        user.tell("git commits" + ", and runs your hooks" * hooks)
+        try:
+            async with user.terminal() as has_terminal:
+                return await in_thread(partial(commits.make, message, OwnGit(hooks, True, has_terminal)))
+        except CommitFailed as failure:
+            output, rewritten = failure.output, failure.rewritten - commits.whole
+        user.quote(output)
+        user.tell("git has refused the commit. Your files keep the work", warning=True)
+        options = [f"Commit again, with {names_of(rewritten)} as the hook left it"] * bool(rewritten)
+        chosen = (
+            await user.choose("How do you go on?", [*options, "Send this output to the agent"]) if hooks else None
+        )
+        if chosen == len(options):
+            self.prompt = "\n> ".join([_FOR_THE_AGENT, *self.drafts.secrets.mask(output).splitlines()])
+        elif chosen is not None:
+            commits.whole |= rewritten
+            return await self._make(commits, message, hooks)
+        return None
+
+    def _declined(self) -> bool:
+        self._user.tell("Nothing was committed, and your files have the work. /commit MESSAGE commits it")
+        return False

@@ -1,0 +1,66 @@
+"""Remembers for each repository whether the user lets its hooks run. They run outside of every sandbox.
+
+Her consent covers the hooks' files as they were then. It does not matter who has changed one since: an agent's work
+also arrives by a merge, or from another conversation.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from contextlib import suppress
+from hashlib import file_digest
+from pathlib import Path
+
+from zenmesh._manifest import MIB
+from zenmesh.files.borrower import origins
+from zenmesh.files.git import git
+from zenmesh.files.git.own_commit import commit_hooks, path_in_git
+
+# The settings of pre-commit, prek, Lefthook, Husky, lint-staged, commitlint and Overcommit, and of usual runners.
+_SETTINGS = re.compile(
+    r"(^|/)(\.pre-commit-|prek\.toml|\.?lefthook|\.husky|\.?lint-?staged|\.?commitlint|\.overcommit|\.git-?hooks/)"
+    r"|^(package\.json|Makefile|justfile)$"
+)
+_WORD = re.compile(r"[\w.+@-]+")
+
+
+class Hooks:
+    """The commit hooks of the working tree `top`. `allowed` is None if the user must be asked."""
+
+    def __init__(self, top: Path) -> None:
+        self.names = commit_hooks(top)
+        self.allowed: bool | None = None if self.names else False
+        self.changed: list[str] = []  # since she has allowed them
+        self._note = origins.state_directory() / "hooks" / origins.name_of(git.directory_of(top)).hex()
+        self._files = _files_of_hooks(top) if self.names else {}
+        with suppress(OSError, ValueError):
+            if (known := json.loads(self._note.read_bytes())) is None:
+                self.allowed = False
+            elif self.names:
+                self.changed = sorted({path for path, _ in self._files.items() ^ known.items()})
+                self.allowed = None if self.changed else True
+
+    def decide(self, allowed: bool) -> None:
+        self.allowed = allowed
+        origins.write_note(self._note, json.dumps(self._files if allowed else None).encode())
+
+
+def _files_of_hooks(top: Path) -> dict[str, str]:
+    """Return the hash of each hook in the working tree, of their settings, and of the files that those name."""
+    known = git.known_in(top)
+    paths = set(map(os.fsdecode, known.tracked | known.untracked))
+    hooks = [hook for hook in path_in_git(top, "hooks").glob("*") if hook.suffix != ".sample"]
+    own = paths.intersection(os.path.relpath(os.path.realpath(hook), top) for hook in hooks)
+    own.update(filter(_SETTINGS.search, paths))
+    words = set[str]()
+    for file in filter(os.path.isfile, (*hooks, *(top / path for path in own))):
+        with suppress(OSError), file.open(encoding="utf-8", errors="replace") as text:
+            words.update(_WORD.findall(text.read(MIB)))
+    digests = {}
+    for path in own.union(path for path in paths if words.issuperset(_WORD.findall(path))):
+        if os.path.isfile(top / path):
+            with suppress(OSError), (top / path).open("rb") as data:
+                digests[path] = file_digest(data, "sha256").hexdigest()
+    return digests

@@ -1,0 +1,44 @@
+"""Remembers what the user has chosen for a conversation, where its last turn does not show that."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+from zenmesh.files.borrower import origins
+
+
+@dataclass
+class Note:
+    """The choices for one conversation."""
+
+    limits: dict[str, Any] = field(default_factory=dict)  # of the last turn from a chat
+    named: list[str] | None = None  # the project's settings that options have replaced. None: that is not known
+    project: dict[str, Any] = field(default_factory=dict)  # the `.zenmesh.toml` that it follows
+    restricted: bool = False  # it follows her settings file
+
+
+def recall(turn: Mapping[str, Any]) -> Note:
+    """Return the note of a turn's conversation. It is empty if all turns came from elsewhere."""
+    with suppress(OSError, ValueError, TypeError):
+        return Note(**json.loads(_file(turn).read_bytes()))
+    return Note()
+
+
+def remember(turn: Mapping[str, Any], note: Note) -> None:
+    origins.write_note(_file(turn), json.dumps(asdict(note)).encode())
+
+
+def forget(conversation: str) -> None:
+    with suppress(OSError):
+        _file({"id": conversation}).unlink()
+
+
+def _file(turn: Mapping[str, Any]) -> Path:
+    name = sha256((turn.get("conversation") or turn["id"]).encode()).hexdigest()[:32]
+    return origins.state_directory() / "conversations" / name[:2] / name

@@ -1,0 +1,101 @@
+"""Chooses the set-up, the check, the services and the image of a turn, from today's `.zenmesh.toml`."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from zenmesh._project import FILE, project_fields
+from zenmesh._session import Session
+from zenmesh._settings import TaskOptions
+from zenmesh._submission import several
+from zenmesh._text import clean
+from zenmesh.conversation import notes
+from zenmesh.errors import UsageError
+from zenmesh.files.borrower import origins
+from zenmesh.images.choosing import with_image
+
+_OPTIONS = ("setup", "check", "check_rounds")
+# The node passes on a field that a turn does not name. These values take one back.
+_UNSET: dict[str, object] = {
+    "setup": "",
+    "setup_files": [],
+    "check": "",
+    "check_rounds": 2,
+    "services": [],
+    "image": "",
+}
+
+
+class Project:
+    """The project's `fields` of a task that follows `parent`, or is a first one. Raises UsageError.
+
+    In a chat, a command that the user has named wins over the file in later turns too. Any other turn follows the
+    file only if it names its repository.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        types: Sequence[str],
+        options: TaskOptions,
+        parent: Mapping[str, Any] | None = None,
+        *,
+        is_chat: bool = False,
+    ) -> None:
+        self._session, self._parent = session, parent
+        self._note = note = notes.recall(parent) if parent else notes.Note(named=[])
+        self._named = [name for name in _OPTIONS if options.get(name) is not None]
+        self.fields: dict[str, object] = {}
+        origin = origins.recall(bytes.fromhex(sent)) if parent and (sent := parent.get("sent_files")) else None
+        if not (place := options.get("repo") or (origin and origin.directory)):
+            return
+        directory = Path(place).expanduser()
+        if not (is_chat or options.get("repo")):
+            self._tell_if_changed(directory)
+            return
+        today = self._read(directory)
+        if note.named is None:  # an option of an unknown turn may have named a check that the file lacks
+            note.named = [] if self._last_check in ("", today.get("check")) else ["setup", "check"]
+        if not is_chat:
+            note.named = [name for name in note.named if name not in today]
+        wanted = {name: _UNSET[name] for name in note.project} | today
+        fields = {name: value for name, value in wanted.items() if name not in note.named}
+        if parent and today.get("check") != note.project.get("check"):
+            self._tell_of_check(str(today.get("check", "")), is_followed="check" not in (*note.named, *self._named))
+        if "services" in fields and not session.has("services"):
+            raise UsageError("your node is too old for [services]: restart it with this version of zenmesh")
+        agents = [(one, several(options.get("to"))) for one in types or several(parent["type"] if parent else None)]
+        self.fields, note.project = with_image(session, fields, directory, agents, parent), today
+
+    def remember(self, task: Mapping[str, Any]) -> None:
+        """Note the choices for the later turns of the submitted `task`."""
+        note = self._note
+        if self._named:
+            note.named = sorted({*(note.named or ()), *self._named})
+        note.restricted |= self._session.restrictions is not None
+        notes.remember(task, note)
+
+    @property
+    def _last_check(self) -> str:
+        return str(check["command"]) if self._parent and (check := self._parent.get("check")) else ""
+
+    def _read(self, directory: Path) -> dict[str, object]:
+        """Return the file's settings in the form that a note has them."""
+        fields = project_fields(directory, self._session.warn, "check" in self._named or self._parent is not None)
+        return dict(json.loads(json.dumps(fields)))
+
+    def _tell_if_changed(self, directory: Path) -> None:
+        with suppress(UsageError):  # a broken file has changed too
+            if self._note.named is None or self._read(directory) == self._note.project:
+                return
+        self._session.warn(f"warning: {FILE} has changed, and this turn keeps the old commands: --repo DIR reads it")
+
+    def _tell_of_check(self, check: str, *, is_followed: bool) -> None:
+        if check != self._last_check:
+            has = f"the check `{clean(check)}`" if check else "no check"
+            then = "and this turn follows it" if is_followed else "but this conversation keeps its own"
+            self._session.warn(f"{FILE} has {has} now, {then}")

@@ -1,0 +1,53 @@
+"""`/pr`: pushes the user's own branch, once she has read its commits, its title and its text."""
+
+from __future__ import annotations
+
+from zenmesh._task import Task
+from zenmesh.conversation.committing import Committing
+from zenmesh.conversation.conversation import Conversation
+from zenmesh.conversation.pulls.destination import Wishes
+from zenmesh.conversation.pulls.own_branch import OwnBranch
+from zenmesh.conversation.user import User, approved, waiting
+from zenmesh.files.borrower import origins
+
+
+async def publish(user: User, conversation: Conversation, wishes: Wishes, title: str = "") -> str:
+    """Open or update the pull request. Return words for the agent, if a hook has refused the commit before it."""
+    work = await waiting(user, "Comparing", conversation._finished_work)
+    committing = Committing(user, conversation, work)
+    if await waiting(user, "Comparing", lambda: _is_uncommitted(conversation, work)):
+        chosen = await user.choose(
+            "Some of the agent's work is not committed", ["Commit it first", "Go on without it"]
+        )
+        if chosen is None or (chosen == 0 and not await committing.run()):
+            user.tell("Nothing was pushed")
+            return committing.prompt
+    branch = await waiting(user, "Asking the forge", lambda: OwnBranch(work, committing.drafts, wishes))
+    pull = branch.pull
+    draft = "" if pull.url else await waiting(user, "The agent drafts the text", lambda: pull.draft(title))
+    user.tell("zenmesh keeps this at the end of the text:")
+    user.quote(await waiting(user, "Comparing", pull.facts))
+    for text in (*(f"Before the push: {one.text}" for one in pull.concerns), *branch.news):
+        user.tell(text, warning=True)
+    if pull.url:
+        agrees = await user.choose(f"Push, and update {pull.url}?", ["Yes"], careful=bool(pull.concerns)) == 0
+    else:
+        question = f"Push, and open this {'draft' if wishes.draft else 'pull request'} {pull.to}?"
+        pull.description = await approved(user, "title and text", draft, question, careful=bool(pull.concerns))
+        agrees = bool(pull.description)
+    if agrees:
+        saved = await waiting(user, f"Pushing to {pull.to.source.name}", branch.publish)
+        user.done(
+            f"{'Opened' if saved['opened'] else 'Updated'} the pull request into {saved['base']}: {saved['url']}"
+        )
+    else:
+        user.tell("Nothing was pushed")
+    return ""
+
+
+def _is_uncommitted(conversation: Conversation, work: Task) -> bool:
+    """Return True if a commit has something to take. What the user has applied and taken back does not count."""
+    sent, result = work._roots()
+    origin = origins.recall(sent)
+    was_applied = origin and result.hex() in origin.applied and not origin.unapplied.get(result.hex())
+    return any(conversation._commits(work).planned()) or bool(not was_applied and conversation.changes())

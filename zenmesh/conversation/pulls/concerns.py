@@ -1,0 +1,89 @@
+"""The gate before every push: it lists what the commits would publish or set off. The user must allow each kind."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Collection, Iterator
+from typing import NamedTuple
+
+from zenmesh._text import clean, counted, shortened
+from zenmesh.conversation.pulls.pushing import Push
+from zenmesh.conversation.pulls.work import Work
+from zenmesh.files.borrower.secret_files import looks_secret
+from zenmesh.files.git.building import names_of
+from zenmesh.files.git.inert import inert
+from zenmesh.files.git.versions import versions_in, with_lost_lines
+from zenmesh.files.trees.errors import some
+
+_SUBJECT = 60  # characters
+_CI = re.compile(
+    r"""
+      \.(?:github|gitlab|gitea|forgejo|circleci|buildkite|woodpecker|teamcity|semaphore|tekton|builds|ci) (?:/.*)?
+    | ci/.* | \.?azure-pipelines/.*
+    | (?:.*/)? (?:
+          [^/]*jenkinsfile[^/]* | [^/]*gitlab-ci[^/]*\.ya?ml | \.drone\.\w+ | \.cirrus\.\w+ | action\.ya?ml
+        | \.?(?:travis|appveyor|woodpecker|azure-pipelines|bitbucket-pipelines|cloudbuild|buildspec)[^/]*\.ya?ml
+      )
+    """,
+    re.VERBOSE | re.IGNORECASE | re.DOTALL,
+)
+
+
+class Concern(NamedTuple):
+    """`kind` is a value of `--pr-allow`. `text` is safe to print."""
+
+    kind: str
+    text: str
+
+
+def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
+    """Yield the concerns about the new commits."""
+    paths, made, uncommitted = push.paths(), work.made, work.uncommitted
+    if private := some(list(map(clean, _private(push, work, paths)))):
+        yield Concern("private", f"it has files that you exclude, or that look like keys or .env files: {private}")
+    if removed := some(list(map(clean, work.removed))):
+        advice = "Commit your edits first" if work.is_hers else "Another turn goes on without them"
+        yield Concern("removed", f"it has changes that you have taken back or corrected: {removed}. {advice}")
+    unjudged = [] if work.is_built else [one for one in push.new if one in made]
+    if lost := with_lost_lines(push.repository.top, unjudged, push.commit):
+        yield Concern("removed", f"its earlier commits have lines that its diff does not show: {names_of(lost)}")
+    if work.is_hers and push.replaced:
+        yield Concern("removed", f"it replaces {counted(len(push.replaced), 'commit')} of the remote's branch")
+    if ci := [clean(path) for path in paths if _CI.fullmatch(path)]:
+        yield Concern("ci", f"it changes CI files, which a push may run with the project's secrets: {some(ci)}")
+    if hers := [clean(path) for path in paths if path in uncommitted]:
+        yield Concern(
+            "uncommitted", f"it has your own changes, which were uncommitted when you sent them: {some(hers)}"
+        )
+    messages = push.messages()
+
+    def named(commits: list[str]) -> str:
+        subjects = ((one, messages[one].partition("\n")[0]) for one in commits)
+        return some([clean(f"{one[:8]} {shortened(subject, _SUBJECT)}") for one, subject in subjects])
+
+    if others := [one for one in messages if one not in made and one != push.merge]:
+        text = f"it has {counted(len(others), 'earlier commit')} that {base} lacks: {named(others)}"
+        if not work.is_final and (head := push.repository.commit_of("HEAD")) and push.between(others[0], head):
+            text += ". You have rebased or switched since: another turn puts the work on top of your present commit"
+        yield Concern("unpushed", text)
+    if secret := [one[:8] for one, message in messages.items() if work.secrets.mask(message) != message]:
+        yield Concern("private", f"a commit message seems to have a secret: {some(secret)}")
+    if active := [one for one, message in messages.items() if inert(message) != message]:
+        yield Concern(
+            "messages", f"a commit message may mention somebody, close an issue or skip CI: {named(active)}"
+        )
+    if applied := some(list(map(clean, push.within_reach_of_hook(made, uncommitted)))):
+        yield Concern("hook", f"your pre-push hook may run the agent's changes in your working tree: {applied}")
+
+
+def _private(push: Push, work: Work, paths: Collection[str]) -> list[str]:
+    """Return the new files that look like secrets, and the changed ones that today's rules keep from a lender."""
+    added = list(map(os.fsencode, push.log("--format=", "--name-only", "--no-renames", "--root", "--diff-filter=A")))
+    last = versions_in(push.repository.top, push.commit, added)
+    found = {path for path, blob in last.items() if looks_secret(path, blob.size, blob.read)}
+    if work.drafts:
+        prefix, is_excluded = work.drafts.files.sent.prefix, work.drafts.files.rules.exclusion()
+        below = (path for path in map(os.fsencode, paths) if path.startswith(prefix))
+        found.update(path for path in below if is_excluded(path.removeprefix(prefix)))
+    return sorted(map(os.fsdecode, found))

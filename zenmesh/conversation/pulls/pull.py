@@ -1,0 +1,150 @@
+"""Publishes work: pushes its branch, and opens or updates its pull request."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TypedDict
+
+from zenmesh._text import counted
+from zenmesh.conversation.pulls.concerns import concerns_of
+from zenmesh.conversation.pulls.description import BEGIN, END, description_of, split, text_of, within
+from zenmesh.conversation.pulls.destination import Destination
+from zenmesh.conversation.pulls.pushing import Push
+from zenmesh.conversation.pulls.templates import template_in
+from zenmesh.conversation.pulls.work import Work
+from zenmesh.errors import OperationFailed, UsageError
+from zenmesh.files.borrower.branch import HERS, LEFT
+from zenmesh.files.git.inert import BREAK
+
+_OF_ZENMESH = re.compile(rf"^({re.escape(LEFT)}|(Requested-by|Zenmesh-Review): .*)$", re.MULTILINE)
+
+
+class PullRequest(TypedDict):
+    """A pull request that `--pr` has opened, or else updated. `commit` is the head of its branch on the forge."""
+
+    url: str
+    number: int
+    opened: bool
+    branch: str
+    base: str
+    commit: str
+
+
+class Pull:
+    """A pull request that is ready to go. Show its `concerns` before you `publish` it. Raises ZenmeshError."""
+
+    def __init__(self, to: Destination, work: Work) -> None:
+        self.to, self._work, self._is_new = to, work, to.open is None
+        self.description = ""  # of a new pull request, once the user has seen it
+        if not work.is_hers:
+            to.remember()
+        self._push = push = Push(to, work.tip, work.made, work.is_hers)
+        if not push.between(work.tip, to.base_commit):
+            raise UsageError(f"{to.target.name}/{to.base} has this work already")
+        base = f"{to.target.name}/{to.base}"
+        self.concerns = list(concerns_of(push, base, work))
+
+    @property
+    def url(self) -> str:
+        return self.to.open.url if self.to.open else ""
+
+    @property
+    def log_command(self) -> str:
+        """The shell command that shows the commits of the pull request, with their changes."""
+        commits = f"{self.to.base_commit[:12]}..{self._push.commit[:12]}"
+        return shlex.join(["git", "-C", str(self.to.top), "log", "-p", commits])
+
+    def draft(self, title: str = "") -> str:
+        """Return a description: the agent's, or else that of the first commit with the repository's template."""
+        to, work, text = self.to, self._work, ""
+        path, template = template_in(to.top, to.base_commit)
+        fork = self._push.repository.run("merge-base", to.base_commit, work.tip, may_fail=True).decode().strip()
+        if fork and (drafts := work.drafts):
+            is_private = drafts.files.sent.prefix or drafts.files.rules.exclusion()(path)
+            text = drafts.pull_request(fork, work.tip, "" if is_private else template)
+            template *= bool(is_private or not text)
+        first = next((message for message in self._messages() if message != HERS), to.branch)
+        drafted, body = split(description_of(work.secrets.mask(text or f"{first}\n\n{work.summary}")))
+        return "\n\n".join(filter(None, [title or drafted, body, template]))
+
+    def facts(self) -> str:
+        """Return the part of the text that zenmesh keeps up to date, for the user to read."""
+        return self._facts(()).removeprefix(BEGIN).removesuffix(END).strip()
+
+    def prepare(self) -> None:
+        if self._is_new and not self.description:
+            self.description = self.draft()
+        self._push.prepare()
+
+    def push(self) -> None:
+        self._push.run()
+
+    def describe(self, links: Sequence[str] = ()) -> PullRequest:
+        """Open the pull request of the pushed branch, or bring its facts up to date."""
+        to, commit, text = self.to, self._push.commit, self._facts(links)
+        title, description = split(self._work.secrets.mask(self.description) or to.branch)
+        try:
+            old = to.open and to.forge.find()  # people may have edited it while the user was asked
+            body = within(old.body if old else description, text)
+            if not (found := old) or (found.body, found.base) != (body, to.base):
+                found = to.forge.save(old, to.base, title, body, to.draft)
+        except OperationFailed as error:
+            raise OperationFailed(f"{to.branch} is pushed, but its pull request is not saved: {error}") from error
+        to.open, to.pushed.url = found, found.url
+        to.remember()
+        return PullRequest(
+            url=found.url, number=found.number, opened=self._is_new, branch=to.branch, base=to.base, commit=commit
+        )
+
+    def news(self) -> list[str]:
+        """Return sentences about what the push does, besides adding the work."""
+        to, push, news = self.to, self._push, []
+        if push.merge:
+            news.append(f"others have pushed to {to.branch}: the new work is merged with their commits")
+        elif push.replaced:
+            commits = counted(len(push.replaced), "commit")
+            news.append(f"this replaces {commits} of an earlier push, up to {to.remote_commit[:12]}")
+        if broken := sum(BREAK in message for message in push.messages().values()):
+            messages = counted(broken, "commit message")
+            news.append(f"zero-width spaces keep {messages} from mentioning anybody or closing an issue")
+        if to.draft and not self._is_new:
+            news.append("the pull request is open already, so only the forge can make it a draft")
+        return news + ["your pre-push hook runs first"] * push.runs_hook
+
+    def _messages(self) -> list[str]:
+        """Return the messages of all its commits, the oldest first."""
+        options = "-z", "--no-show-signature", "--no-merges", "--reverse", "--encoding=UTF-8", "--format=%B"
+        log = self._push.repository.run("log", *options, f"{self.to.base_commit}..{self._push.commit}", "--")
+        return [_OF_ZENMESH.sub("", one).strip() for one in log.decode(errors="replace").split("\0") if one]
+
+    def _facts(self, links: Sequence[str]) -> str:
+        subjects = [self._work.secrets.mask(message).partition("\n")[0] for message in self._messages()]
+        facts = self._work.facts
+        if facts.check:
+            self._work.secrets.add_seen(command := facts.check["command"])
+            facts = replace(facts, check=facts.check | {"command": self._work.secrets.mask(command)})
+        return text_of(facts, self._push.commit, self._differences(), links, subjects)
+
+    def _differences(self) -> list[str]:
+        tree_of = self._push.repository.tree_of
+        is_same = tree_of(self._push.commit) == tree_of(self._work.tip)
+        return [] if is_same else ["the branch also has commits of others, which the check has not seen"]
+
+
+def publish(pulls: Sequence[Pull], links: Sequence[str] = ()) -> list[PullRequest]:
+    """Push each branch, and save its pull request with links to the others, and with `links`."""
+
+    def describe(pull: Pull) -> PullRequest:
+        return pull.describe([*links, *(other.url for other in pulls if other is not pull and other.url)])
+
+    lacks_links = not all(pull.url for pull in pulls)
+    for pull in pulls:
+        pull.prepare()
+    saved = []
+    for pull in pulls:
+        pull.push()
+        saved.append(describe(pull))
+    return [*map(describe, pulls[:-1]), *saved[-1:]] if lacks_links else saved

@@ -1,0 +1,28 @@
+"""Finds a repository's template for pull requests. As on a forge, it comes from the base, and not from the change."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+from zenmesh._manifest import KIB, Kind
+from zenmesh.files.git import git
+from zenmesh.files.git.rules import decoded
+from zenmesh.files.git.versions import versions_in
+
+_FOLDERS = (".github/", ".gitea/", ".forgejo/", ".gitlab/merge_request_templates/", "./", "docs/")
+_OF_SEVERAL = (".github/PULL_REQUEST_TEMPLATE/", ".github/pull_request_template/")
+_DEFAULT = re.compile(rb"(^|/)(pull[_-]request[_-]template(\.md|\.txt)?|\w+_templates?/default\.md)$", re.IGNORECASE)
+_NAMED = re.compile(rb"_request_templates?/[^/]+\.md$", re.IGNORECASE)
+_MAX_BYTES = 16 * KIB
+
+
+def template_in(top: Path, commit: str) -> tuple[bytes, str]:
+    """Return the path and the text of the default template, or of the only one. Both are empty without one."""
+    paths = git.names(git.run(top, "ls-tree", "-z", "--name-only", commit, "--", *_FOLDERS, *_OF_SEVERAL).stdout)
+    named = list(filter(_NAMED.search, paths))
+    chosen = list(filter(_DEFAULT.search, paths)) or named * (len(named) == 1)
+    for path, blob in versions_in(top, commit, chosen).items():
+        if blob.kind is not Kind.LINK and blob.size <= _MAX_BYTES:
+            return path, decoded(blob.read()).encode(errors="replace").decode().replace("\r\n", "\n").strip()
+    return b"", ""

@@ -1,0 +1,27 @@
+"""The commits for one pull request, with all that the gate and the text need to know about them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass, field
+
+from zenmesh.conversation.drafts import Drafts
+from zenmesh.conversation.pulls.description import Facts
+from zenmesh.handover.masking import Secrets
+
+
+@dataclass(frozen=True, slots=True)
+class Work:
+    """The commits for one pull request. `tip` is empty if the agent changed nothing."""
+
+    tip: str
+    made: Collection[str]  # the commits that zenmesh has built
+    uncommitted: Collection[str]  # the paths of the user's own changes in them
+    facts: Facts
+    is_final: bool = False  # the user cannot send another turn
+    is_hers: bool = False  # it is her own branch
+    is_built: bool = False  # a strict `Gate` has just passed `made`
+    removed: Collection[str] = ()  # the paths with changes that she has taken back since
+    secrets: Secrets = field(default_factory=Secrets)
+    drafts: Drafts | None = None
+    summary: str = ""  # the text, if nobody drafts one

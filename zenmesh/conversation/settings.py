@@ -1,0 +1,108 @@
+"""Applies the user's settings file to a task, for every front end.
+
+Its *restrictions* say who gets her work, what that may cost, and which files stay at home. An option that she types
+replaces one. What a plan or a model asks for must stay within them.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, cast
+
+from zenmesh._session import Session
+from zenmesh._settings import Derived, TaskOptions
+from zenmesh._submission import several
+from zenmesh.errors import Rejected
+
+if TYPE_CHECKING:
+    from zenmesh.personal.settings_file import UserSettings
+
+CAPS = ("max_usd", "max_tokens", "conversation_usd")
+RESTRICTIONS = ("to", "exclude", *CAPS)
+
+
+def user_settings(warn: Callable[[str], None] = lambda _: None, *, ignored: bool = False) -> UserSettings | None:
+    """Read the settings file, unless an agent runs this program: its HOME may be the lender's. Raises UsageError."""
+    if ignored or os.environ.get("ZENMESH_SOCKET"):
+        return None
+    from zenmesh._directories import settings_file
+    from zenmesh.personal.settings_file import UserSettings
+
+    return UserSettings(settings_file(), warn)
+
+
+def with_defaults(
+    settings: UserSettings | None, types: Sequence[str], options: TaskOptions, turn: Derived | None
+) -> tuple[list[str], TaskOptions]:
+    """Return the types and options of a command, with the user's defaults for those that it does not name."""
+    if settings is None:
+        return list(types), options
+    defaults = {name: value for name, value in settings.defaults(types, turn).items() if not options.get(name)}
+    defaults.pop("exclude", None)  # `restricted` adds them to those of each turn
+    if not types and turn is None and "type" in settings.values:
+        types = [settings.values["type"]]
+    return list(types), cast(TaskOptions, {**options, **defaults})
+
+
+def restrictions(*, ignored: bool = False) -> dict[str, Any]:
+    """Return the restrictions that the file has now. Raises UsageError."""
+    values = settings.values if (settings := user_settings(ignored=ignored)) else {}
+    return {name: values[name] for name in RESTRICTIONS if values.get(name)}
+
+
+def restricted(
+    session: Session,
+    types: Sequence[str],
+    options: TaskOptions,
+    last_turn: Mapping[str, Any] | None = None,
+    *,
+    keep_limits: bool = False,
+) -> TaskOptions:
+    """Return the options of a task under the user's restrictions, if the client follows them. Raises UsageError.
+
+    They hold for a task that has her files, continues a conversation, or goes to a coding agent.
+    """
+    if not (rules := restrictions(ignored=session.restrictions is None)):
+        return options
+    if not (options.get("repo") or options.get("dir") or (last_turn and last_turn.get("sent_files"))):
+        if not (last_turn or has_coding_agent(session.retry("agents"), types)):
+            return options
+        rules.pop("exclude", None)
+    if last_turn is not None:  # a conversation keeps what she has chosen for it
+        inherited = {"to", "conversation_usd", *(last_turn.get("limits", ()) if keep_limits else ())}
+        rules = {name: value for name, value in rules.items() if name not in inherited or options.get(name)}
+    return cast(TaskOptions, within(rules, options, strict=session.restrictions == "strict"))
+
+
+def within(rules: Mapping[str, Any], options: Mapping[str, Any], *, strict: bool) -> dict[str, Any]:
+    """Add `rules` to `options`. If they are `strict`, no option may go beyond one. Raises Rejected."""
+    bound = dict(options)
+    for name, rule in rules.items():
+        own = options.get(name)
+        if name == "exclude":  # the last pattern that matches decides, so no `!` undoes one of hers
+            bound[name] = [*(one for one in several(own) if one not in several(rule)), *several(rule)]
+        elif name in CAPS:
+            bound[name] = rule if own is None else min(own, rule) if strict else own
+        elif not own:
+            bound[name] = several(rule)
+        elif strict:
+            bound[name] = [swarm for swarm in several(own) if swarm in several(rule)]
+            if not bound[name]:
+                allowed, named = ", ".join(several(rule)), ", ".join(several(own))
+                raise Rejected(f"`to` in your settings file allows only {allowed}, and not {named}")
+    return bound
+
+
+def restricted_request(session: Session, fields: Mapping[str, Any]) -> dict[str, Any]:
+    """As `restricted`, for the fields of a `task/submit` that the page has filled in."""
+    named = {name: fields.get(name) for name in (*CAPS, "repo")} | {"to": fields.get("swarm") or fields.get("swarms")}
+    bound = restricted(session, [fields.get("type", "")], cast(TaskOptions, named))
+    added = {name: value for name in (*CAPS, "to") if (value := bound.get(name)) != named[name]}
+    return {**fields, **{"swarms" if name == "to" else name: value for name, value in added.items()}}
+
+
+def has_coding_agent(agents: Mapping[str, Any], types: Sequence[str]) -> bool:
+    """Return True if a type is a coding agent for any project. One for its lender's project has only that lender."""
+    rows = (*agents["offers"], *agents["agents"])
+    return any(row["type"] in types and row.get("coding_agent") and not row.get("works_on") for row in rows)

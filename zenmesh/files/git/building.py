@@ -1,0 +1,107 @@
+"""Builds an agent's commits anew: for a branch, a plan, a best-of, a review and `/commit`.
+
+The user has read one diff, from the first tree to the last. `Gate` keeps the commits between them within that diff.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from zenmesh._manifest import MIB, shown
+from zenmesh._text import counted
+from zenmesh.files.git.commit_writer import CommitWriter, subject_of
+from zenmesh.files.git.commits import BASE
+from zenmesh.files.trees.blobs import Blob
+from zenmesh.files.trees.errors import Tell, some
+
+MAX_COMPARED = 8 * MIB  # a larger file counts as one line
+
+Read = Callable[[bytes], Blob | None]
+
+
+class Step(NamedTuple):
+    """A commit to build. A parent is BASE, an earlier step or a commit. `changes` start from the first parent."""
+
+    id: str
+    parents: tuple[str, ...]
+    message: str
+    changes: Mapping[bytes, Blob | None]
+    may_be_empty: bool = False
+
+
+class Gate:
+    """Judges each version of a file against the diff from `first` to `last`. Pass it the oldest commit first.
+
+    A version of a path that the diff lacks is dropped. One with lines that the diff lacks is named. If the gate is
+    `strict`, or the path is in `folded`, the last version takes its place, as with `git commit --fixup`.
+    """
+
+    def __init__(
+        self, first: Read, last: Read, *, strict: bool, is_public: Callable[[bytes, Blob], bool] = lambda *_: False
+    ) -> None:
+        self._first, self._last, self._strict, self._is_public = first, last, strict, is_public
+        self.dropped, self.folded, self._unseen = set[bytes](), set[bytes](), set[bytes]()
+
+    def passed(self, changes: Mapping[bytes, Blob | None]) -> dict[bytes, Blob | None]:
+        """Return the changes that a commit may have in place of these."""
+        kept = {}
+        for path, blob in changes.items():
+            first, last = self._first(path), self._last(path)
+            is_shown = blob in (last, first) or (first != last and lines_of(blob) <= lines_of(first, last))
+            if not (is_shown or (blob and self._is_public(path, blob))):
+                if first == last:
+                    self.dropped.add(path)
+                    continue
+                self._unseen.add(path)
+            kept[path] = last if self._is_folded(path) else blob
+        return kept
+
+    def tell(self, tell: Tell) -> None:
+        folded = set(filter(self._is_folded, self._unseen))
+        if self.dropped:
+            tell(f"the agent's commits lose what the diff does not have: {names_of(self.dropped)}")
+        if folded:
+            tell(f"the commits have the last version of {names_of(folded)}: the diff does not show the earlier ones")
+        if kept := self._unseen - folded:
+            tell(f"its commits have earlier versions of {names_of(kept)}, which the diff does not show")
+
+    def _is_folded(self, path: bytes) -> bool:
+        return path in self._unseen and (self._strict or path in self.folded)
+
+
+def build(
+    writer: CommitWriter, base: str, steps: Iterable[Step], commit: Callable[[Step, str, Sequence[str]], str]
+) -> dict[str, str]:
+    """Build the steps on the commit `base`, and return the commit of each. One that changes nothing is skipped.
+
+    `commit` gets a step with its tree and its parents, and makes the commit.
+    """
+    made = {BASE: base}
+    for step in steps:
+        parents = list(dict.fromkeys(made.get(parent, parent) for parent in step.parents or (BASE,)))
+        tree = writer.tree(parents[0], step.changes)
+        is_needed = step.may_be_empty or len(parents) > 1 or tree != writer.tree_of(parents[0])
+        made[step.id] = commit(step, tree, parents) if is_needed else parents[0]
+    return made
+
+
+def lines_of(*versions: Blob | None) -> set[bytes]:
+    """Return the lines of these files, without their indentation and their ends."""
+    found = set[bytes]()
+    for blob in filter(None, versions):
+        found.update(map(bytes.strip, blob.read().splitlines()) if blob.size <= MAX_COMPARED else [blob.digest])
+    return found - {b""}
+
+
+def summary_of(paths: Collection[bytes]) -> str:
+    """Return a subject for a change that nobody has described."""
+    first, *others = sorted(shown(os.path.basename(path)) for path in paths) or ["nothing"]
+    return subject_of(
+        " and ".join([f"Update {first}", *([counted(len(others), "more file")] if others[1:] else others)])
+    )
+
+
+def names_of(paths: Iterable[bytes]) -> str:
+    return some(list(map(shown, sorted(paths))))

@@ -1,0 +1,98 @@
+"""Runs the user's own `git commit`, with her settings and her signature.
+
+As for `git commit --only`, git gets a second index. So hooks see exactly the files of this commit as staged.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from zenmesh.files.git import git
+from zenmesh.files.git.commit_writer import plain_message
+from zenmesh.files.trees.errors import DirectoryError, Tell
+
+NO_HOOKS = "-c", f"core.hooksPath={os.devnull}"
+
+_HOOKS = ("pre-commit", "prepare-commit-msg", "commit-msg", "post-commit")
+_MAX_OUTPUT = 16_000  # bytes
+
+
+class CommitFailed(DirectoryError):
+    """A hook or the signing has failed. `output` is the end of what it printed, without control characters."""
+
+    def __init__(self, output: str) -> None:
+        super().__init__(f"git made no commit, and your files keep the work: {output}")
+        self.output = output
+        self.rewritten: set[bytes] = set()  # the files of the commit that a hook has changed
+
+
+@dataclass(frozen=True, slots=True)
+class OwnGit:
+    """How git runs. Without `must_sign`, a commit that cannot be signed is made unsigned."""
+
+    hooks: bool = False
+    must_sign: bool = False
+    has_terminal: bool = False  # a hook or a signing program may ask there
+
+    def commit(self, top: Path, tree: str, message: str, identity: Mapping[str, str], tell: Tell) -> str:
+        """Commit `tree` on the current branch, and return the commit. Raises DirectoryError and OSError."""
+        with tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
+            index, text = Path(scratch, "index"), Path(scratch, "message")
+            text.write_text(f"{message}\n", encoding="utf-8")
+            with suppress(FileNotFoundError):  # her index knows which files are unchanged, or outside of a checkout
+                shutil.copy2(path_in_git(top, "index"), index)
+            variables = {**identity, "GIT_INDEX_FILE": str(index)}
+            git.run(
+                top, *NO_HOOKS, "read-tree", "--reset", "-i", "--no-recurse-submodules", tree, variables=variables
+            )
+            command = [
+                "git",
+                "-c",
+                "i18n.commitEncoding=UTF-8",
+                "-c",
+                "core.fsmonitor=",
+                *NO_HOOKS * (not self.hooks),
+            ]
+            command += "commit", "--quiet", "--cleanup=whitespace", f"--file={text}"
+            try:
+                self._run(top, command, variables)
+            except CommitFailed:
+                if self.must_sign:
+                    raise
+                self._run(top, [*command, "--no-gpg-sign"], variables)
+                tell("the commit is not signed, since git could not use your key")
+        return git.commit_of(top, "HEAD")
+
+    def _run(self, top: Path, command: list[str], variables: Mapping[str, str]) -> None:
+        inherited = {name: value for name, value in os.environ.items() if name not in git.OF_A_HOOK}
+        with tempfile.TemporaryFile() as output:  # a pipe would stay open while a hook's background job runs
+            done = subprocess.run(
+                command,
+                cwd=top,
+                env={**inherited, "NO_COLOR": "1", **variables},
+                stdin=None if self.has_terminal else subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                start_new_session=not self.has_terminal,
+                check=False,
+            )
+            if done.returncode:
+                output.seek(max(0, output.seek(0, os.SEEK_END) - _MAX_OUTPUT))
+                raise CommitFailed(plain_message(output.read()))
+
+
+def commit_hooks(place: Path) -> list[str]:
+    """Name the hooks that a commit would run."""
+    directory = path_in_git(place, "hooks")
+    return [name for name in _HOOKS if os.access(directory / name, os.X_OK)]
+
+
+def path_in_git(place: Path, name: str) -> Path:
+    return place / os.fsdecode(git.run(place, "rev-parse", "--git-path", name).stdout.removesuffix(b"\n"))
