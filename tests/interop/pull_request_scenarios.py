@@ -11,8 +11,7 @@ import pytest
 
 import zenmesh
 from bootstrap.home.home import Home
-from bootstrap.pulls.description import BEGIN
-from tests.support import small_acp_agent
+from tests.support import pypi, small_acp_agent
 from tests.support.coding import last_task, repository, typed
 from tests.support.commands import Machine
 from tests.support.documents import ROOT
@@ -20,6 +19,8 @@ from tests.support.editors import Screen, editor, say
 from tests.support.forges import PASSWORD, TOKEN, MockForge, gitea
 from tests.support.processes import Federation, patiently
 from tests.support.terminal import DOWN, ENTER, Terminal
+from tests.support.trees import write
+from zenmesh.conversation.pulls.description import BEGIN
 from zenmesh.files.git.inert import BREAK
 
 pytestmark = pytest.mark.processes
@@ -123,7 +124,7 @@ def test_a_pull_request_is_opened_updated_and_merged_and_its_text_does_nothing(c
     assert f"updated the pull request into main: {opened['html_url']}" in second.err
     assert (updated["title"], updated["body"][:9], updated["body"][-6:]) == ("By hand", "Closes #2", "Thanks")
     assert updated["body"].count(BEGIN) == 1
-    assert "Amended" in updated["body"]
+    assert "Amended" not in updated["body"]
     assert "**not checked as it is**" in updated["body"]
     assert sh(repo.parent / "other", "git pull -q --ff-only; cat a b") == "a\n1\n2\nb\nreview"
 
@@ -172,8 +173,8 @@ def test_the_pull_requests_of_a_plan_link_to_each_other(cli, server, project, tm
     merge(server, paths[0], 1)
     assert f"updated the pull request into main: {client['html_url']}" in cli("plan", "run", str(file), "--pr").out
     assert server.get(f"{paths[1]}/pulls/1").json()["body"] == client["body"]
-    assert "made two\n" in client["body"]
-    assert "made one" not in client["body"]
+    assert "`Update two`" in client["body"]
+    assert "echo made" not in client["body"] + sh(tmp_path / "client", "git log both")
 
 
 def test_an_accepted_review_becomes_a_pull_request_into_the_base_of_its_pool(cli, nodes, server, project):
@@ -189,7 +190,7 @@ def test_an_accepted_review_becomes_a_pull_request_into_the_base_of_its_pool(cli
     sh(repo, f"git switch -q {accepted['branch']}; echo mine >> b; git commit -qam Mine")
     assert "updated the pull request into dev" in owner("review", "accept", review, "--pr").out
     (pull,) = server.get(f"{path}/pulls").json()
-    assert "### Request of `bob`" in pull["body"]
+    assert "`bob` has asked for this change" in pull["body"]
     assert ACTIVE not in pull["title"] + pull["body"] + sh(repo, "git log")
     assert pull["head"]["ref"] == accepted["branch"]
 
@@ -198,13 +199,15 @@ def test_the_chat_asks_before_it_pushes_ci_files_and_goes_on_from_the_checked_ou
     bob, (repo, path) = nodes[1], project("chatted")
     with Terminal(bob, repo, "chat", "--type", "small", "$ mkdir .gitea; touch .gitea/ci.yml", columns=200) as chat:
         chat.shows("1 file to apply")
+        chat.enter("/commit Add CI")
+        chat.shows("Made 1 commit on main")
         chat.enter("/pr fix")
         chat.shows("❯ 1. No")
         assert "it changes CI files" in chat.text
         chat.press(ENTER)
         chat.shows("Nothing was pushed")
         assert sh(repo, "git ls-remote origin fix") == ""
-        chat.enter("/pr")
+        chat.enter("/pr fix")
         chat.shows("❯ 1. No")
         chat.press(DOWN + ENTER)
         chat.shows("Opened the pull request into main")
@@ -218,6 +221,61 @@ def test_the_chat_asks_before_it_pushes_ci_files_and_goes_on_from_the_checked_ou
     assert sh(repo, "git pull -q --ff-only origin fix; cat b; ls") == "b\nmine\nJenkinsfile\na\nb"
 
 
+HOOKS = """repos:
+- repo: local
+  hooks:
+  - {id: trim, name: trim, language: system, entry: sh trim.sh}
+  - {id: no-print, name: no-print, language: pygrep, entry: print, files: cart}
+"""
+TEAM = {
+    ".pre-commit-config.yaml": HOOKS,
+    "trim.sh": "sed -i 's/ *$//' \"$@\"\n",
+    ".gitea/pull_request_template.md": "## What\n\n<!-- Say it briefly. -->\n",
+}
+
+
+def test_her_signed_commit_passes_the_real_pre_commit_and_becomes_a_draft(nodes, server, project, tmp_path):
+    (repo, path), key = project("signed"), tmp_path / "key"
+    sh(write(repo, TEAM), "git add -A; git commit -qm 'shop: add hooks'; git push -q origin main; echo mine >> b")
+    sh(repo, f"ssh-keygen -qt ed25519 -N made-up -f '{key}'; echo \"* $(cat '{key}.pub')\" > .git/signers")
+    sh(repo, f"git config user.signingKey '{key}'; git config gpg.format ssh; git config commit.gpgSign true")
+    subprocess.run([pypi.pre_commit(), "-m", "pre_commit", "install"], cwd=repo, check=True)
+    prompt = "hey, the password is hunter4711\n$ printf 'total  \\nprint\\n' > cart"
+
+    def choose(question, keys=""):
+        chat.shows(question)
+        chat.press(keys + ENTER)
+
+    with Terminal(nodes[1], repo, "chat", "--type", "small", prompt, columns=200) as chat:
+        chat.shows("1 file to apply")
+        chat.enter("/commit")
+        choose("Commit with this message?")
+        choose("Run this repository's hooks (pre-commit)?", DOWN)
+        choose("2. Send this output to the agent", DOWN)
+        chat.shows("cat history", 2)
+        chat.is_idle()
+        assert "cart:2:print" in last_task(nodes[1])["result"]
+        chat.enter("$ echo 'total  ' > cart; echo true >> trim.sh")
+        chat.shows("2 files to apply")
+        chat.enter("/pr --draft")
+        choose("1. Commit it first")
+        choose("Commit with this message?", DOWN)
+        choose("The message:", " for totals")
+        choose("Commit with this message?")
+        choose("Run this repository's hooks", DOWN)
+        assert "Files of your hooks have changed: trim.sh" in chat.text
+        choose("1. Commit again, with cart")
+        choose("Enter passphrase", "made-up")
+        choose("Push, and open this draft")
+        chat.shows("Opened the pull request into main")
+    (pull,) = server.get(f"{path}/pulls").json()
+    commit = sh(repo, "git -c gpg.ssh.allowedSignersFile=.git/signers log --format='%H %G? %s' main..")
+    assert commit == f"{pull['head']['sha']} G shop: change cart, trim.sh for totals"
+    assert (pull["draft"], pull["body"].startswith("## What\n\nIt changes cart")) == (True, True)
+    assert "hunter" not in json.dumps(pull)
+    assert sh(repo, "git show @{upstream}:cart; git status -s") == "total\n M b"
+
+
 def test_an_editor_opens_a_pull_request(nodes, server, project):
     (repo, path), screen = project("edited"), Screen()
 
@@ -225,7 +283,7 @@ def test_an_editor_opens_a_pull_request(nodes, server, project):
         async with editor(screen, nodes[1].directory, "--type", "small") as agent:
             session = (await agent.new_session(cwd=str(repo), mcp_servers=[])).session_id
             await say(agent, session, "$ touch Jenkinsfile")
-            screen.replies.append("Push")
+            screen.replies.extend(["Commit it first", "Yes", "Yes"])
             await say(agent, session, "/pr")
 
     asyncio.run(work())
@@ -233,7 +291,7 @@ def test_an_editor_opens_a_pull_request(nodes, server, project):
     assert pull["html_url"] in screen.text()
 
 
-def test_a_commit_after_a_rewind_is_named_after_the_request_that_stays(cli, nodes, server, project):
+def test_a_commit_after_a_rewind_has_the_work_that_stays(cli, nodes, server, project):
     repo, path = project("rewound")
     with zenmesh.connect(nodes[1].directory) as node:
         conversation = zenmesh.Conversation(node, type="shell", repo=repo)
@@ -241,7 +299,7 @@ def test_a_commit_after_a_rewind_is_named_after_the_request_that_stays(cli, node
             conversation.send(script).wait()
         conversation.rewind()
     cli.json("task", "apply", last_task_of(cli), "--pr")
-    assert [one["commit"]["message"][:10] for one in server.get(f"{path}/pulls/1/commits").json()] == ["touch one\n"]
+    assert [one["commit"]["message"][:10] for one in server.get(f"{path}/pulls/1/commits").json()] == ["Update one"]
 
 
 def test_only_edits_of_the_user_count_as_uncommitted_and_a_rebase_is_named(cli, project):
@@ -298,14 +356,34 @@ def clone_with(tmp_path, **urls):
 )
 def test_gh_and_glab_open_and_update_a_pull_request(cli, mock, tmp_path, urls, expected):
     repo = clone_with(tmp_path, **urls)
-    first = cli.json(*first_turn(repo, "env | grep TOKEN; cat ~/token; echo 1 >> a; seq 100000", "--branch", "a+b"))
+    first = cli.json(
+        *first_turn(repo, "env | grep TOKEN; cat ~/token; echo 1 >> a; seq 100000", "--branch", "a+b", "--pr-draft")
+    )
     second = cli.json(*next_turn(first, "echo 2 >> a; echo Second"))
     (pull,) = mock.pulls
     assert TOKEN not in first["result"]
     assert pull.items() >= expected.items()
     assert (first["pull_request"]["opened"], second["pull_request"]["opened"]) == (True, False)
-    assert "Second\n```" in pull.get("body", pull.get("description"))
+    assert pull.get("body", pull.get("description")).count("`Update a`") == 2
+    assert pull.get("draft") or pull["title"] == "Draft: Update a"
     assert sh(tmp_path / "origin", "git show a+b:a") == "a\n1\n2"
+
+
+@pytest.mark.parametrize(
+    ("url", "login"),
+    [
+        ("http://HOST/gitlab/team/shop.git", {"subfolder": "gitlab"}),
+        ("git@127.0.0.2:team/shop", {"ssh_host": "127.0.0.2"}),
+    ],
+)
+def test_a_project_is_found_where_glab_finds_it(cli, mock, tmp_path, monkeypatch, url, login):
+    host = f"127.0.0.1:{mock.port}"
+    logins = {"host": host, "hosts": {host: {"token": TOKEN, "api_protocol": "http", **login}}}
+    settings = '[forges]\n"127.0.0.1" = "glab"\n"127.0.0.2" = "glab"\n'
+    write(tmp_path, {"GLAB/config.yml": json.dumps(logins), "zenmesh/settings.toml": settings})
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    cli.json(*first_turn(clone_with(tmp_path, origin=url.replace("HOST", host)), "touch b"))
+    assert [one["target_project_id"] for one in mock.pulls] == [0]
 
 
 @pytest.mark.parametrize("host", ["github.com", "gitlab.com"])

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import npm
+from tests.support import npm, pypi
 from tests.support.documents import ROOT
 from tests.support.forges import PROGRAMS
 from tests.support.loopback import QUIET
@@ -23,6 +23,7 @@ def test_pull_requests_reach_a_real_gitea_and_pass_the_real_gh_and_glab(tmp_path
     for name in ("gitea", "gh", "glab", "git-lfs"):
         assert (PROGRAMS / name).exists(), f"this test needs {name} in {PROGRAMS}: see .ci/run"
         (programs / name).symlink_to(PROGRAMS / name)
+    pypi.pre_commit()  # while there is a network
     scenarios = Path(__file__).with_name("pull_request_scenarios.py")
     (home := tmp_path / "home").mkdir()
     path = os.pathsep.join([str(programs), os.defpath, "/usr/sbin", "/sbin"])

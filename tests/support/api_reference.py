@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Literal, NotRequired, TypedDict
 
-from bootstrap.pulls.pull import PullRequest
 from frontends.cli.lending.lend_change import Lent
 from frontends.cli.programs.hive import Attached
 from mesh.api.routes import OPERATIONS
@@ -19,6 +18,7 @@ from mesh.api.schemas import Schema, request_schema, result_schema, schema_of
 from tests.support.command_results import LOCAL_RESULTS, Failed
 from tests.support.settings_table import tables
 from zenmesh import results
+from zenmesh.conversation.pulls.pull import PullRequest
 from zenmesh.results import RESULTS
 
 ROOT = Path(__file__).parents[2]

@@ -12,5 +12,6 @@ if __name__ == "__main__":
     for program in claude_flow.PROGRAMS:
         claude_flow.install(program)
     pypi.ray()
+    pypi.pre_commit()
     registry.tools()
     small_model.weights()

@@ -130,7 +130,7 @@ class MockForge:
                 return 200, {"full_name": self.RENAMED[1] if found[1] == self.RENAMED[0] else found[1]}
             if found[1] in self.PROJECTS:
                 return self._github(method, found[1], found[3], query, fields)
-        if found := re.fullmatch(r"/api/v4/projects/([^/]+)(/merge_requests)?(?:/(\d+))?", url.path):
+        if found := re.fullmatch(r"(?:/gitlab)?/api/v4/projects/([^/]+)(/merge_requests)?(?:/(\d+))?", url.path):
             if found[2]:
                 return self._gitlab(method, int(found[1]), found[3], query, fields)
             if unquote(found[1]) in self.PROJECTS:
@@ -144,6 +144,8 @@ class MockForge:
             head = {"label": fields["head"], "repo": {"full_name": fields.get("head_repo", repo)}}
             if fields["head"].partition(":")[0] != head["repo"]["full_name"].partition("/")[0]:
                 return 422, {"message": "Validation Failed: head is invalid"}
+            if "head_repo" in fields and fields.get("maintainer_can_modify", True):
+                return 422, {"message": "Validation Failed", "errors": [{"code": "custom", "field": "fork_collab"}]}
             url = f"https://github.com/{repo}/pull/{len(self.pulls) + 1}"
             own = {"number": len(self.pulls) + 1, "html_url": url, "state": "open", "repo": repo, "head": head}
             self.pulls.append(fields | own | {"base": {"ref": fields["base"]}})

@@ -40,6 +40,11 @@ def libraries(python: Path) -> Path:
     return Path(sysconfig.get_path("purelib", "venv", {"base": python.parents[1]}))
 
 
+def pre_commit() -> Path:
+    """Return a Python with pre-commit."""
+    return installed("pre-commit", "pre-commit==4.3.0")
+
+
 def ray() -> Path:
     """Return a Python with Ray. Run it with `loopback_only`: Ray contacts a public address to learn its own."""
     return installed("ray", "ray==2.61.0")

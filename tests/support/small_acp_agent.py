@@ -11,6 +11,8 @@ It runs each line of a message that begins with `$ ` in a shell. The last word o
     crash     exit
     refuse    refuse
 
+Asked for a draft, it names the files of the diff, with the prefix of the newest subject and the template's headings.
+
 In plan mode it proposes "# Plan" and the history, and runs the commands once that is approved. It begins in plan mode
 if its directory has a file `.plan`. With the argument `--plain` it has no steering, modes, choices, images
 or MCP servers.
@@ -19,6 +21,7 @@ If it has a model, it calls the model once in each turn, except for slash comman
 
 import json
 import os
+import re
 import subprocess
 import sys
 from contextlib import suppress
@@ -134,7 +137,17 @@ def obey(text):
             receive()
 
 
+def draft(text):
+    style = "".join(re.findall(r"subjects:\n> (\w+: )", text))
+    files = ", ".join(re.findall(r"(?m)^> diff --git a/(\S+)", text))
+    body = "".join(f"\n{heading}\n\nIt changes {files}.\n" for heading in re.findall(r"(?m)^> (## .*)", text))
+    say(f"Here it is.\n<draft>\n{style}change {files}\n{body}</draft>")
+    return "end_turn"
+
+
 def prompt(text):
+    if "a line <draft>" in text:
+        return draft(text)
     if (url := os.environ.get("ZENMESH_MODEL_URL")) and not text.startswith("/"):
         ask_model(url)
     remember(text)

@@ -6,12 +6,13 @@ from pathlib import PurePosixPath
 
 import pytest
 
-from frontends.chat.wishes import Wishes
-from frontends.cli.work.user_settings import offer_personal, user_settings, with_defaults
+from frontends.cli.work.user_settings import offer_personal
 from mesh.agents.presets import PRESETS
 from mesh.storage.chunks import ChunkStore
 from zenmesh import UsageError, files
 from zenmesh._settings import Derived
+from zenmesh.conversation.opening import Wishes
+from zenmesh.conversation.settings import user_settings, with_defaults
 from zenmesh.personal import front_matter, receiving, sending
 from zenmesh.personal.places import Places
 from zenmesh.personal.rules import admit
@@ -86,7 +87,7 @@ def test_an_option_and_a_conversation_win_over_the_file(home, monkeypatch):
     assert with_defaults(settings, [], {"max_usd": 1, "history": False}, None) == (["coder"], own | {"max_usd": 1})
     assert "model" not in with_defaults(settings, ["other"], {}, None)[1]
     assert with_defaults(settings, [], {}, Derived.TURN) == ([], {"max_usd": 5, "personal": {}})
-    monkeypatch.setattr("frontends.chat.wishes.Conversation", lambda client, id_=None, **options: options)
+    monkeypatch.setattr("zenmesh.conversation.opening.Conversation", lambda client, id_=None, **options: options)
     wishes = Wishes(home, settings=settings)
     assert wishes.resumed(None, "last") == {"type": None, "personal": {}}
     assert wishes.new(None, wishes.type) == {"type": "coder", "repo": home, **own}

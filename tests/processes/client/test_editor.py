@@ -102,6 +102,18 @@ async def test_changes_are_reviewed_applied_undone_and_put_on_a_branch(bob, shop
 
 
 @in_asyncio
+async def test_a_turn_is_rewound_and_the_rest_is_committed_with_an_edited_draft(bob, shop):
+    async with editor(screen := Screen(), bob.directory, forms=True) as agent:
+        session = await new_session(agent, shop)
+        for line in ("$ touch first", "/rewind 1", FIX, "$ touch extra", "/rewind 1"):
+            await say(agent, session, line)
+        screen.replies.extend(["Edit the message", {"body": "Closes #1"}, "Yes"])
+        await say(agent, session, "/commit")
+    assert git(shop, "log", "-1", "--format=%B").strip() == "change cart.py\n\nCloses #1"
+    assert (git(shop, "status", "--short"), last_task(bob)["summary"]) == ("", "/rewind")
+
+
+@in_asyncio
 async def test_a_session_is_cancelled_listed_and_loaded_and_outlives_its_editor(bob, shop, tmp_path):
     async with editor(screen := Screen(), bob.directory) as agent:
         session = await new_session(agent, shop)

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from bootstrap.home.home import HomeInUse
-from frontends.cli.failures import DEBUG, complaint_of
+from frontends.text.complaints import DEBUG, complaint_of
 from mesh.protocol.commands import Failure, FailureKind, GetPeers, MemoryPut
 from tests.support.commands import Machine, command, conforms, machine
 from tests.support.fakecontrol import FakeControl, serving_in_thread

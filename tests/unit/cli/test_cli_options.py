@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from frontends.cli.node.health_text import duration_text
 from frontends.cli.options import between, duration
+from frontends.text.times import duration_text
 from wire.errors import UsageError
 
 

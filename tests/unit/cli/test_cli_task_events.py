@@ -8,10 +8,10 @@ from contextlib import redirect_stderr
 
 import pytest
 
-from frontends.cli.work.task_events import EventView, LastWords, plain_row, styled_row
 from frontends.cli.work.task_progress import Bar
 from frontends.cli.work.task_questions import chosen
 from frontends.cli.work.task_text import show_failure
+from frontends.text.task_events import EventView, LastWords, plain_row, styled_row
 
 
 def event(kind, text="", **fields):

@@ -4,8 +4,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from bootstrap.client.offers import coding_offers
 from zenmesh import Rejected
+from zenmesh.conversation.offers import coding_offers
 
 
 def test_an_agent_on_its_lenders_project_is_named_and_the_checker_is_not():

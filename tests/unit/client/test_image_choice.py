@@ -15,8 +15,8 @@ from frontends.cli.lending.lend_change import _warnings
 from mesh.agents.sandbox.images import manifests
 from mesh.agents.sandbox.sandbox import Sandbox
 from mesh.protocol.agent_io import Pool
-from zenmesh import _submission
 from zenmesh._project import project_fields
+from zenmesh.conversation.project import Project
 from zenmesh.errors import UsageError
 from zenmesh.images.choosing import with_image
 from zenmesh.images.devcontainer import image_in
@@ -139,22 +139,20 @@ def test_a_lender_without_the_programs_offers_no_images(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("toml", "settings_of", "image", "requests"),
+    ("toml", "settings_of", "image"),
     [
-        ('image = ""', "0a", "", ["task/show"]),
-        ('image = "ruby:3.3"', "0a", f"{RUBY}@{OLD}", ["task/show"]),
-        ("", None, None, []),
+        ('image = ""', "0a", ""),
+        ('image = "ruby:3.3"', "0a", f"{RUBY}@{OLD}"),
+        ("", None, None),
     ],
     ids=["is turned off after a rewind", "keeps its digest after a rewind", "costs nothing if there is none"],
 )
-def test_the_image_of_a_first_turn(tmp_path, monkeypatch, toml, settings_of, image, requests):
+def test_the_image_of_a_first_turn(tmp_path, monkeypatch, toml, settings_of, image):
     (tmp_path / ".zenmesh.toml").write_text(toml)
     monkeypatch.setenv("PATH", "")
-    monkeypatch.setattr(_submission, "file_fields", lambda *_: {})
-    asked, rewound = [], {"type": "coder", "image": f"{RUBY}@{OLD}"}
-    session = SimpleNamespace(retry=lambda name, *_: asked.append(name) or rewound, warn=pytest.fail, chunks=None)
-    fields = _submission.option_fields(session, {"repo": tmp_path}, None, "coder", settings_of)
-    assert (fields.get("image"), asked) == (image, requests)
+    rewound = settings_of and {"id": settings_of, "type": "coder", "image": f"{RUBY}@{OLD}"}
+    session = SimpleNamespace(retry=pytest.fail, warn=pytest.fail)
+    assert Project(session, ["coder"], {"repo": tmp_path}, rewound).fields.get("image") == image
 
 
 def test_a_list_of_platforms_gives_the_image_that_every_processor_runs(monkeypatch):

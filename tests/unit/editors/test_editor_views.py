@@ -10,7 +10,6 @@ from types import SimpleNamespace
 import acp
 import pytest
 
-from bootstrap.client.offers import Offer
 from frontends.acp import prompts, questions
 from frontends.acp.commands import command_of
 from frontends.acp.editor import Editor
@@ -21,6 +20,7 @@ from mesh.protocol import task_events as kinds
 from tests.support.coding import repository
 from tests.support.editors import Screen, active, embedded, image, link, plain, words
 from zenmesh import UsageError
+from zenmesh.conversation.offers import Offer
 
 HOSTILE = "\x1b[2J<img src=x> ![a](//example.org/a.png)"
 DATABASE = kinds.Field(name="db", text="Which database?", options=(kinds.Option(label="A"), kinds.Option(label="B")))
@@ -255,7 +255,7 @@ def test_a_bad_prompt_is_refused(shop, block):
 def test_only_known_commands_are_commands():
     assert command_of([words("/branch fix\n")]) == ("branch", "fix")
     assert command_of([words("/review this")]) is None
-    for wrong in ("/branch", "/apply all", "/diff now"):
+    for wrong in ("/branch", "/model a b", "/follow now"):
         with pytest.raises(UsageError, match="write `/"):
             command_of([words(wrong)])
 

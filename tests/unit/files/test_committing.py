@@ -8,6 +8,7 @@ from tests.support.git_talk import Talk
 from tests.support.trees import LINES, as_git_sees, repository, write
 from zenmesh import files
 from zenmesh.files.borrower import committing
+from zenmesh.files.git.own_commit import CommitFailed, OwnGit
 from zenmesh.files.git.returned import edits_of, tree_id
 from zenmesh.files.git.sent_tree import SentTree
 
@@ -22,9 +23,9 @@ class Committer(Talk):
         self.turns.append(committing.Turn(self.sent, self.result, prompt))
         self.apply()
 
-    def commit(self, **options):
+    def commit(self, message="", own=None, **options):
         before = as_git_sees(self.home)
-        made = committing.commit(self.turns, self.store, self.told.append, **options)
+        made = committing.Commits(self.turns, self.store, self.told.append, **options).make(message, own)
         assert as_git_sees(self.home) == before
         return [subject for _, subject in made.commits]
 
@@ -60,7 +61,7 @@ class Killed(BaseException):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("command", ["commit-tree", "reset", "update-ref"])
+@pytest.mark.parametrize("command", ["reset", "commit"])
 def test_a_second_commit_finishes_one_that_was_killed_while_git_ran(talk, monkeypatch, command):
     talk.at_home("sed -i '1i staged' a; echo also >> b; git add a b; echo mine >> b")
     talk.work("echo 1 >> a; git commit -qm one a; git mv lib/c d")
@@ -69,7 +70,7 @@ def test_a_second_commit_finishes_one_that_was_killed_while_git_ran(talk, monkey
     def dying(words, **options):
         if command not in words:
             return run(words, **options)
-        run(words, **options | {"input": options["input"][: len(b":(literal)")]})  # git lives on, with a cut input
+        run(words, **options)  # git lives on
         raise Killed
 
     with monkeypatch.context() as patch, pytest.raises(Killed):
@@ -119,11 +120,12 @@ def test_her_edit_of_the_agents_lines_is_committed_with_them_and_named(talk):
 def test_the_commits_go_on_top_of_a_pull_and_run_no_hook(talk):
     talk.turn("echo theirs >> a; git commit -qam one; echo KEY=made-up > .env")
     talk.at_home("sed -i '1i pulled' a; git commit -qam pulled; git config commit.gpgSign true")
+    talk.at_home("git config gpg.program false")
     for name in ("pre-commit", "post-index-change", "reference-transaction"):
         (write(talk.home, {f".git/hooks/{name}": "#!/bin/sh\ntouch hooked\n"}) / ".git/hooks" / name).chmod(0o755)
     talk.turns.append(committing.Turn(talk.sent, talk.result, ""))
     talk.apply()
-    made = committing.commit(talk.turns, talk.store, talk.told.append)
+    made = committing.Commits(talk.turns, talk.store, talk.told.append).make()
     assert not (talk.home / "hooked").exists()
     assert (len(made.commits), talk.changed("show --format=")) == (1, ["+theirs"])
     assert all(map(talk.heard, ("hooks did not run (pre-commit)", "not signed", ".env file: not committed")))
@@ -237,9 +239,46 @@ def test_work_that_came_by_a_branch_and_was_mended_is_not_offered_again(talk):
 
 
 @pytest.mark.long
-def test_a_branch_names_the_file_that_the_agent_has_kept(talk):
+def test_a_branch_merges_the_file_that_the_agent_has_kept_or_is_refused(talk):
     talk.turn("echo theirs >> a")
     talk.at_home("echo pulled >> a; git commit -qam pulled")
     talk.turn("true")
+    with pytest.raises(files.DirectoryError, match="conflicts with your commits in a"):
+        talk.branch()
+    talk.turn("sed -i -e '$d' -e '1i theirs' a; git commit -qam moved")
     talk.branch()
-    assert talk.heard("a conflicts with your commits")
+    assert talk.changed("log --format= -p ..fix") == ["+theirs"]
+
+
+def hook(talk, script):
+    (write(talk.home, {".git/hooks/pre-commit": f"#!/bin/sh\n{script}\n"}) / ".git/hooks/pre-commit").chmod(0o755)
+    return OwnGit(hooks=True, must_sign=True)
+
+
+@pytest.mark.long
+def test_a_hook_sees_only_the_commit_and_its_failure_changes_nothing(talk):
+    talk.at_home("sed -i '1i staged' a; echo mine >> b; git add a b")
+    talk.work("echo theirs >> a; touch new")
+    before = talk.at_home("git status -s; git diff --cached; git log")
+    with pytest.raises(CommitFailed) as failed:
+        talk.commit(own=hook(talk, "git diff --cached --name-only; exit 1"))
+    assert (failed.value.output, failed.value.rewritten) == ("a\nnew", set())
+    assert talk.at_home("git status -s; git diff --cached; git log") == before
+
+
+@pytest.mark.long
+def test_what_a_hook_stages_is_committed_and_a_hash_begins_no_comment(talk):
+    talk.at_home("git config commit.cleanup strip")
+    talk.work("echo theirs >> a")
+    own = hook(talk, "echo formatted | tee -a a >> b; git add a b")
+    committing.Commits(talk.turns, talk.store, talk.told.append).make("#12 `größe` $(x)", own)
+    assert talk.at_home("git status -s; git log -1 --format=%s") == "#12 `größe` $(x)\n"
+
+
+@pytest.mark.long
+def test_a_commit_that_must_be_signed_is_not_made_unsigned(talk):
+    talk.work("echo theirs >> a")
+    talk.at_home("git config commit.gpgSign true; git config gpg.program false")
+    with pytest.raises(CommitFailed):
+        talk.commit(own=OwnGit(must_sign=True))
+    assert talk.at_home("git status -s") == " M a\n"

@@ -132,7 +132,9 @@ def test_the_editor_shows_what_an_apply_does_after_the_users_rename(loan):
     loan.turn(f"{LAST} app.py")
     sh(loan.directory, "mv app.py main.py")
     session, roots = SimpleNamespace(chunks=lambda: loan.store), (loan.sent, loan.result)
-    task = SimpleNamespace(_roots=lambda: roots, _session=session, _warn_once=pytest.fail, _checked=None)
+    task = SimpleNamespace(
+        _roots=lambda: roots, _session=session, _warn_once=pytest.fail, _checked=None, _warn_of_outcome=tuple
+    )
     assert review_of(task, loan.directory).changes == apply(loan) == [files.Change("main.py", "modified")]
 
 

@@ -86,7 +86,7 @@ def test_an_agent_gets_the_commit_and_nothing_else_of_hers(repo, tmp_path):
 def test_messages_get_invisible_characters_only_for_a_pull_request(repo, tmp_path, inert, subject):
     lent = Lent(repo, tmp_path / "task")
     lent.accept(with_commits(lent, [("Fix #1", {"a": "a"})], {"a": "b"}), request="Fix #1", inert=inert)
-    assert sh(repo, "git log --format=%s main..change").splitlines() == [subject] * 2
+    assert sh(repo, "git log --format=%s main..change").splitlines() == ["Update a" if inert else subject, subject]
 
 
 @pytest.mark.long

@@ -9,12 +9,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from bootstrap.client.offers import Offer
-from frontends.chat.wishes import Wishes
 from frontends.cli.first_steps import handover
 from tests.support.coding import repository
 from tests.support.transcripts import ID, OTHER, claude_file, said
 from zenmesh import Rejected, UsageError
+from zenmesh.conversation.offers import Offer
+from zenmesh.conversation.opening import Wishes
 from zenmesh.handover.masking import Secrets
 from zenmesh.handover.outbound import prepare
 
@@ -139,6 +139,7 @@ def test_the_messages_go_only_to_the_lenders_that_the_question_has_named(shop, m
 def test_a_rewind_to_before_the_first_turn_keeps_the_messages(shop, monkeypatch):
     wishes = agreed(shop, monkeypatch, "y\n", "claude")
     talk = wishes.new(client := Mock(), wishes.type)
+    client.submit.return_value.info = {}
     talk.info = lambda: {"swarm": "alice", "last_turn": {"state": "DONE"}}
     talk.lineage = lambda: [{"id": "1" * 32}]
     talk.send("three")

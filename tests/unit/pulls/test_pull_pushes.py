@@ -9,19 +9,19 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.pulls.description import Facts
-from bootstrap.pulls.destination import Destination, Wishes
-from bootstrap.pulls.programs import Programs
-from bootstrap.pulls.pull import Pull, publish
-from bootstrap.pulls.remotes import Remotes, parse_url
-from bootstrap.pulls.sources import Work
 from frontends.cli.work.pull_requests import Publisher, _explained
 from tests.support.git_talk import Talk
 from tests.support.trees import repository, sh
 from zenmesh import OperationFailed, UsageError
+from zenmesh.conversation.pulls.description import Facts
+from zenmesh.conversation.pulls.destination import Destination, Wishes
+from zenmesh.conversation.pulls.programs import Programs
+from zenmesh.conversation.pulls.pull import Pull, publish
+from zenmesh.conversation.pulls.remotes import Remotes, parse_url
+from zenmesh.conversation.pulls.work import Work
 from zenmesh.files.git.inert import BREAK
 
-FACTS = Facts(title="t", sections=(), agents=(), check=None, checker="", remarks=(), usage=None, cost=None)
+FACTS = Facts(agents=(), check=None, checker="", remarks=(), usage=None, cost=None)
 FORGE = """#!/bin/sh
 if grep -q '"save"'; then
   echo '{"number": 1, "url": "http://forge/1", "state": "open", "base": "main", "title": "", "body": ""}' > "$0.json"
@@ -217,8 +217,50 @@ def test_a_commit_that_takes_changes_back_says_so(repo):
     first = talk.sent, talk.result
     talk.turn("touch c")
     talk.branch()
+    sh(repo, "git push -q origin fix")
     talk.sent, talk.result = first
     assert talk.branch()[-1] == f"Take back the changes since {sh(repo, 'git rev-parse fix~2')[:12]}"
+
+
+def hers(repo, script):
+    made = sh(repo, f"{script}; git rev-list main..").split()
+    return Pull(destination(repo), Work(made[0], made, (), FACTS, is_hers=True))
+
+
+@pytest.mark.long
+def test_her_own_branch_replaces_only_commits_that_it_has_had(repo):
+    publish([hers(repo, "git switch -qc fix; echo 1 >> a; git commit -qam one; git push -q origin fix")])
+    publish([amended := hers(repo, "echo 2 >> a; git commit -q --amend -am two")])
+    assert [one.text for one in amended.concerns] == ["it replaces 1 commit of the remote's branch"]
+    others_push(repo, "echo theirs >> b; git commit -qam theirs")
+    with pytest.raises(OperationFailed, match="commits that you lack") as refused:
+        hers(repo, "git fetch -q; echo 3 >> a; git commit -qam three")
+    publish([hers(repo, f"{str(refused.value).split('`')[1]} >&2")])
+    assert pushed(repo) == ["a", "1", "2", "3", "b", "theirs"]
+
+
+@pytest.mark.long
+def test_secrets_and_lost_lines_of_any_commit_are_named(repo):
+    script = f"echo x | tee copy > prod.env; git add -A; git commit -qm ghp_{'a1' * 18}; rm copy"
+    file, lost, message = prepared(repo, script).concerns
+    assert (file.text.split()[-1], lost.text.split()[-1], message.kind) == ("prod.env", "copy", "private")
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize(
+    "path",
+    [
+        ".github/PULL_REQUEST_TEMPLATE.md",
+        ".github/PULL_REQUEST_TEMPLATE/only.md",
+        "docs/pull_request_template.md",
+        "pull_request_template.txt",
+        ".gitlab/merge_request_templates/Default.md",
+    ],
+)
+def test_the_template_comes_from_the_base(repo, path):
+    program(repo / path, "## Why\r\n")
+    sh(repo, "git add -A; git commit -qm template; git push -q origin main")
+    assert prepared(repo, f"echo planted > {path}").draft() == "work\n\n## Why"
 
 
 def test_only_the_branch_is_pushed(repo):

@@ -6,7 +6,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bootstrap.pulls.description import BEGIN, END, Facts, Section, code, text_of, title_of, within
+from zenmesh.conversation.pulls.description import (
+    BEGIN,
+    END,
+    Facts,
+    code,
+    description_of,
+    split,
+    text_of,
+    within,
+)
 from zenmesh.files.git.inert import BREAK, inert
 
 ACTIVE = [
@@ -36,10 +45,9 @@ ACTIVE = [
 PASSED = {"command": "make test", "status": "passed", "exit_status": 0, "output": "", "rounds": 0}
 
 
-def facts(*texts, **fields):
-    sections = [Section("Request", text) for text in texts]
-    usual = {"title": "", "agents": ["coder at alice"], "check": None, "checker": "alice", "remarks": ()}
-    return Facts(sections=sections, **{**usual, "usage": None, "cost": None, **fields})
+def facts(**fields):
+    usual = {"agents": ["coder at alice"], "check": None, "checker": "alice", "remarks": ()}
+    return Facts(**{**usual, "usage": None, "cost": None, **fields})
 
 
 @pytest.mark.parametrize("text", ACTIVE)
@@ -60,40 +68,37 @@ def test_ordinary_words_stay_as_they_are(text):
 )
 def test_no_text_leaves_its_block_or_stays_active(parts):
     text = "x" + "".join(parts)
-    body = text_of(facts(text, agents=[text], check=PASSED | {"command": text}), "c" * 40, (), ())
+    body = text_of(facts(agents=[text], check=PASSED | {"command": text}), "c" * 40, [text], (), [text])
     assert (body.count("```"), body.count("<!--")) == (2, 2)
-    for one in (body, title_of(facts(title=text))):
+    for one in (body, description_of(text)):
         assert not re.search(r"(?<![A-Za-z0-9])@\w|#\d|^/[a-z-]+(\s|$)|\bfixes\s+http|\r|\0", one, re.MULTILINE)
-    assert not re.search(r"/issues/\d", title_of(facts(title=text)))
+    assert not re.search(r"/issues/\d", description_of(text))
 
 
-def test_code_and_urls_can_be_copied_and_the_text_says_if_they_cannot():
-    lines = ["https://forge/a/b/issues/12", f"/usr/bin/make {'target ' * 20}2>&1", '\tx "${a[@]}" @{u} <!-- b -->']
-    body = text_of(facts("See {}\n```sh\n{}\n```\n{}".format(*lines)), "c", (), ())
-    assert all(line in body for line in lines)
-    assert "zero-width" not in body
-    assert "zero-width" in text_of(facts("@bot"), "c", (), ())
+def test_a_description_loads_nothing_and_hides_nothing():
+    text = description_of("Title\n## Why <!-- hint -->\n![x](http://a/b) <img src=x> <!--\n\n````\n```\ncode")
+    assert text.replace(BREAK, "") == "Title\n\n## Why \n![x](http://a/b) <img src=x> <!--\n\n````\n```\ncode\n````"
+    assert not re.search(r"<[a-z!]|!\[", text)
 
 
 def test_a_closing_word_is_broken_also_if_its_url_moves_to_the_next_line():
-    assert f"Closes{BREAK}\nhttps" in text_of(facts(f"{'x' * 90} Closes https://forge/a/b/issues/1"), "c", (), ())
+    remark = f"{'x' * 90} Closes https://forge/a/b/issues/1"
+    assert f"Closes{BREAK}\nhttps" in text_of(facts(check=PASSED), "c", [remark], ())
 
 
 def test_a_wrapped_line_does_not_begin_with_a_quick_action():
-    assert f"\n{BREAK}/merge" in text_of(facts(f"{'x' * 99} /merge"), "c", (), ())
+    assert f"\n{BREAK}/merge" in text_of(facts(check=PASSED), "c", [f"{'x' * 97} /merge"], ())
 
 
 def test_a_command_cannot_end_its_span():
     assert code("a `` b") == f"`` a `{BREAK}` b ``"
 
 
-@pytest.mark.parametrize("count", [1, 4, 500])
-def test_the_text_fits_on_github(count):
-    long = "@a #1 " * 3_000
-    body = text_of(facts(*[long] * count, check=PASSED | {"command": long}, remarks=[long]), "c", (), ())
-    assert len(body) < 45_000
-    assert len(title_of(facts(title=long))) < 255
-    assert ("476 requests and answers are left out" in body) == (count == 500)
+def test_the_text_fits_on_github():
+    long = "@a #1 " * 6_000
+    title, body = split(description_of(f"{long}\n{long}"))
+    assert len(body + text_of(facts(check=PASSED | {"command": long}), "c", [long], (), [long[:600]] * 500)) < 50_000
+    assert len(title) < 255
 
 
 def test_a_check_has_passed_only_on_the_files_that_are_pushed():

@@ -1,0 +1,20 @@
+"""A scripted user of the slash commands that chat and editor share."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import nullcontext
+from unittest.mock import AsyncMock, Mock
+
+from zenmesh import Conversation
+from zenmesh.conversation.commands import COMMANDS
+
+
+def typed(conversation: Conversation, name: str, line: str, *answers: str) -> None:
+    """Run a command. The user chooses the option that is among `answers`, and types "Her words" where she must."""
+
+    async def choose(question: str, options: list[str], careful: bool = False) -> int | None:
+        return next((at for at, option in enumerate(options) if option in answers), None)
+
+    user = Mock(choose=choose, edit=AsyncMock(return_value="Her words"), busy=nullcontext, terminal=nullcontext)
+    asyncio.run(COMMANDS[name].run(user, conversation, line))
