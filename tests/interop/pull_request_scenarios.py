@@ -225,7 +225,7 @@ HOOKS = """repos:
 - repo: local
   hooks:
   - {id: trim, name: trim, language: system, entry: sh trim.sh}
-  - {id: no-print, name: no-print, language: pygrep, entry: print, files: cart}
+  - {id: no-print, name: no-print, language: pygrep, entry: print, files: ^car}
 """
 TEAM = {
     ".pre-commit-config.yaml": HOOKS,
@@ -372,7 +372,7 @@ def test_gh_and_glab_open_and_update_a_pull_request(cli, mock, tmp_path, urls, e
 @pytest.mark.parametrize(
     ("url", "login"),
     [
-        ("http://HOST/gitlab/team/shop.git", {"subfolder": "gitlab"}),
+        ("http://HOST/team/shop.git", {}),
         ("git@127.0.0.2:team/shop", {"ssh_host": "127.0.0.2"}),
     ],
 )

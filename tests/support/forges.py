@@ -130,7 +130,7 @@ class MockForge:
                 return 200, {"full_name": self.RENAMED[1] if found[1] == self.RENAMED[0] else found[1]}
             if found[1] in self.PROJECTS:
                 return self._github(method, found[1], found[3], query, fields)
-        if found := re.fullmatch(r"(?:/gitlab)?/api/v4/projects/([^/]+)(/merge_requests)?(?:/(\d+))?", url.path):
+        if found := re.fullmatch(r"/api/v4/projects/([^/]+)(/merge_requests)?(?:/(\d+))?", url.path):
             if found[2]:
                 return self._gitlab(method, int(found[1]), found[3], query, fields)
             if unquote(found[1]) in self.PROJECTS:

@@ -5,4 +5,6 @@ conversation.py   sends turns, and takes their work. notes.py and project.py say
 commands.py       the slash commands of chat and editor, which reach the user through user.py
 committing.py     `/commit`, with the agent's draft (drafts.py) and the user's hooks (hooks.py)
 publishing.py     `/pr`. Like `--pr`, it goes through pulls/
+
+Only `zenmesh.Conversation` is stable: see docs/reference/stability.md.
 """

@@ -18,6 +18,7 @@ from zenmesh.files.git import git
 from zenmesh.files.git.building import names_of
 from zenmesh.files.git.own_commit import CommitFailed, OwnGit
 from zenmesh.files.trees.errors import some
+from zenmesh.handover.masking import without_places
 
 _FOR_THE_AGENT = "My git hooks have refused the commit. Mend the cause, and leave the hooks as they are. They said:"
 
@@ -101,7 +102,8 @@ class Committing:
             await user.choose("How do you go on?", [*options, "Send this output to the agent"]) if hooks else None
         )
         if chosen == len(options):
-            self.prompt = "\n> ".join([_FOR_THE_AGENT, *self.drafts.secrets.mask(output).splitlines()])
+            masked = without_places(self.drafts.secrets.mask(output), self.drafts.files.place)
+            self.prompt = "\n> ".join([_FOR_THE_AGENT, *masked.splitlines()])
         elif chosen is not None:
             commits.whole |= rewritten
             return await self._make(commits, message, hooks)

@@ -137,3 +137,11 @@ def _is_random(value: str) -> bool:
 
 def _parts(word: str) -> Iterator[str]:
     return (word[at : at + PART] for at in range(len(word) - PART + 1))
+
+
+def without_places(text: str, directory: Path) -> str:
+    """Make paths relative to the repository or to the home. They name the user, and are wrong at the lender."""
+    for place, short in ((directory, "."), (Path.home(), "~")):
+        if place.name:
+            text = re.sub(rf"(?<![\w.~-]){re.escape(str(place))}(?![\w-]|\.\w)", short, text)
+    return text

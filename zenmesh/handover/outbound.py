@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
 
 from zenmesh.errors import UsageError
-from zenmesh.handover.masking import Secrets
+from zenmesh.handover.masking import Secrets, without_places
 from zenmesh.handover.messages import Message, Role, newest, note
 from zenmesh.handover.state import Handover, program_of
 from zenmesh.handover.transcripts import Program, Reader, Transcript
@@ -50,7 +49,7 @@ def prepare(
     for transcript in [_named(program, id_, directory)] if id_ else _begun_here(program, directory):
         messages, older = newest(program.read(transcript, reader := Reader(secrets.add_seen)))
         if messages:
-            masked = [Message(role, _without_places(secrets.mask(text), directory)) for role, text in messages]
+            masked = [Message(role, without_places(secrets.mask(text), directory)) for role, text in messages]
             return Outbound(program, transcript, masked, older, reader.damaged, secrets.masked)
     if id_:
         raise UsageError(f"conversation {id_} of {program.title} has no messages")
@@ -79,11 +78,3 @@ def _named(program: Program, id_: str, directory: Path) -> Transcript:
     rows = "; ".join(f'{one.id} "{first_prompt(program.read(one, Reader()))}"' for one in others)
     problem = f"{program.title} has {'several conversations' if found else 'no conversation'} with the id {id_}"
     raise UsageError(f"{problem}. The newest{'' if found else ' here'}: {rows}" if rows else problem)
-
-
-def _without_places(text: str, directory: Path) -> str:
-    """Make paths relative to the repository or to the home. They name the user, and are wrong at the lender."""
-    for place, short in ((directory, "."), (Path.home(), "~")):
-        if place.name:
-            text = re.sub(rf"(?<![\w.~-]){re.escape(str(place))}(?![\w-]|\.\w)", short, text)
-    return text

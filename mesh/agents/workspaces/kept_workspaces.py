@@ -59,8 +59,7 @@ class EntryInfo(msgspec.Struct):
     setup: str = ""  # identifies the set-up that has run in this workspace
     made: list[bytes] = []  # the paths that it created, and that git does not ignore
     pages: list[bytes] = []  # the manifest pages of the last turn's files
-    times: dict[bytes, int] = {}  # when each file last got other contents here, in ns
-    changes: bytes | None = None  # the root of the last turn's changes
+    newest_ns: int = 0  # only earlier versions use this
     changed: list[bytes] = []  # the files that the last turn changed
     state: bytes | None = None  # the root of the agent's history after the last turn
     setup_after: str = ""  # the key that the set-up had when it ended: it may edit its own lock file
@@ -69,6 +68,8 @@ class EntryInfo(msgspec.Struct):
     result: dict[bytes, bytes] = {}  # the fingerprints of its other files (`run/local_files.py`)
     of_check: dict[bytes, bytes] = {}  # and of the ignored files that the last check created
     owner: str = ""  # of the run that left it (`RunTask.owner`). Earlier versions noted none
+    times: dict[bytes, int] = {}  # when each file last got other contents here, in ns
+    changes: bytes | None = None  # the root of the last turn's changes
 
 
 class _Workspace(Entry):

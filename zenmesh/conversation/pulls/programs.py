@@ -21,6 +21,7 @@ _STDERR = 2
 _MAX_COMPLAINT = 1500  # characters
 _DROPPED = (*git.OF_A_HOOK, "GH_FORCE_TTY", "CLICOLOR_FORCE")  # the last two put colours into JSON
 _QUIET = {"GH_NO_UPDATE_NOTIFIER": "1", "GLAB_CHECK_UPDATE": "false", "NO_COLOR": "1"}
+_QUIET["GLAB_SEND_TELEMETRY"] = "false"  # in a repository, it asks for the project, and can crash glab
 _CHOOSE_PROGRAMS = ("credential.", "core.sshcommand", "core.askpass", "core.gitproxy", "remote.", "url.", "lfs.")
 _SEARCH_PATHS = ("PATH", "PYTHONPATH", "NODE_PATH")
 

@@ -66,7 +66,9 @@ class Pull:
             is_private = drafts.files.sent.prefix or drafts.files.rules.exclusion()(path)
             text = drafts.pull_request(fork, work.tip, "" if is_private else template)
             template *= bool(is_private or not text)
-        first = next((message for message in self._messages() if message != HERS), to.branch)
+        first, *later = [message for message in self._messages() if message != HERS] or [to.branch]
+        if work.is_hers and not later:  # she has chosen these words already
+            title = title or split(work.secrets.mask(first))[0]
         drafted, body = split(description_of(work.secrets.mask(text or f"{first}\n\n{work.summary}")))
         return "\n\n".join(filter(None, [title or drafted, body, template]))
 

@@ -137,7 +137,7 @@ class Proposal:
             self._check_tree(repository, tree)
             if made := self._made(repository, tree, mark):
                 return made
-            message = summary_of(self._patch.edits) if inert else _message(mask(request))
+            message = "" if inert else _message(mask(request))
             written = (lambda text: made_inert(mask(text))) if inert else mask
             commit = self._write_commits(writer, tree, message, f"Requested-by: {asker}", mark, written)
             check_name(top, name, "name another one with --branch", may_exist=False, variables=repository.variables)
@@ -166,6 +166,8 @@ class Proposal:
         tip = build(writer, self.commit, steps, commit)[steps[-1].id if steps else BASE]
         if steps and writer.tree_of(tip) == final:
             return tip
+        paths = writer.ask("diff-tree", "-r", "-z", "--name-only", tip, final).encode()
+        message = message or summary_of(git.names(paths))
         return writer.commit(final, [tip], f"{written(message)}\n\n{trailer}\n{mark}")
 
     def _check_tree(self, repository: OwnRepository, tree: str) -> None:
