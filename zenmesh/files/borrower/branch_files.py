@@ -157,7 +157,8 @@ class BranchFiles:
             self._report(path, sentence)
 
     def _is_hers(self, path: bytes, blob: Blob | None) -> bool:
-        return blob == self._tree.base(path) and self._was_sent(path)
+        is_own = blob == self._tree.base(path) or (path in self._private and blob == self._tree.own(path))
+        return is_own and self._was_sent(path)
 
     def _was_sent(self, path: bytes) -> bool:
         return path in self.hers or bool(self._tree.base(path) or self._tree.sent(path))
