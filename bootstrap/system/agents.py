@@ -20,11 +20,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
-from bootstrap.system.directories import data_directory
 from mesh.agents.gateway.price_table import PACKAGE, version_in
 from mesh.agents.presets import Preset
 from mesh.agents.sandbox.tools import interpreter_of
 from wire.errors import ZenmeshError
+from zenmesh._directories import data_directory
 
 NODE = 26  # the major version that the agents are tested with
 RATTLER = "py-rattler==0.30.0"  # conda's own library. It is large, so it is fetched for this one use

@@ -21,6 +21,7 @@ from bootstrap.streams import keep_open, write_out
 from frontends.cli import failures
 from frontends.cli.helping import Command, Group
 from frontends.cli.misuse import misuse_of
+from frontends.text import complaints
 from wire.errors import FailureKind
 
 NAME = "zenmesh"
@@ -256,7 +257,7 @@ def _run(given: list[str]) -> int:
     except Exception as error:
         if isinstance(error, OSError) and write_out():  # the output itself has failed
             raise
-        return failures.tell(failures.complaint_of(error), as_json="--json" in given)
+        return failures.tell(complaints.complaint_of(error), as_json="--json" in given)
     return code if isinstance(code, int) else 0
 
 

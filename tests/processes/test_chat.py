@@ -185,7 +185,7 @@ def test_the_agent_is_steered_interrupted_and_answered(bob: Home, shop: Path) ->
         chat.is_idle()
         assert (last_task(bob)["id"], chat.text.count("› rather ask")) == (first, 1)
         chat.enter("$ touch begun\nwait")
-        chat.shows("waiting")
+        chat.shows("waiting\n")
         chat.press(ESC)
         chat.shows("Interrupted")
         chat.enter("now ask")
@@ -194,7 +194,7 @@ def test_the_agent_is_steered_interrupted_and_answered(bob: Home, shop: Path) ->
         chat.shows("colour: green, please")
         chat.shows("A begun")
         chat.press(f"a draft{CTRL_C}{CTRL_C}")
-        chat.shows("ctrl+c again leaves")
+        chat.wait_until(lambda: b"leaves" in chat.raw, "the hint")  # the screen has it for two seconds only
         chat.press(CTRL_C * 2)
         assert chat.exit_status() == 0
 

@@ -144,6 +144,8 @@ class MockForge:
             head = {"label": fields["head"], "repo": {"full_name": fields.get("head_repo", repo)}}
             if fields["head"].partition(":")[0] != head["repo"]["full_name"].partition("/")[0]:
                 return 422, {"message": "Validation Failed: head is invalid"}
+            if "head_repo" in fields and fields.get("maintainer_can_modify", True):
+                return 422, {"message": "Validation Failed", "errors": [{"code": "custom", "field": "fork_collab"}]}
             url = f"https://github.com/{repo}/pull/{len(self.pulls) + 1}"
             own = {"number": len(self.pulls) + 1, "html_url": url, "state": "open", "repo": repo, "head": head}
             self.pulls.append(fields | own | {"base": {"ref": fields["base"]}})

@@ -12,9 +12,9 @@ from typing import Any
 from frontends.cli.asking import Result, hand_over, node_of
 from frontends.cli.console import facts, say
 from frontends.cli.governance.decision_text import decision_facts, is_swarm_id, names_in, names_of_swarms
-from frontends.cli.node.health_text import duration_text
 from frontends.cli.options import between
 from frontends.cli.work.memories import parsed
+from frontends.text.times import duration_text
 from mesh.protocol.commands import DEADLINE_FOR_PEOPLE_S
 from wire.errors import FailureKind, NoQuorum, NotRunning, UsageError, ZenmeshError
 from zenmesh import Client

@@ -12,6 +12,7 @@ from frontends.cli.asking import Result, hand_over, node_of
 from frontends.cli.console import say, table
 from frontends.cli.lending.usage_csv import print_csv
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.text.costs import cost_text, usd_cell, usd_text
 from wire.errors import UsageError
 
 
@@ -42,27 +43,6 @@ def usage(
         raise UsageError(f"--month {month}: write this, last, or a month such as 2026-03")
     result = node_of(home, credentials).call("usage/month", {"month": month or "this"})
     hand_over(result, as_json, print_csv if as_csv else _show_month)
-
-
-def usd_text(usd: float | None) -> str | None:
-    from mesh.protocol.spending import dollars, micro_usd
-
-    return None if usd is None else dollars(micro_usd(usd))
-
-
-def usd_cell(cost: Result | None) -> str | None:
-    """Format a cost for a table. A plus sign says that some tokens have no price."""
-    if not cost or cost["usd"] is None:
-        return None
-    return f"{usd_text(cost['usd'])}{'+' if cost['unpriced_tokens'] else ''}"
-
-
-def cost_text(cost: Result | None) -> str | None:
-    """Describe the estimated cost of a task, such as "about $0.12". Return None if it is unknown."""
-    if not cost or cost["usd"] is None:
-        return None
-    more = f", and {cost['unpriced_tokens']:,} tokens without a price" if cost["unpriced_tokens"] else ""
-    return f"about {usd_text(cost['usd'])}{more}"
 
 
 def _show(result: Result) -> None:
