@@ -7,13 +7,13 @@ counts as changed. This is a help for the reviewer and no proof, since a new tes
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 
 from zenmesh._manifest import Kind
 from zenmesh._test_files import has_test_name, is_test_setting
 from zenmesh.files.trees.blobs import Edit
 
 MAX_FILE = 1024 * 1024  # bytes
-MAX_IMPORTS = 500
 
 _TEST = re.compile(
     r"""\s*(?:(?:async|pub|public)\s+)*(?:(?:def|func|function|class)\s+([Tt]est\w*)|(?:fn|fun|void)\s+(\w+)"""
@@ -21,7 +21,13 @@ _TEST = re.compile(
 )
 _ANNOTATION = ("@", "#[", "# ", "//")
 _CONTINUATION = re.compile(r"\s*(?:[)\]}{]|end$)")
-_IMPORT = re.compile(r"(?:import|from|use|require) [^;]*;?")
+_IMPORT = re.compile(
+    r"^(?:import|from|use|require) (?:[\w .,:]*+[({][^(){};]*+[)}])?+[^;\n]*+;?$",  # a list may span lines
+    re.MULTILINE,
+)
+_COMMENT = re.compile(r"\s(?:#|//).*")
+_SOURCE = re.compile(r"\bfrom \S+|^use [\w:]+::")
+_CALLED_OR_DEFINED = re.compile(r"(?<![.\w])\w++(?=\()|(?:^|(?<=class ))\w+", re.MULTILINE)
 _DATA = re.compile(r".*\.(?:json|csv|txt|xml|html|png)")
 _STOPS_OTHERS = re.compile(r"\.only\b|\bf(?:it|describe)\b|TestMain|[Ee]xit ?\(|sys\.modules|autouse|@Before")
 
@@ -39,15 +45,25 @@ def only_adds_tests(path: str, edit: Edit, check: str) -> bool:
     if old is None:
         return has_test_name(path) or bool(_DATA.fullmatch(path)) or (path.endswith("/__init__.py") and not after)
     (old_imports, old_lines), (imports, lines) = _split(before), _split(after)
-    keeps_imports = len(imports) <= MAX_IMPORTS and all(any(one <= more for more in imports) for one in old_imports)
-    return keeps_imports and lines != old_lines and _without_new_tests(lines, set(map(_name, old_lines))) == old_lines
+    taken = {"*", *(words[-1] for words in old_imports), *_CALLED_OR_DEFINED.findall(before)}
+    if old_imports - imports or any(words[-1] in taken for words in imports - old_imports):
+        return False  # a name in the old tests may mean something else now
+    return lines != old_lines and _without_new_tests(lines, set(map(_name, old_lines))) == old_lines
 
 
-def _split(text: str) -> tuple[list[set[str]], list[str]]:
-    """Return the words of each import, and the other lines that are not empty."""
-    lines = [line.rstrip() for line in text.splitlines() if line.strip()]
-    imports = [set(re.findall(r"\w+", line)) for line in lines if _IMPORT.fullmatch(line)]
-    return imports, [line for line in lines if not _IMPORT.fullmatch(line)]
+def _split(text: str) -> tuple[set[tuple[str, ...]], list[str]]:
+    """Return all that is imported, and the other lines that are not empty."""
+    text = "\n".join(map(str.rstrip, text.splitlines()))
+    imports = {words for statement in _IMPORT.findall(text) for words in _imported(_COMMENT.sub("", statement))}
+    return imports, list(filter(None, _IMPORT.sub("", text).split("\n")))
+
+
+def _imported(statement: str) -> Iterator[tuple[str, ...]]:
+    """Yield the words of each item of an import: first its source, and last the name that it gets."""
+    source = " ".join(_SOURCE.findall(statement))
+    for item in re.split(r"[,\n]", _SOURCE.sub("", statement)):
+        if words := [word for word in re.findall(r"\w+|\*", item) if word != "import"]:
+            yield source, *words
 
 
 def _without_new_tests(lines: list[str], known: set[str]) -> list[str]:
