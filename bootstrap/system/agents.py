@@ -14,8 +14,8 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
@@ -69,6 +69,24 @@ def install_agent(preset: Preset, tell: Tell) -> None:
     if not (place / _COMPLETE).exists():
         tell(f"fetching {preset.package}@{preset.version} from npm into {place}")
         _make(place, lambda place, scratch: _fetch_agent(preset, node, place, scratch))
+
+
+@contextmanager
+def on_trial(preset: Preset, tell: Tell) -> Iterator[None]:
+    """Install an agent, and delete the new copy if the block raises ZenmeshError.
+
+    npm succeeds even if it could not fetch an optional package, such as the agent's binary. Only a new fetch helps.
+    """
+    mark = _agent_directory(preset) / _COMPLETE
+    is_new = not mark.exists()
+    install_agent(preset, tell)
+    try:
+        yield
+    except ZenmeshError:
+        if is_new:
+            mark.unlink(missing_ok=True)
+            shutil.rmtree(mark.parent, ignore_errors=True)
+        raise
 
 
 def installed_command(preset: Preset) -> list[str] | None:

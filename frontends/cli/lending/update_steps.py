@@ -106,7 +106,8 @@ def _update_agent(home: Home, pool: Pool, wanted: str) -> Update:
         if version == old.version or (wanted == LATEST and agents.is_newer(old.version, version)):
             row["notes"].append("npm has no newer one" if wanted == LATEST else "it has that version already")
             return row
-        _switch(home, pool, replace(preset, version=version), old)
+        with agents.on_trial(new := replace(preset, version=version), warn):
+            _switch(home, pool, new, old)
         row["version"] = version
         row["notes"].append("it has passed a turn with the scripted model")
         if old.version:
@@ -116,7 +117,6 @@ def _update_agent(home: Home, pool: Pool, wanted: str) -> Update:
 
 def _switch(home: Home, pool: Pool, preset: Preset, old: agents.Installation) -> None:
     """Give a pool this version of its agent, if that passes the trial. Raises ZenmeshError."""
-    agents.install_agent(preset, warn)
     found = find_command(
         [*(agents.installed_command(replace(preset, command=preset.command[:1])) or ()), *old.arguments]
     )

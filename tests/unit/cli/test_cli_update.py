@@ -111,3 +111,11 @@ def test_what_fails_its_trial_changes_nothing(home, tmp_path):
     assert "such as 1.2.3" in command("lent", "update", "--agent", "../x").error(2)
     assert "no agents of type codr" in command("lent", "update", "codr").error(2)
     assert home.config_file.read_text() == before
+
+
+def test_a_copy_that_came_incomplete_is_fetched_anew(home, tmp_path):
+    publish_agent(tmp_path, "2.0.0", "sys.exit('the optional package with the binary is missing')")
+    assert "failed its trial" in command("lent", "update", "--agent", "2.0.0").out
+    shutil.rmtree(tmp_path / "2.0.0")
+    publish_agent(tmp_path, "2.0.0", WITH_A_SHELL)
+    assert "is now 2.0.0" in command("lent", "update", "--agent", "2.0.0").out
