@@ -286,3 +286,18 @@ def test_comments_on_lines_reach_the_model_and_the_month_has_the_cost(scene: Sce
     expect(alice.card("On your agents").locator("td:last-child")).to_have_text([f"${usd:.2f}"] * 3)
     alice.shows_text_and_fits_a_phone()
     typed(alice.home, "review", "reject", alice.node.reviews()[0]["id"])
+
+
+def test_a_renamed_file_has_its_exact_name_and_a_replaced_one_has_no_context(scene: Scene) -> None:
+    alice, page = scene.alice, scene.alice.page
+    (scene.project / "sizes.py").write_text("".join(f"size = {number}\n" for number in range(9)))
+    git(scene.project, "add", "sizes.py")
+    git(scene.project, "commit", "-qm", "Add sizes")
+    alice.node.submit("api", text="mv sizes.py über.py; echo pass >> über.py; ln -sf über.py orders.py")
+    alice.open("")
+    alice.card("Waiting for you").get_by_role("link", name="mv sizes.py").click()
+    page.get_by_role("button", name="Comment on line 10").click()
+    page.keyboard.type("Why?")
+    expect(page.locator(".fold button")).to_have_text(["Show 6 unchanged lines"])
+    alice.decide("Reject")
+    expect(alice.card("Request")).to_contain_text('In "über.py", line 10:')

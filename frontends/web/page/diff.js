@@ -64,8 +64,8 @@ function parse(lines) {
         } else if (file.rows.length === 0) {
             if (/^(new|old|deleted) /.test(text)) file.notes.push(text.replace("file mode 100644", "file"));
             if (text === "binary contents") file.notes.push("binary");
-            if (text.startsWith("rename from ")) file.name = text.slice("rename from ".length);
-            if (text.startsWith("rename to ")) file.renamed = text.slice("rename to ".length);
+            if (text.startsWith("rename from ")) file.name = unquoted(text.slice("rename from ".length));
+            if (text.startsWith("rename to ")) file.renamed = unquoted(text.slice("rename to ".length));
         } else if (text[0] === "+") file.rows.push({ kind: "added", after: after++, text });
         else if (text[0] === "-") file.rows.push({ kind: "removed", before: before++, text });
         else if (text[0] === " ") file.rows.push({ before: before++, after: after++, text });
@@ -76,6 +76,9 @@ function parse(lines) {
 
 /** Returns the name in "a/NAME b/NAME". The two are equal, except in a rename, which has lines of its own. */
 const nameOf = (paths) => paths.slice(0, Math.floor(paths.length / 2)).replace(/^a\/|^"a\/(.*)"$/s, "$1");
+
+/** Git puts an unusual name into quotes. The server has undone the escapes within them. */
+const unquoted = (name) => name.replace(/^"(.*)"$/s, "$1");
 
 const line = ({ kind, before, after, text }) =>
     h("div", { class: kind }, h("i", {}, before), h("i", {}, after), h("span", {}, text));

@@ -64,7 +64,8 @@ class FileLines {
             this.colour(row);
             next = { before: row.before + 1 || next.before, after: row.after + 1 || next.after };
         }
-        if (!this.isCut) this.element.append(this.fold(next, versions.after.length + 1));
+        const isDeleted = next.after === 1; // a link may have taken its place, and has a block of its own
+        if (!this.isCut && !isDeleted) this.element.append(this.fold(next, versions.after.length + 1));
     }
 
     groups(rows) {
