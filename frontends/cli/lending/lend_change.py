@@ -252,8 +252,11 @@ def save_and_reload(home: Home, file: ConfigFile) -> bool:
         ask(str(home.path), "agents/reload")
     except NotRunning:
         return False
-    except ZenmeshError:
+    except ZenmeshError as error:
         file.restore()
+        if "no such field" in str(error):
+            file.checked()  # raises if this version does not know the field either
+            raise UsageError("your node is too old for this: restart it with this version of zenmesh") from None
         raise
     return True
 

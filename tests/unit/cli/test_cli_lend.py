@@ -13,6 +13,7 @@ from frontends.cli.lending.lend_quota import DEFAULT_QUOTA, with_quota
 from mesh.agents.workspaces.knows import update_copy
 from tests.support.coding import repository
 from tests.support.commands import command, conforms, machine
+from wire.errors import UsageError
 
 URL = "http://127.0.0.1:1"
 BY_HAND = """\
@@ -306,3 +307,12 @@ def test_a_block_holds_for_every_pool_and_leaves_no_trace(home):
     assert command("lent", "block", "*").code != 0
     assert "may borrow a, b" in command("lent", "unblock", "bob").out
     assert (home.config(), "blocked" in home.config_file.read_text()) == (before, False)
+
+
+def test_a_node_that_knows_no_blocks_is_called_too_old(home, monkeypatch):
+    def refuse(*_):
+        raise UsageError("blocked = ['bob']: no such field; known are swarm, project")
+
+    monkeypatch.setattr("frontends.cli.lending.lend_change.ask", refuse)
+    assert "your node is too old" in command("lent", "block", "bob").error(2)
+    assert home.config().blocked == ()
