@@ -86,7 +86,7 @@ class Pools:
             sandbox = await trio.to_thread.run_sync(sandbox_of, self._home, self._config)
         if not sandbox.problem and not self._checks:
             self._checks = True
-            self.agents.change(self._with_checker(pools), sandbox)
+            self.agents.change(self._with_checker(pools), sandbox, self._config.blocked)
         return sandbox.problem
 
     def _with_checker(self, pools: tuple[Pool, ...]) -> tuple[Pool, ...]:
@@ -104,7 +104,7 @@ class Pools:
                 message = f"nothing was changed, because agents would lose their sandbox: {sandbox.problem}"
                 return Failure(kind=FailureKind.FAILED, message=message)
             old, new = ({pool.type: pool for pool in each} for each in (self.agents.pools, pools))
-            self.agents.change(pools, sandbox)
+            self.agents.change(pools, sandbox, self._config.blocked)
             self.notify = self._config.notify
             self._report(NotifyConfigured(bool(self.notify)))
         changed = [name for name in new if name in old and old[name] != new[name]]

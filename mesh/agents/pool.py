@@ -172,13 +172,13 @@ class Agents:
             with trio.CancelScope(shield=True):
                 await self._host.launcher.close()
 
-    def change(self, pools: Sequence[Pool], sandbox: Sandbox) -> None:
-        """Replace the pools. Running tasks go on."""
+    def change(self, pools: Sequence[Pool], sandbox: Sandbox, blocked: tuple[str, ...] = ()) -> None:
+        """Replace the pools. Running tasks go on, except those of `blocked` swarms."""
         self.pools, self.sandbox = tuple(pools), sandbox
         self._apply()
         self._host.warm.recall_all()
         self._tell(local_time(int(time.time())))  # a node that began without pools has not asked for it
-        self._tell(PoolsChanged(pools=self.pools))
+        self._tell(PoolsChanged(pools=self.pools, blocked=blocked))
         for agent in self._agents.values():
             if isinstance(agent, RayAgent) and self._nursery is not None:
                 self._nursery.start_soon(agent.retire_if_outdated)

@@ -528,6 +528,7 @@ class PoolsChanged(msgspec.Struct, frozen=True, kw_only=True):
     """The new list of pools. It comes before `AgentReady` of new agents. Removed agents finish their runs."""
 
     pools: tuple[Pool, ...]
+    blocked: tuple[str, ...] = ()  # as in each pool; tasks may still run when no pool is left
 
 
 class KeptDeleted(msgspec.Struct, frozen=True, kw_only=True):

@@ -74,7 +74,7 @@ class Destinations(Service):
 
     def _offer(self, pool: Pool) -> MoveOffer:
         named = [swarm for swarm in self._context.others() if self._entitlement.is_named(swarm, pool.lend_to)]
-        allowed = (swarm for swarm in named if not self._entitlement.is_blocked(swarm, pool))
+        allowed = (swarm for swarm in named if not self._entitlement.is_blocked(swarm))
         return MoveOffer(pool.type, pool.cost_milli, tuple(allowed))
 
     def _on_offers(self, peer: PeerId, offers: MoveOffers, now: Instant, out: Outbox) -> None:

@@ -43,18 +43,18 @@ class Entitlement:
         if peer == self._context.me.peer:
             return True
         swarm = self._context.swarm_behind(peer)
-        if swarm is None or self._context.is_out() or pool.type == CHECKER or self.is_blocked(swarm, pool):
+        if swarm is None or self._context.is_out() or pool.type == CHECKER or self.is_blocked(swarm):
             return False
         types = self._context.chain.standing.policy_of(swarm).allowed_types
         if types is not None and pool.type not in types:
             return False
         return ("*" in pool.lend_to and not pool.runs_code) or self.is_named(swarm, pool.lend_to)
 
-    def is_blocked(self, swarm: SwarmId | None, pool: Pool) -> bool:
+    def is_blocked(self, swarm: SwarmId | None) -> bool:
         """Return True if the lender has blocked a swarm. A name blocks each bearer, so joining anew does not help."""
-        if swarm is None or swarm == self._context.me.swarm or not pool.blocked:
+        if swarm is None or swarm == self._context.me.swarm or not (blocked := self._roster.blocked):
             return False
-        return self._context.name_of(swarm) in pool.blocked or self.is_named(swarm, pool.blocked)
+        return self._context.name_of(swarm) in blocked or self.is_named(swarm, blocked)
 
     def may_keep(self, loan: LentLease) -> bool:
         """Return True while the configuration and the bookings allow new tasks on this lease."""

@@ -409,14 +409,13 @@ class Lending(Service):
 
     def reconfigure(self, notice: PoolsChanged, now: Instant, out: Outbox) -> None:
         """Apply a new pool configuration. Leases that it forbids end, but only a block stops a running task."""
-        self._roster.configure(notice.pools)
+        self._roster.configure(notice.pools, notice.blocked)
         self._lender.availability.reconfigured()
         out.notify(Reconfigured())
         self._lender.metering.share(now, out)
         self._lender.destinations.publish(now, out)
         for lent in list(self._roster.leases.values()):
-            swarm = self._entitlement.swarm_of(lent.borrower)
-            if any(self._entitlement.is_blocked(swarm, pool) for pool in notice.pools):  # its own pool may be gone
+            if self._entitlement.is_blocked(self._entitlement.swarm_of(lent.borrower)):
                 self.end(lent, "the lender no longer lends to you", now, out)
             elif not self._entitlement.may_keep(lent) and (lent.run is None or not lent.run.started):
                 self.end(lent, "its agent is no longer lent", now, out)

@@ -175,6 +175,7 @@ class Roster:
     def __init__(self, context: Context) -> None:
         self._context = context
         self.pools: dict[str, Pool] = {}  # by type
+        self.blocked: tuple[str, ...] = ()  # names and ids of swarms
         self.agents: dict[str, Agent] = {}  # retired ones too: they keep their epoch
         self.leases: dict[bytes, LentLease] = {}
         self.runs: dict[str, Run] = {}
@@ -184,9 +185,10 @@ class Roster:
         self._runs_begun = 0
         self.configure(context.config.agents)
 
-    def configure(self, pools: Iterable[Pool]) -> None:
-        """Take the pools of the configuration."""
+    def configure(self, pools: Iterable[Pool], blocked: Iterable[str] = ()) -> None:
+        """Take the pools of the configuration, and the swarms that it blocks."""
         self.pools = {pool.type: pool for pool in pools}
+        self.blocked = tuple(sorted(set(blocked).union(*(pool.blocked for pool in self.pools.values()))))
         wanted = {name: pool for pool in self.pools.values() for name in pool.agents()}
         for name, pool in wanted.items():
             self.agents.setdefault(name, Agent(name, pool)).pool = pool

@@ -4,9 +4,9 @@ import pytest
 
 from mesh.protocol.agent_io import PoolsChanged
 from mesh.protocol.commands import GetStatus, Leave
-from mesh.protocol.work.commands import GetAgents
+from mesh.protocol.work.commands import GetAgents, MoveAgent
 from tests.support.governed import swarm_hex
-from tests.support.lenders import ask, ended, lenders, pool, shown, submit, tell
+from tests.support.lenders import ask, ended, lenders, pool, shown, start_at, submit, tell
 from wire.time import SECOND
 
 
@@ -29,3 +29,19 @@ def test_status_has_near_misses_and_former_members():
     assert short.endswith("called al yet; did you mean alpha?")
     assert typo.endswith("did you mean alpha?")
     assert former.endswith("no longer a member: `zenmesh lend indexer --remove gamma`")
+
+
+def test_a_block_stops_the_task_of_a_pool_that_is_gone():
+    sim, _ = lenders(beta=pool())
+    task = submit(sim)
+    for blocked, state in {(): "RUNNING", ("alpha",): "QUEUED"}.items():
+        tell(sim, "beta", PoolsChanged(pools=(), blocked=blocked))
+        sim.world.run(SECOND)
+        assert shown(sim, task)["state"] == state
+
+
+def test_a_blocked_swarm_moves_in_no_work_of_others():
+    sim, _ = lenders(beta=pool(), gamma=pool(lend_to=("alpha",), blocked=("beta",)))
+    task = start_at(sim, "beta")
+    assert "it has blocked" in ask(sim, "beta", MoveAgent(agent="indexer-1", swarm="gamma", wait=True))["cause"]
+    assert ended(sim, task)["result"] == {"by": "beta"}

@@ -59,6 +59,7 @@ from wire.types import MessageType
         ({"budget": 1.0}, {}, "gamma: it costs 50 an hour, and the borrower's budget is 1"),
         ({}, {"knows": "shop"}, "gamma: the agent has read a lender's project"),
         ({}, {"move_to": ("alpha",)}, "gamma: move_to does not name it"),
+        ({}, {"blocked": ("gamma",)}, "gamma: the lender has blocked it"),
         ({}, {"mode": Mode.ONCE}, "a plain program cannot go on elsewhere"),
     ],
 )
