@@ -282,3 +282,21 @@ def test_a_commit_that_must_be_signed_is_not_made_unsigned(talk):
     with pytest.raises(CommitFailed):
         talk.commit(own=OwnGit(must_sign=True))
     assert talk.at_home("git status -s") == " M a\n"
+
+
+@pytest.mark.long
+def test_a_commit_counts_if_git_is_stopped_in_its_last_hook(talk):
+    talk.work("echo theirs >> a")
+    own = hook(talk, "kill $PPID")
+    with pytest.raises(CommitFailed, match="git was interrupted"):
+        talk.commit(own=own)
+    talk.at_home("mv .git/hooks/pre-commit .git/hooks/post-commit")
+    assert (talk.commit(own=own), talk.at_home("git status -s")) == (["the prompt"], "")
+
+
+@pytest.mark.long
+def test_her_own_message_is_not_rewritten_by_the_masker(talk):
+    talk.work("echo 1 >> a; git commit -qam 'Use postgres'; echo 2 >> b")
+    subjects = talk.commit("Upgrade postgres", mask=lambda text: text.replace("postgres", "[masked]"))
+    assert subjects == ["Use [masked]", "Upgrade postgres"]
+    assert talk.heard("your message seems to have a secret")

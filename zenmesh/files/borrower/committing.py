@@ -119,8 +119,12 @@ class Commits:
         def commit(step: Step, tree: str, parents: Sequence[str]) -> str:
             if git.commit_of(top, "HEAD") != parents[0]:
                 raise DirectoryError("your branch has moved meanwhile: commit again")
+            masked = self.mask(step.message)
+            text = step.message if message and step.id == _REST else masked  # a password may be a word: "postgres"
             with plan.staged(parents[0], tree, report):
-                tip = own.commit(top, tree, self.mask(step.message), plan.writer.identity, self.tell)
+                tip = own.commit(top, tree, text, plan.writer.identity, self.tell)
+            if text != masked:
+                self.tell("warning: your message seems to have a secret. `git commit --amend` edits it")
             made[step.id] = tip, plan.writer.ask("log", "-1", "--no-show-signature", "--format=%s", tip, "--")
             return tip
 

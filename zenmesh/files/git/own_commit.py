@@ -61,9 +61,13 @@ class OwnGit:
                 *NO_HOOKS * (not self.hooks),
             ]
             command += "commit", "--quiet", "--cleanup=whitespace", f"--file={text}"
+            before = git.commit_of(top, "HEAD")
             try:
                 self._run(top, command, variables)
             except CommitFailed:
+                if (tip := git.commit_of(top, "HEAD")) != before and _was_made(top, tip, variables):
+                    tell("git was stopped after it had made the commit")  # as by Ctrl-C in a post-commit hook
+                    return tip
                 if self.must_sign:
                     raise
                 self._run(top, [*command, "--no-gpg-sign"], variables)
@@ -85,7 +89,13 @@ class OwnGit:
             )
             if done.returncode:
                 output.seek(max(0, output.seek(0, os.SEEK_END) - _MAX_OUTPUT))
-                raise CommitFailed(plain_message(output.read()))
+                raise CommitFailed(plain_message(output.read() + b"\ngit was interrupted" * (done.returncode < 0)))
+
+
+def _was_made(top: Path, commit: str, variables: Mapping[str, str]) -> bool:
+    """Return True if `commit` has the files of the second index, and so is not one from another terminal."""
+    arguments = "diff-index", "--cached", "--quiet", commit, "--"
+    return git.run(top, *arguments, codes=(0, 1, 128), variables=variables).returncode == 0
 
 
 def commit_hooks(place: Path) -> list[str]:
