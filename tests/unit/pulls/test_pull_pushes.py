@@ -40,7 +40,8 @@ def program(path, text):
 @pytest.fixture
 def settings(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
-    return program(tmp_path / "zenmesh/settings.toml", f'forges.localhost = "{program(tmp_path / "forge", FORGE)}"')
+    forge = program(tmp_path / "forge", FORGE)
+    return program(tmp_path / "zenmesh/settings.toml", f"forges.localhost = \"'{forge}'\"")
 
 
 @pytest.fixture
@@ -115,7 +116,7 @@ def test_a_push_of_others_at_the_last_moment_is_not_overwritten(repo):
 @pytest.mark.long
 def test_a_shallow_clone_of_one_branch_can_replace_its_push(repo, tmp_path):
     sh(repo, "git commit -qm two --allow-empty; git push -q origin main")
-    sh(repo, f"git clone -q --depth 1 file://{tmp_path}/origin ../ci")
+    sh(repo, f"git clone -q --depth 1 {tmp_path.as_uri()}/origin ../ci")
     sh(repo, "git commit -qm three --allow-empty; git push -q origin main")
     for word in "12":
         publish([pull := prepared(tmp_path / "ci", f"echo {word} >> a")])
@@ -321,7 +322,7 @@ def test_no_file_of_the_repository_chooses_a_program(repo, settings, monkeypatch
     planted, chosen = program(repo / ".venv/bin/planted", FORGE), settings.read_text()
     monkeypatch.setenv("PATH", f"{planted.parent}:.venv/bin:{os.environ['PATH']}")
     monkeypatch.chdir(repo)
-    for command in ("planted", planted, f"sh {planted}", ".venv/bin/planted"):
+    for command in ("planted", f"'{planted}'", f"sh '{planted}'", ".venv/bin/planted"):
         settings.write_text(f'forges.localhost = "{command}"')
         with pytest.raises(UsageError, match=r"the repository|full path"):
             destination(repo)
