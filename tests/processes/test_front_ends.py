@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
+import shlex
 import sys
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -14,7 +15,7 @@ import httpx
 import pytest
 
 from bootstrap.home.home import Home
-from tests.support import small_acp_agent
+from tests.support import small_acp_agent, users
 from tests.support.coding import last_task, typed
 from tests.support.commands import Machine
 from tests.support.editors import Screen, editor, say
@@ -22,7 +23,7 @@ from tests.support.processes import Federation
 from tests.support.terminal import Terminal
 from tests.support.trees import repository, sh, write
 from tests.support.web import site
-from zenmesh import Client, Conversation, Rejected
+from zenmesh import Client, Conversation, Rejected, UsageError
 
 pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
 
@@ -31,6 +32,11 @@ LIMITS = {"max_usd": 3, "max_tokens": 5000}
 PROJECT = {"cart": "", "private": "", ".zenmesh.toml": 'check = "false"\ncheck_rounds = 0\n'}
 LOOK = "$ ls > seen"
 FAILED = "has failed on this work"
+FORGE = """if grep -q '"save"'; then
+  echo '{"number": 1, "url": "http://forge/1", "state": "open", "base": "main", "title": "", "body": ""}' > "$0.json"
+fi
+cat "$0.json" 2>/dev/null || true
+"""
 
 
 @pytest.fixture(scope="module")
@@ -182,3 +188,35 @@ def test_a_rewound_file_is_newer_than_the_build_also_some_turns_later(ends):
         chat.rewind(back)
         chat.send("$ test -e built -a cart -nt built && touch stale").wait()
         assert [change.path for change in chat.changes()] == ["stale"]
+
+
+@pytest.fixture
+def committed(ends, tmp_path):
+    """A conversation whose work is committed on her own branch, in a repository with a remote and a forge."""
+    command = shlex.join(["sh", str(write(tmp_path, {"forge": FORGE}) / "forge")])
+    write(Path(f"{ends.bob.directory}.user"), {".config/zenmesh/settings.toml": f'forges.localhost = "{command}"'})
+    sh(ends.shop, "git branch -M main; git clone -q --bare . ../origin; git remote add origin ../origin")
+    sh(ends.shop, "git switch -qc fix")
+    chat = Conversation(ends.client, type="small", repo=ends.shop)
+    chat.send(LOOK).wait()
+    chat.commit("Look")
+    return chat
+
+
+def test_an_exclude_holds_for_the_draft_and_the_push_before_any_turn_has_had_it(ends, committed):
+    sh(ends.shop, "echo names > customers; git add customers; git commit -qm More")
+    told = users.typed(Conversation(ends.client, committed.id, exclude="customers"), "pr", "")
+    assert "'change seen'" in told  # the agent names each file that it was shown
+    assert "files that you exclude" in told
+
+
+def test_a_branch_that_is_pushed_under_another_name_gets_advice_that_works(ends, committed):
+    sh(ends.shop, "git push -qu origin fix:bob/fix")
+    with pytest.raises(UsageError, match="`/pr fix main`"):
+        users.typed(committed, "pr", "", "Yes")
+    assert "Opened the pull request into main" in users.typed(committed, "pr", "fix main", "Yes")
+
+
+def test_an_update_says_that_it_keeps_the_title(committed):
+    assert "its title stays" not in users.typed(committed, "pr", "--title Old", "Yes")
+    assert "its title stays" in users.typed(committed, "pr", "--title New", "Yes")

@@ -10,11 +10,15 @@ from zenmesh import Conversation
 from zenmesh.conversation.commands import COMMANDS
 
 
-def typed(conversation: Conversation, name: str, line: str, *answers: str) -> None:
-    """Run a command. The user chooses the option that is among `answers`, and types "Her words" where she must."""
+def typed(conversation: Conversation, name: str, line: str, *answers: str) -> str:
+    """Run a command, and return all that it shows.
+
+    The user chooses the option that is among `answers`, and types "Her words" where she must.
+    """
 
     async def choose(question: str, options: list[str], careful: bool = False) -> int | None:
         return next((at for at, option in enumerate(options) if option in answers), None)
 
     user = Mock(choose=choose, edit=AsyncMock(return_value="Her words"), busy=nullcontext, terminal=nullcontext)
     asyncio.run(COMMANDS[name].run(user, conversation, line))
+    return str(user.mock_calls)

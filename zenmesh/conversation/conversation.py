@@ -210,9 +210,15 @@ class Conversation:
         return self._commits(work).make(message, OwnGit(hooks=hooks, must_sign=hooks))
 
     def _finished_work(self) -> Task:
+        from zenmesh.files.borrower import origins
+        from zenmesh.files.git.rules import matcher
+
         if (work := self.last_work()) is None:
             raise UsageError("the agent has saved no work yet")
         self._check_ended("its work may be unfinished")
+        if patterns := several(self.options.get("exclude")):  # no turn may have had them yet
+            matcher(patterns)  # refuses a broken one, which would stay in the rules
+            origins.add_excludes(work._roots()[0], patterns)
         return work
 
     def _apply_for_commit(self, work: Task) -> None:

@@ -30,6 +30,8 @@ async def publish(user: User, conversation: Conversation, wishes: Wishes, title:
     for text in (*(f"Before the push: {one.text}" for one in pull.concerns), *branch.news):
         user.tell(text, warning=True)
     if pull.url:
+        if title:
+            user.tell("The pull request is open already, so its title stays: change it on the forge", warning=True)
         agrees = await user.choose(f"Push, and update {pull.url}?", ["Yes"], careful=bool(pull.concerns)) == 0
     else:
         question = f"Push, and open this {'draft' if wishes.draft else 'pull request'} {pull.to}?"

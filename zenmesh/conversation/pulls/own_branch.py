@@ -48,9 +48,10 @@ class OwnBranch:
         to.fetch()
         self._fork = self._git("merge-base", to.base_commit, self._tip) or to.base_commit
         if not (made := self._git("rev-list", f"{to.base_commit}..{self._tip}").split()):
-            raise UsageError(
-                f"{self._current} has no commit that {to.target.name}/{to.base} lacks: /commit makes one"
-            )
+            advice = "/commit makes one"
+            if to.default not in ("", to.base):  # the base may be her own branch, pushed under another name
+                advice += f", and `/pr {to.branch} {to.default}` names another base"
+            raise UsageError(f"{self._current} has no commit that {to.target.name}/{to.base} lacks: {advice}")
         with explained(self._top):
             edited = uncommitted(self._top, git.known_in(self._top))
             facts, removed = task_facts(task, self._unchecked())[0], self._removed(edited)
