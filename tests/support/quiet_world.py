@@ -32,6 +32,7 @@ class EventRecorder:
     def __init__(self, host: Host, world: World) -> None:
         self.host = host
         self.paused = False
+        self.inbox = ()
         self.fuse: int | None = None
         self.told: list[tuple[int, InEvent]] = []
         self.node = SimpleNamespace(check_gossip=self._check)
