@@ -77,17 +77,17 @@ async def test_the_next_turns_get_the_same_process_with_the_edits_of_both_sides(
         assert await talk.turn(files=talk.sent, changes=talk.last[1].files) == "2 a agent lib mine"  # `task say`
         assert await talk.turn() == "3 a agent lib mine"
         files.apply(talk.sent, talk.last[1].files, talk.driver.chunks, print)
-        (talk.source / "a").write_text("person\n")
-        assert await talk.turn() == "4 person lib mine"
+        (talk.source / "a").write_text("person\nagent\n")
+        assert await talk.turn() == "4 person agent lib mine"
         assert [entry.path for entry in files.entries_of(talk.last[1].files, talk.driver.chunks)] == [b"seen"]
         git(talk.source, "commit", "-qam", "hers")
-        assert (await talk.turn()).startswith("5 person lib The files")  # her commit replaces the agent's
+        assert (await talk.turn()).startswith("5 person agent lib The files")  # her commit replaces the agent's
         assert OTHER_COMMIT in talk.last[1].value.decode()
         (talk.source / "CLAUDE.md").write_text("Be brief.\n")
         assert (await talk.turn()).startswith("6 ")
         git(talk.source, "add", "CLAUDE.md")
         git(talk.source, "commit", "-qm", "instructions")
-        assert (await talk.turn()).startswith("1 person lib The files")  # only a new process reads them
+        assert (await talk.turn()).startswith("1 person agent lib The files")  # only a new process reads them
     assert not paused()
 
 
