@@ -32,7 +32,7 @@ def test_an_old_lone_home_pairs_into_a_federation_with_an_old_creator(release, t
         with asking(bob, alice.addresses()[0]) as join:
             alice.cli("federation", "admit", "bob", "--code", code_at(alice))
             assert join.wait(TURN_S) == 1
-        assert "its node runs an older zenmesh: stop the node" in bob.log()
+        assert "node runs an older zenmesh: stop the node" in bob.log()
         bob.kill()
         bob.run().wait_ready(TURN_S)
         agree([olga, alice, bob])
