@@ -33,7 +33,7 @@ async def test_an_example_agent_counts_words(tmp_path: Path, page: str) -> None:
 
 @pytest.mark.parametrize(
     "page",
-    ["start/teammates", "guides/agents", "reference/tasks", "reference/hive", "operating/ray", "operating/voting"],
+    ["start/teammates", "guides/agents", "guides/tasks", "guides/hive", "operating/ray", "operating/governance"],
 )
 def test_an_example_configuration_is_valid(page: str) -> None:
     check_config({"swarm": "alice", "project": "shop"} | tomllib.loads(example(page, "toml")))  # raises if invalid

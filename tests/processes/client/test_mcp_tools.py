@@ -32,7 +32,7 @@ def call(alpha: Home, repo: Path) -> Iterator[Call]:
     server = make_server(str(alpha.directory), None, repo)
     with start_blocking_portal() as portal, portal.wrap_async_context_manager(Client(server)) as client:
         listed = re.findall(
-            r"`(\w+)`", "".join(re.findall(r"(?m)^\| `.*? \|", (ROOT / "docs/reference/mcp.md").read_text()))
+            r"`(\w+)`", "".join(re.findall(r"(?m)^\| `.*? \|", (ROOT / "docs/guides/mcp.md").read_text()))
         )
         assert {tool.name for tool in portal.call(client.list_tools).tools} == set(listed)
 

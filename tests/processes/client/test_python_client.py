@@ -41,7 +41,7 @@ def test_the_manual_runs_from_a_wheel_and_passes_mypy(alpha: Home, repo: Path, t
     for name in ("mesh", "bootstrap", "wire"):
         (repo / f"{name}.py").write_text("raise SystemExit('the module of the user was imported')\n")
     assert run(python, "-c", "import zenmesh; print(zenmesh.__file__)").startswith(str(packages))
-    manual = "".join((ROOT / "docs" / part / "python.md").read_text() for part in ("guides", "reference"))
+    manual = (ROOT / "docs/guides/python.md").read_text()
     examples = re.findall(r"```python\n(.*?)```", manual, re.DOTALL)
     printed = ""
     for number, example in enumerate(examples):

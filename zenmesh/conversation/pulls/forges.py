@@ -165,7 +165,7 @@ class GitLab(Forge):
 
 
 class OwnCommand(Forge):
-    """Any forge, through the user's command. docs/reference/pull-requests.md defines what it reads and prints."""
+    """Any forge, through the user's command. docs/guides/pull-requests.md defines what it reads and prints."""
 
     def _list(self) -> list[Found]:
         return [self._read(row)] if (row := self._call(action="find")) else []
