@@ -5,6 +5,7 @@ BIN := $(VENV)/bin
 INSTALL := $(BIN)/python packaging/install_locked.py
 # An environment has its path in its scripts, so a moved or copied clone needs a new one.
 INSTALLED := $(VENV)/.installed-$(firstword $(shell pwd -P | cksum))
+SHIMS := $(wildcard ./packaging/*-shim)
 READY := $(VENV)/.ready
 JOBS ?= 2
 MUTANTS := $(VENV)/mutants
@@ -53,10 +54,11 @@ help:
 	@echo "make mutants    small changes to crdt/ and the machines that replicate it: which of them does no test notice?"
 	@echo "make clean      removes what the other targets made"
 
-$(INSTALLED): requirements.lock pyproject.toml packaging/fastecdsa-shim/pyproject.toml
-	$(PYTHON) -I -m venv $(if $(wildcard $@),,--clear) $(VENV)
+# An environment that works keeps its Python: `venv` of another Python would leave a mix of both.
+$(INSTALLED): requirements.lock pyproject.toml $(SHIMS:=/pyproject.toml)
+	test -f $@ && $(BIN)/python -I -c 'import pip' 2>/dev/null || $(PYTHON) -I -m venv --clear $(VENV)
 	$(INSTALL) --require-hashes -r requirements.lock
-	$(INSTALL) ./packaging/fastecdsa-shim -e .
+	$(INSTALL) $(SHIMS) -e .
 	@touch $@
 
 # The stages of a test run would each compile the source, and a sandbox at each start.

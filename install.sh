@@ -4,7 +4,6 @@
 set -eu
 
 UV_VERSION=0.13.15
-PYTHONS='>=3.11,<3.14' # as in pyproject.toml
 OLDEST_NODE=22
 
 usage() {
@@ -52,8 +51,6 @@ package_command() {
 compilers() {
   if [ "$(uname -sm)" = 'Darwin x86_64' ]; then
     say " On an Intel Mac, it compiles libraries. That needs \`xcode-select --install\` and: brew install rust openssl"
-  elif ldd --version 2>&1 | grep -q musl; then
-    say " With musl, it compiles a library. That needs a C compiler and headers (Alpine: build-base python3-dev)."
   fi
 }
 
@@ -158,6 +155,15 @@ put_on_path() {
   fi
 }
 
+# The source names its Pythons and its placeholders, since it may be older or newer than this script.
+# Paths are relative, because uv splits some options at spaces. Only the larger lock has the libraries of `zenmesh mcp`.
+install_here() {
+  pythons=$(sed -n 's/^requires-python = "\([^"]*\)".*/\1/p' pyproject.toml)
+  for shim in ./packaging/*-shim; do set -- "$@" --with "$shim"; done
+  "$uv" tool install --quiet --python "$pythons" --compile-bytecode --reinstall-package zenmesh \
+    --constraints requirements-dev.lock "$@" '.[mcp]'
+}
+
 install() {
   mkdir -p "$data"
   data=$(cd "$data" && pwd -P)
@@ -174,10 +180,7 @@ install() {
     fail "$bin/zenmesh is another installation. Remove that file, and run this again."
   fi
   say "Installing zenmesh from $source"
-  # Relative paths, because uv splits some options at spaces. Only the larger lock has the libraries of `zenmesh mcp`.
-  (cd "$source" && "$uv" tool install --quiet --python "$PYTHONS" --compile-bytecode --reinstall-package zenmesh \
-    --constraints requirements-dev.lock --with ./packaging/fastecdsa-shim '.[mcp]') ||
-    fail "uv could not install zenmesh.$(compilers)"
+  (cd "$source" && install_here) || fail "uv could not install zenmesh.$(compilers)"
   version=$("$bin/zenmesh" version) || fail "$bin/zenmesh does not run."
   say "Installed $version"
   if [ "$restart" ]; then services refresh || fail "a service did not restart: see \`zenmesh service logs\`."; fi

@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-VERSION = "0.1.0"  # as in pyproject.toml
+VERSION = "0.6.0"  # as in pyproject.toml
 
 
 def commit() -> str | None:

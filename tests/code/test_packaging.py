@@ -16,6 +16,7 @@ from pathlib import Path, PurePosixPath
 import pytest
 
 from tests.code.sources import PACKAGES, ROOT, all_sources, modules
+from tests.support.installing import PLACEHOLDERS
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 LOCKS = ("requirements.lock", "requirements-dev.lock")
@@ -71,7 +72,7 @@ def test_the_locks_agree() -> None:
 
 @pytest.mark.parametrize("lock", LOCKS)
 def test_nothing_in_a_lock_needs_a_compiler(lock: str) -> None:
-    assert "fastecdsa" not in pins(lock)
+    assert PLACEHOLDERS.isdisjoint(pins(lock))
 
 
 def test_every_declared_range_has_both_ends() -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from bootstrap.live_chaos.netns import Lan
+from bootstrap.version import VERSION
 from mesh.agents.gateway import bridge
 from tests.support.coding import KEY, git, repository
 from tests.support.processes import patiently
@@ -84,7 +85,7 @@ def test_the_libraries_have_the_locked_versions(users):
     (packages,) = users[0].files.glob(".local/share/uv/tools/zenmesh/lib/*/site-packages")
     have = {re.sub("[_.]", "-", name).lower() + f"=={version}" for name, version in distributions(packages)}
     locked = set(re.findall(r"^\S+==\S+", (ROOT / "requirements-dev.lock").read_text(), re.MULTILINE))
-    assert have - locked == {"zenmesh==0.1.0", "fastecdsa==2.3.2+zenmesh.shim"}
+    assert {one for one in have - locked if not one.endswith("+zenmesh.shim")} == {f"zenmesh=={VERSION}"}
 
 
 def distributions(packages):

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.installing import manual_sources, run
+from tests.support.installing import PLACEHOLDERS, manual_sources, run
 
 pytestmark = pytest.mark.processes
 
@@ -27,9 +27,6 @@ def test_the_command_of_the_manual_installs_what_runs(tmp_path: Path) -> None:
     run(
         sys.executable, "-m", "pip", "--python", python, "install", "--quiet", *OFFLINE, *manual_sources(), CC="false"
     )
-    assert sorted(path.name for path in own.glob("fastecdsa*")) == [
-        "fastecdsa",
-        "fastecdsa-2.3.2+zenmesh.shim.dist-info",
-    ]
+    assert {path.name.partition("-")[0] for path in own.glob("*+zenmesh.shim.dist-info")} == PLACEHOLDERS
     assert run(zenmesh, "--version").startswith("zenmesh ")
     run(python, "-m", "frontends.cli", "init", "--swarm", "a", "--project", "p", "--home", tmp_path / "home")

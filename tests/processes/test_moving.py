@@ -227,7 +227,7 @@ def _runs(python: Path) -> bool:
 @pytest.fixture
 def other_python(tmp_path: Path) -> str:
     """Create a venv of another supported Python version with the locked dependencies. Return its `python`."""
-    names = [f"python3.{minor}" for minor in (13, 12, 11) if minor != sys.version_info.minor]
+    names = [f"python3.{minor}" for minor in (14, 13, 12, 11) if minor != sys.version_info.minor]
     places = [*os.get_exec_path(), *Path.home().glob(".pyenv/versions/*/bin")]  # pyenv's own commands may be off
     found = [path for name in names for path in (Path(place, name) for place in places) if _runs(path)]
     if not found:
@@ -239,7 +239,7 @@ def other_python(tmp_path: Path) -> str:
     python = str(environment / "bin" / "python")
     install = [python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-deps"]
     subprocess.run([*install, "--requirement", ROOT / "requirements.lock"], check=True)
-    subprocess.run([*install, ROOT / "packaging" / "fastecdsa-shim"], check=True)
+    subprocess.run([*install, *ROOT.glob("packaging/*-shim")], check=True)
     return python
 
 

@@ -11,12 +11,17 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from importlib.metadata import version
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import trio
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from libp2p.crypto.keys import KeyPair
 from libp2p.crypto.rsa import create_new_key_pair as create_rsa_keys
-from libp2p.crypto.secp256k1 import create_new_key_pair as create_secp256k1_keys
+from libp2p.crypto.secp256k1 import Secp256k1PrivateKey, Secp256k1PublicKey
 from libp2p.host.ping import PingService
 from libp2p.network.exceptions import SwarmDialAllFailedError
 
@@ -206,6 +211,16 @@ async def echo_host(environment: dict[str, str]) -> AsyncIterator[str]:
         assert process.poll() is None, "the host ended by itself"
     finally:
         process.kill()
+
+
+def create_secp256k1_keys() -> KeyPair:
+    """Make the keys with `cryptography`, since this environment has only a placeholder for coincurve."""
+    key = ec.derive_private_key(7, ec.SECP256K1())
+    point = key.public_key().public_bytes(Encoding.X962, PublicFormat.CompressedPoint)
+    public = Secp256k1PublicKey(SimpleNamespace(format=lambda: point))
+    private = Secp256k1PrivateKey(SimpleNamespace(sign=lambda data: key.sign(data, ec.ECDSA(SHA256()))))
+    private.get_public_key = lambda: public
+    return KeyPair(private, public)
 
 
 async def speaks(bare: BareHost, address: str) -> None:

@@ -9,11 +9,13 @@ import subprocess
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
+PLACEHOLDERS = {"coincurve", "fastecdsa", "miniupnpc"}  # see packaging/README.md
 
 
 def manual_sources() -> list[str]:
     """Return the arguments of the manual's `pip install`. They name this repository, and so its last commit."""
-    (told,) = re.findall(r"^\$ pip install (.*)$", (ROOT / "docs/start/running.md").read_text(), re.MULTILINE)
+    page = (ROOT / "docs/reference/installing.md").read_text().replace("\\\n", "")
+    (told,) = re.findall(r"^\$ pip install (.*)$", page, re.MULTILINE)
     return shlex.split(told.replace("<this repository>", ROOT.as_uri()))
 
 

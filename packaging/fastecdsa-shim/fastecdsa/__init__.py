@@ -1,1 +1,1 @@
-"""Placeholder for fastecdsa (see the README beside this package): the names exist, nothing is computed."""
+"""Placeholder for fastecdsa (see zenmesh's packaging/README.md): the names exist, nothing is computed."""

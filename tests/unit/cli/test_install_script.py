@@ -62,7 +62,7 @@ def test_it_names_what_is_missing_with_the_command_of_the_distribution(tmp_path,
     programs("uv", UV)
     (tmp_path / "os-release").write_text(release)
     (tmp_path / "install.sh").write_text((ROOT / "install.sh").read_text().replace("/etc/", f"{tmp_path}/"))
-    for name in ("packaging", "requirements-dev.lock"):
+    for name in ("packaging", "pyproject.toml", "requirements-dev.lock"):
         (tmp_path / name).symlink_to(ROOT / name)
     ran = install(script=tmp_path / "install.sh")
     assert (ran.returncode, ran.stderr) == (0, "")
@@ -70,16 +70,12 @@ def test_it_names_what_is_missing_with_the_command_of_the_distribution(tmp_path,
     assert f'export PATH="{tmp_path}/tools:$PATH"' in ran.stdout
 
 
-@pytest.mark.parametrize(
-    ("name", "script", "told"),
-    [("uname", "echo Darwin x86_64", "brew install rust"), ("ldd", "echo musl libc >&2", "a C compiler")],
-)
-def test_a_failure_names_the_compiler_that_this_machine_needs(tmp_path, programs, name, script, told):
+def test_a_failure_names_the_compiler_that_this_machine_needs(tmp_path, programs):
     programs("uv", UV.replace('"install "*)', '"install "*) exit 1;'))
-    (tmp_path / "bin" / name).unlink(missing_ok=True)
-    programs(name, script)
+    (tmp_path / "bin" / "uname").unlink()
+    programs("uname", "echo Darwin x86_64")
     ran = install()
-    assert (ran.returncode, told in ran.stderr) == (1, True)
+    assert (ran.returncode, "brew install rust" in ran.stderr) == (1, True)
 
 
 def test_without_pip_it_gets_uv_by_uvs_installer(tmp_path, programs):
