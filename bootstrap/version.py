@@ -1,11 +1,13 @@
-"""The version for `zenmesh version`. It is a constant, because reading the package metadata is slow."""
+"""The release and the commit of this code, for `zenmesh version`."""
 
 from __future__ import annotations
 
 import subprocess
 from pathlib import Path
 
-VERSION = "0.6.0"  # as in pyproject.toml
+from zenmesh._version import VERSION
+
+__all__ = ["VERSION", "commit"]
 
 
 def commit() -> str | None:

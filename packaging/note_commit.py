@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import runpy
+import sys
 import tempfile
 from pathlib import Path
 from typing import Any
@@ -16,6 +17,7 @@ class NoteCommit(BuildHookInterface):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Write the file outside of the source tree, which may be read-only."""
         self._scratch = tempfile.TemporaryDirectory()
+        sys.path.insert(0, self.root)  # zenmesh is not installed where it is built
         commit = runpy.run_path(str(Path(self.root, "bootstrap", "version.py")))["commit"]()
         if commit and version != "editable" and not Path(self.root, "bootstrap", "commit.txt").exists():
             note = Path(self._scratch.name, "commit.txt")

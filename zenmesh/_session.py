@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from zenmesh._transport import Transport
+from zenmesh._version import node_too_old
 from zenmesh._waiting import Deadline
 from zenmesh.errors import BY_CODE, Busy, NotRunning, OperationFailed, UsageError, ZenmeshError
 
@@ -53,7 +54,7 @@ class Session:
             return result_of(*self._post(operation, encode(fields or {})))
         except UsageError as error:
             if str(error).startswith("no operation") and _is_operation(operation):
-                raise UsageError("your node is too old for this: restart it with this version of zenmesh") from None
+                raise node_too_old() from None
             raise
 
     def retry(self, operation: str, fields: Fields | None = None, deadline: Deadline | None = None) -> dict[str, Any]:

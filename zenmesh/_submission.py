@@ -17,6 +17,7 @@ from zenmesh._session import Session, encode, given
 from zenmesh._settings import SETTINGS
 from zenmesh._settings import TaskOptions as TaskOptions
 from zenmesh._target import StrPath
+from zenmesh._version import node_too_old
 from zenmesh.errors import Rejected, UsageError
 
 if TYPE_CHECKING:
@@ -115,7 +116,7 @@ def _personal(session: Session, options: TaskOptions) -> str | None:
     if not personal.files:
         return None
     if not session.has("personal"):
-        raise UsageError("your node is too old for personal files: restart it with this version of zenmesh")
+        raise node_too_old("personal files")
     return personal.pack(session.chunks()).hex()
 
 
@@ -248,7 +249,7 @@ def _repository_fields(
 
     if not session.has("history"):  # an older node passes on no git data
         if options.get("history"):
-            raise UsageError("your node is too old for --history: restart it with this version of zenmesh")
+            raise node_too_old("--history")
         return {"files": root.hex(), "repo": True, "want_files": True}
     history = options.get("history", False) or (last is not None and has_history(last[0], store))
     root = add_git(root, store, session.warn, path, history=history, last_turn=last)

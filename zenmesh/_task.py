@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from zenmesh._session import Session, encode, given
 from zenmesh._submission import Paths, Patterns, attachments, is_rewind, new_key, several, work_of
 from zenmesh._target import StrPath
+from zenmesh._version import node_too_old
 from zenmesh._waiting import Deadline
 from zenmesh.errors import Rejected, TaskCancelled, TaskFailed, UsageError, ZenmeshError
 
@@ -188,7 +189,7 @@ class Task:
 
     def _steer(self, operation: str, fields: dict[str, object]) -> Task:
         if "question" not in self.info:
-            raise UsageError("your node is too old for this: restart it with this version of zenmesh")
+            raise node_too_old()
         self._check_next_turn()
         row = self._session.retry(operation, {"task": self.id, **fields})
         if row["state"] in ENDED:  # the row of an ended task comes without its result

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 ANSWER_S = 30.0  # how long a member may be silent
 DECISION_S = 900.0  # how long people may take
 _AGAIN_S = 1.0
-_SILENT = "it does not answer. Its zenmesh may be too old for this: ask for a ticket (`zenmesh invite`)"
+_SILENT = "it does not answer. Its zenmesh may be older than 0.5: ask for a ticket (`zenmesh invite`)"
 
 
 class PairingVisit:

@@ -29,6 +29,7 @@ RESTORED_ALONE = 4  # the rules version after the only voter's root key restored
 WRITE_POLICY = 5  # from this rules version on, `write: false` in a policy takes effect
 NON_VOTERS = 6  # from this rules version on, a ticket can be without a vote, and a member can lose its vote
 RULES = NON_VOTERS  # the newest version of the federation's rules that this code knows
+RULES_SINCE = {1: "0.1", 2: "0.2", 3: "0.2", 4: "0.2", 5: "0.3", 6: "0.6"}  # the first release that knows each
 _VOID = "void"
 MAX_OPEN = 1024
 MAX_OPEN_OF_ONE = 16
@@ -234,7 +235,8 @@ def unknown_rules(decided: int, known: int) -> str:
     if decided <= known:
         return ""
     what = f"the federation's rules are of version {decided}, and this zenmesh knows versions up to {known}"
-    return f"{what}: install a newer zenmesh and start it again; nothing is lost"
+    needed = f"zenmesh {RULES_SINCE[decided]} or newer" if decided in RULES_SINCE else "a newer zenmesh"
+    return f"{what}: install {needed} and start it again; nothing is lost"
 
 
 def check_version(what: str, since: int, version: int) -> None:

@@ -6,44 +6,61 @@ features in HELLO. Work that needs a feature goes only to nodes that named it.
 
 from __future__ import annotations
 
+from collections.abc import Container, Iterable
 from enum import StrEnum
+from typing import Self
 
 from wire.types import MessageType
 
+_UNNUMBERED = "zenmesh/0.1"  # the `software` in HELLO of all releases before 0.6
+
 
 class Feature(StrEnum):
-    """A protocol feature that a node may have. The values are sent in HELLO and are never reused."""
+    """A protocol feature: its name in HELLO, which is never reused, its first release, and what users need it for.
 
-    PERMITS = "permits"  # checks permits, works on while a borrower sleeps, knows TASK_MOVED
-    BYTES = "bytes"  # exact input and output, as files when they are large
-    REPOSITORIES = "repositories"
-    LIVE_OUTPUT = "live-output"
-    TOKENS = "tokens"  # counts and limits tokens, and distinguishes upstream errors from a task's failure
-    CONVERSATIONS = "conversations"
-    CALLS = "calls"  # of the task socket
-    DEPENDENCIES = "dependencies"  # checks what a moving agent needs
-    COLLECTOR = "collector"  # forwards the accusations that confirm a failure
-    REPORTS = "reports"  # answers REPORT_REQUEST
-    RESTING_LINKS = "resting-links"  # needs no regular pings, and sends and heeds PROBE_ALARM
-    EVENTS = "events"  # takes typed events in TASK_OUTPUT, not only lines
-    DOLLARS = "dollars"  # prices requests, and limits what a task costs
-    HISTORY = "history"  # gives an agent the git history that travels with a repository
-    CHECKPOINTS = "checkpoints"  # a coding agent goes on from a checkpoint that its borrower holds
-    PROJECT_COMMANDS = "project-commands"  # runs a project's set-up and check
-    STEERING = "steering"  # takes words, answers, attachments, and the choice of model, effort and plan
-    AFTER = "after"  # gives an agent the outcomes of earlier tasks, and starts from their changes
-    RELAYS = "relays"  # uses relays, and takes RELAYS
-    REVIEWS = "reviews"  # knows agents that work on their lender's project, and the reviews of their changes
-    BUILDS_ON = "builds-on"  # starts such an agent from the accepted changes of earlier tasks
-    BOOKINGS = "bookings"  # offers windows of time, and takes bookings
-    DELETION = "deletion"  # deletes its copies of a borrower's tasks when he asks
-    ALLOWANCES = "allowances"  # spends a task's limit in the parts that its borrower allows
-    PERSONAL = "personal"  # gives a coding agent its borrower's instructions, skills, sub-agents and commands
-    SERVICES = "services"  # runs a project's services beside its set-up, its agent and its check
-    MEMORY_TOOLS = "memory-tools"  # gives a coding agent tools for the shared memory
-    ROOT_IMAGES = "root-images"  # makes a project's container image the root of its sandbox
-    TAKEOVERS = "takeovers"  # keeps a copy of its queen's work, and lets a new queen go on with what it lends
-    EXTRAS = "extras"  # as a queen, takes the ended tasks that only her predecessor has
+    docs/protocol/agents.md says which messages and fields each one covers. `python -m tests.support.protocol_doc`
+    writes these rows into docs/operating/upgrading.md.
+    """
+
+    _value_: str
+    since: str
+    use: str
+
+    def __new__(cls, value: str, since: str, use: str) -> Self:
+        feature = str.__new__(cls, value)
+        feature._value_, feature.since, feature.use = value, since, use
+        return feature
+
+    PERMITS = "permits", "0.3", "`--to` and `--budget` in a move"
+    BYTES = "bytes", "0.3", "`--text`, `--input-file`, `--raw`"
+    REPOSITORIES = "repositories", "0.3", "`--repo`"
+    LIVE_OUTPUT = "live-output", "0.3", "live output"
+    TOKENS = "tokens", "0.3", "`--max-tokens`"
+    CONVERSATIONS = "conversations", "0.3", "conversations"
+    CALLS = "calls", "0.3", "`--memory-prefix`, `--subtask-depth`"
+    DEPENDENCIES = "dependencies", "0.3", "dependencies of moving agents"
+    COLLECTOR = "collector", "0.4", "fewer messages after a failure"
+    REPORTS = "reports", "0.3", "`status --all`"
+    RESTING_LINKS = "resting-links", "0.3", "fewer pings"
+    EVENTS = "events", "0.4", "tool calls and diffs as events"
+    DOLLARS = "dollars", "0.4", "`--max-usd`, costs in dollars"
+    HISTORY = "history", "0.4", "`--history`, the agent's commits"
+    CHECKPOINTS = "checkpoints", "0.4", "conversations that outlive their lender"
+    PROJECT_COMMANDS = "project-commands", "0.4", "`--setup`, `--check`"
+    STEERING = "steering", "0.4", "steering, `--plan`, `--model`, `--effort`, `--attach`"
+    AFTER = "after", "0.4", "`--after`"
+    RELAYS = "relays", "0.4", "relays"
+    REVIEWS = "reviews", "0.4", "reviews"
+    BUILDS_ON = "builds-on", "0.5", "steps that build on accepted changes"
+    BOOKINGS = "bookings", "0.5", "bookings"
+    DELETION = "deletion", "0.5", "deleting a lender's copies"
+    ALLOWANCES = "allowances", "0.5", "spending limits in parts"
+    PERSONAL = "personal", "0.5", "personal files"
+    SERVICES = "services", "0.5", "services"
+    MEMORY_TOOLS = "memory-tools", "0.5", "tools for the memory"
+    ROOT_IMAGES = "root-images", "0.5", "images"
+    TAKEOVERS = "takeovers", "0.5", "work that outlives a takeover"
+    EXTRAS = "extras", "0.6", "the tasks of a queen who returns"
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # of this node
@@ -60,3 +77,21 @@ NEEDS = {  # messages that a node sends unasked, and the feature that their rece
     MessageType.TASK_MOVED: Feature.PERMITS,
     MessageType.MOVE_OFFERS: Feature.PERMITS,
 }
+
+
+def first_release_with(features: Iterable[Feature]) -> str:
+    """Return the first release that has all these features. There must be at least one."""
+    return max((one.since for one in features), key=lambda release: [*map(int, release.split("."))])
+
+
+def needed_for(*features: Feature) -> str:
+    """Name the versions that have these features, for a message to a user."""
+    return f"zenmesh {first_release_with(features)} or newer"
+
+
+def release_of(software: str, features: Container[str]) -> str:
+    """Return the version of a node from its HELLO. Another implementation keeps the name that it gives."""
+    if software != _UNNUMBERED:
+        return software.removeprefix("zenmesh/")
+    known = [one for one in Feature if one in features]
+    return first_release_with(known) if known else "0.1 or 0.2"

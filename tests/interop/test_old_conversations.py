@@ -87,5 +87,5 @@ def assert_one_commit_and_no_history(borrower: Home, repo: Path) -> None:
     options = "--type", "shell", "--repo", repo
     task = turn(borrower, "for n in 1 2; do echo $n >> log; git commit -qam $n; done", *options, "--branch", "fix")
     assert len(task["branch"]["commits"]) == 1
-    with pytest.raises(AssertionError, match=r"too old|newer zenmesh"):
+    with pytest.raises(AssertionError, match=r"node is too old|needs zenmesh 0\.\d or newer"):
         turn(borrower, "true", *options, "--history")

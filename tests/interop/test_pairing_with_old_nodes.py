@@ -27,7 +27,7 @@ def test_an_old_lone_home_pairs_into_a_federation_with_an_old_creator(release, t
 
         with asking(bob, olga.addresses()[0]) as join:
             assert join.wait(TURN_S) == 1
-        assert "may be too old for this: ask for a ticket" in bob.log()
+        assert "may be older than 0.5: ask for a ticket" in bob.log()
 
         with asking(bob, alice.addresses()[0]) as join:
             alice.cli("federation", "admit", "bob", "--code", code_at(alice))

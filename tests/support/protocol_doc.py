@@ -48,6 +48,7 @@ from mesh.protocol.work import permits
 from mesh.protocol.work.backups import messages as backup_messages
 from mesh.protocol.work.directory import catalog
 from mesh.protocol.work.migration import messages as migration_messages
+from tests.support import releases
 from tests.support.consensus_doc import CONSENSUS_TABLES
 from tests.support.details_doc import details
 from tests.support.protocol_examples import ABOUT, EXAMPLES
@@ -58,7 +59,7 @@ from zenmesh import _manifest as manifest
 ROOT = Path(__file__).parents[2]
 CHAPTERS = ROOT / "docs" / "protocol"
 EXAMPLE = CHAPTERS / "example.json"
-TABLES = PROTOCOL_TABLES | CONSENSUS_TABLES | {"details": details}
+TABLES = PROTOCOL_TABLES | CONSENSUS_TABLES | {"details": details, "releases": releases.table}
 
 _SPOKEN = (
     relay_credentials,

@@ -13,6 +13,7 @@ from zenmesh._session import Session
 from zenmesh._settings import TaskOptions
 from zenmesh._submission import several
 from zenmesh._text import clean
+from zenmesh._version import node_too_old
 from zenmesh.conversation import notes
 from zenmesh.errors import UsageError
 from zenmesh.files.borrower import origins
@@ -67,7 +68,7 @@ class Project:
         if parent and today.get("check") != note.project.get("check"):
             self._tell_of_check(str(today.get("check", "")), is_followed="check" not in (*note.named, *self._named))
         if "services" in fields and not session.has("services"):
-            raise UsageError("your node is too old for [services]: restart it with this version of zenmesh")
+            raise node_too_old("[services]")
         agents = [(one, several(options.get("to"))) for one in types or several(parent["type"] if parent else None)]
         self.fields, note.project = with_image(session, fields, directory, agents, parent), today
 

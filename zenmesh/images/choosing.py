@@ -13,6 +13,7 @@ from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any
 
 from zenmesh._checker import CHECKER
+from zenmesh._version import node_too_old
 from zenmesh.errors import Rejected, UsageError
 from zenmesh.images import devcontainer
 from zenmesh.images.names import allows, parse
@@ -93,7 +94,7 @@ def with_image(
     if not setting and last_turn is not None and not last:  # no tools change unasked in a conversation
         return rest
     if setting and not last and not session.has(FEATURE):
-        raise UsageError("your node is too old for an image: restart it with this version of zenmesh")
+        raise node_too_old("an image")
 
     def may_use(name: str) -> bool:
         if last and parse(last).tagged == parse(name).tagged:

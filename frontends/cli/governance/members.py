@@ -33,7 +33,7 @@ Reason = Annotated[
 
 
 def members(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:
-    """Show present and former members, with their health. It also shows their weights and the quorum."""
+    """Show present and former members, with their health. It also shows versions, weights and the quorum."""
     hand_over(node_of(home, credentials).call("members"), as_json, _show_members)
 
 
@@ -49,7 +49,7 @@ def _show_members(result: Result) -> None:
     )
     say("")
     table(
-        ["swarm", "id", "state", "weight", "term", "in reach", "health", "invited by", "until", "project"],
+        ["swarm", "id", "state", "weight", "term", "in reach", "health", "invited by", "until", "version", "project"],
         [
             [
                 row["swarm"],
@@ -61,6 +61,7 @@ def _show_members(result: Result) -> None:
                 health_text(row["health"], time.time() * 1000),
                 row["inviter"],
                 time.strftime("%Y-%m-%d", time.gmtime(row["expires_ms"] / 1000)),
+                row.get("version"),
                 row["project"],
             ]
             for row in sorted(result["members"], key=lambda row: (row["state"] in GONE, str(row["swarm"])))

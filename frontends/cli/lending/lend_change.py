@@ -34,6 +34,7 @@ from mesh.agents.workspaces.knows import known_files
 from mesh.protocol.agent_io import Engine, Pool
 from mesh.protocol.work.check_io import CHECKER
 from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
+from zenmesh._version import node_too_old
 from zenmesh.files import DirectoryError
 from zenmesh.images.registry import has_login
 
@@ -256,7 +257,7 @@ def save_and_reload(home: Home, file: ConfigFile) -> bool:
         file.restore()
         if "no such field" in str(error):
             file.checked()  # raises if this version does not know the field either
-            raise UsageError("your node is too old for this: restart it with this version of zenmesh") from None
+            raise node_too_old() from None
         raise
     return True
 

@@ -12,12 +12,13 @@ from frontends.cli.asking import Result, hand_over, node_of
 from frontends.cli.console import facts, say, table
 from frontends.cli.maintenance.certificates import RootOption, own_row, reissue
 from frontends.cli.options import CredentialsOption, HomeOption, JsonOption, NodeOption, between
+from mesh.protocol.features import Feature, needed_for
 from wire.text import counted
 
 if TYPE_CHECKING:
     from zenmesh import Client
 
-_NO_COPY = {"too_old": "no copy: it needs a newer zenmesh", "expired": "no copy: it has expired"}
+_NO_COPY = {"too_old": f"no copy: it needs {needed_for(Feature.TAKEOVERS)}", "expired": "no copy: it has expired"}
 _STATES = {"unreachable": "unreachable", "copying": "copying ended tasks"}
 _FIRST_COPY_S, _LOOK_S = 15, 0.2
 

@@ -88,7 +88,7 @@ def find_member(home: Home, whom: str) -> tuple[PeerId, tuple[str, ...]]:
         )
     able = [one for one in named if one.pairs]
     if not able:
-        raise Rejected(f"the zenmesh of {named[0].swarm} is too old for this: ask for a ticket (`zenmesh invite`)")
+        raise Rejected(f"{named[0].swarm} needs zenmesh 0.5 or newer for this: ask for a ticket (`zenmesh invite`)")
     chosen = able[0] if len(able) == 1 else _choose(able, "Whom do you want to ask? Type a number, or 0 for nobody:")
     if chosen is None:
         raise UsageError("nobody was asked")

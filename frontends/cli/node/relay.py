@@ -205,4 +205,4 @@ def keep_relays(home: Home, relays: list[RelayAddress]) -> None:
         if "relays" in client_of(home).call("status"):
             client_of(home).call("relays/reload")
         else:
-            warn("the running node is of an older version, which knows no relays: restart it")
+            warn("the running node needs zenmesh 0.4 or newer for relays: restart it")

@@ -16,7 +16,7 @@ _NO_HOLDERS = {
     "asking": "no answer yet",
     "unreachable": "no answer",
     "refused": "this swarm's policy has `read: false`",
-    "unsupported": "it needs a newer zenmesh",
+    "unsupported": "it needs zenmesh 0.5 or newer",
 }
 
 

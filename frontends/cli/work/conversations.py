@@ -14,6 +14,7 @@ from frontends.cli.work.task_text import tokens
 from frontends.text.costs import cost_text, usd_cell
 from frontends.text.times import ago
 from frontends.text.turns import changes_text, last_turn_text
+from mesh.protocol.features import Feature, needed_for
 from wire.text import counted, shortened
 
 TITLE = 40  # characters in the list
@@ -21,7 +22,7 @@ _COPIES = {
     "deleted": "has deleted its copies",
     "asked": "has not confirmed yet. Your node goes on asking",
     "unreachable": "cannot be reached. Your node asks it when it is back",
-    "too_old": "cannot delete its copies: its zenmesh is too old. Your node asks it once it is upgraded",
+    "too_old": f"needs {needed_for(Feature.DELETION)} to delete its copies. Your node asks it once it is upgraded",
     "left": "cannot be asked: the node with the copies is no longer in the federation",
 }
 

@@ -56,8 +56,9 @@ from wire.errors import Equivocation, ProtocolViolation, RemoteError
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant
 from wire.types import KIB, Channel, MessageType
+from zenmesh._version import VERSION
 
-SOFTWARE = "zenmesh/0.1"
+SOFTWARE = f"zenmesh/{VERSION}"
 OTHER_FEDERATION = "other-federation"
 NOT_A_MEMBER = "not-a-member"
 OTHER_VERSION = "other-version"

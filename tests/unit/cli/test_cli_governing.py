@@ -26,6 +26,7 @@ from tests.support.governed import sim_of, swarm_hex
 from tests.support.small_swarms import CREATORS_RULE, SimFederation, formed
 from wire.errors import NoQuorum, NotRunning
 from zenmesh import Client
+from zenmesh._version import VERSION
 from zenmesh.errors import StorageError
 
 DETAILS = '{"kind": "task", "target": "t1", "priority": "critical"}'
@@ -291,6 +292,7 @@ def test_members_come_and_go(tmp_path: Path) -> None:
     with serving_sim(sim, tmp_path, "alpha", "delta") as (alpha, delta):
         rows = {row["swarm"]: row for row in alpha.json("members")["members"]}
         assert set(rows) == {"alpha", "beta", "gamma", "delta"}
+        assert {row["version"] for row in rows.values()} == {VERSION}
         assert (rows["delta"]["state"], rows["delta"]["inviter"], rows["delta"]["in_reach"]) == (
             "ACTIVE",
             "alpha",

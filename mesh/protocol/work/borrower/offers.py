@@ -18,7 +18,7 @@ from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.names import no_member, swarm_named
-from mesh.protocol.features import Feature
+from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.messages import ONLY_WORDS, Choices, Offer
@@ -206,10 +206,11 @@ class ReceivedOffers:
             return ""
         lacks = []
         feature = Feature.ROOT_IMAGES if want.image else Feature.STEERING
+        too_old = f"needs {needed_for(feature, *want.needs)}"
         for peer, _ in self.matching(want._replace(choices=None, image="", needs=(), budget_milli=None))[
             :NAMED_AT_MOST
         ]:
-            lack = self._unmet(want, peer) if self._direct.knows(peer, feature) else "needs a newer zenmesh"
+            lack = self._unmet(want, peer) if self._direct.knows(peer, feature) else too_old
             lacks += [f"the {want.type} agent of {self._names([peer])} {lack}"] if lack else []
         return "; ".join(lacks)
 
@@ -337,9 +338,11 @@ class ReceivedOffers:
         lenient = want._replace(needs=(), builds_at=(), budget_milli=None, coding_agent="")
         old = [peer for peer, _ in self.matching(lenient)]
         lacking = [one for peer in old for one in self._needs(want, peer) if not self._direct.knows(peer, one)]
+        if not lacking:
+            return ""
         needs = ", ".join(dict.fromkeys(lacking))
         way_out = "; --no-settings leaves out your personal files" * (Feature.PERSONAL in lacking)
-        return f"this task needs a newer zenmesh at {self._names(old)} (features: {needs}){way_out}" if old else ""
+        return f"this task needs {needed_for(*lacking)} at {self._names(old)} (features: {needs}){way_out}"
 
     def refusal(self, want: Requirements, now: Instant) -> Failure | None:
         """Return a failure if such a task could never run. A node that still awaits offers assumes that it can."""
@@ -379,7 +382,7 @@ class ReceivedOffers:
             coders = [peer for peer in peers if self.coding_agent(peer, task.type)]
             lacks.append((Feature.MEMORY_TOOLS, coders, "give a coding agent tools for the memory"))
         return "; ".join(
-            f"the zenmesh of {self._names(old)} is too old to {what}"
+            f"the zenmesh of {self._names(old)} is too old to {what} (that needs {needed_for(feature)})"
             for feature, concerned, what in lacks
             if (old := [peer for peer in concerned if not self._direct.knows(peer, feature)])
         )

@@ -12,6 +12,7 @@ from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.names import ambiguity, swarm_named, unique_name
 from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.answers import Answers, Refused, Row, output_of, refusable
 from mesh.protocol.work.borrower.live import event_rows, plain_lines
@@ -176,7 +177,9 @@ class TaskOperations(Service):
             raise Refused(FailureKind.REJECTED, f"task {short} has not ended: `zenmesh task wait {short}`")
         if root is not None and not self._store.has_files(task, now):
             raise Refused(FailureKind.FAILED, f"the output of task {short} is gone: large output is kept for 7 days")
-        inexact = f"the zenmesh of {task.at} is too old to send exact output: this may differ from what was printed"
+        inexact = (
+            f"{task.at} needs {needed_for(Feature.BYTES)} for exact output: this may differ from what was printed"
+        )
         result = {
             "id": task.id,
             "output": b64encode(output_of(task)).decode() if root is None else None,

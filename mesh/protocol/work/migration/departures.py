@@ -14,7 +14,7 @@ from mesh.protocol.agent_io import Mode
 from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
-from mesh.protocol.features import Feature
+from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.work.lender.availability import DRAINS
 from mesh.protocol.work.lender.conversations import Conversation
 from mesh.protocol.work.lender.roster import Run
@@ -121,7 +121,7 @@ class Departures:
         elif request.budget_milli is not None and cost_milli > request.budget_milli:
             return "it costs more than the borrower's budget"
         missing = [feature for feature in _needs(request, permit) if not self._direct.knows(peer, feature)]
-        return f"its zenmesh is too old for this task (it lacks {', '.join(missing)})" if missing else ""
+        return f"it needs {needed_for(*missing)} for this task (it lacks {', '.join(missing)})" if missing else ""
 
     def _of_run(self, move: bytes, run: Run, now: Instant) -> MoveRequest:
         lent, order = run.loan, run.order

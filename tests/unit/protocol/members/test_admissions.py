@@ -96,7 +96,7 @@ def test_a_node_that_does_not_know_the_rules_is_told_so_and_uses_up_no_ticket() 
     sim.config = replace(now, rules=1)
     ask_in(sim, "beta", ticket=ticket)
     told = pending(sim, "beta")
-    assert (told["state"], "knows versions up to 1: install a newer zenmesh" in told["reason"]) == ("rejected", True)
+    assert (told["state"], "knows versions up to 1: install zenmesh 0.2" in told["reason"]) == ("rejected", True)
     sim.world.stop(sim["beta"])
     sim.config = now
     sim.world.start(sim["beta"])

@@ -274,7 +274,7 @@ def test_requests_out_of_bounds_say_why() -> None:
         book(sim, 60, within_s=24 * HOUR_S)
     assert "which is the limit" in refused(sim, "alpha", order(sim, 48 * HOUR_S)).message
     forget_feature(sim, "beta", Feature.BOOKINGS)
-    assert "too old to take bookings" in refused(sim, "alpha", order(sim, 60)).message
+    assert "0.5 or newer to take bookings" in refused(sim, "alpha", order(sim, 60)).message
 
 
 @pytest.mark.parametrize("leaver", ["gamma", "beta"])

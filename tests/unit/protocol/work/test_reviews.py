@@ -441,7 +441,7 @@ def test_an_older_lender_gets_no_task_that_builds_on_a_change(world):
     link.features = frozenset(link.features) - {Feature.BUILDS_ON}
     second = request(sim, after=(first["id"],))
     assert (second["state"], len(agents.runs)) == ("QUEUED", 1)
-    assert "needs a newer zenmesh at beta" in second["reason"]
+    assert "needs zenmesh 0.5 or newer at beta" in second["reason"]
     assert submit(sim, after=(first["id"],), wait_s=30)["state"] == "DONE"
 
 

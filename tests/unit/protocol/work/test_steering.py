@@ -391,7 +391,7 @@ def test_an_old_lender_gets_no_task_with_a_choice() -> None:
     sim, _ = lenders(beta=coder())
     sim.world.run(SECOND)
     forget_feature(sim, "beta", Feature.STEERING)
-    assert "beta needs a newer zenmesh" in refused(sim, "alpha", TaskSubmit(type="indexer", plan=True)).message
+    assert "beta needs zenmesh 0.4" in refused(sim, "alpha", TaskSubmit(type="indexer", plan=True)).message
 
 
 def test_a_run_moves_only_where_its_model_is_offered() -> None:

@@ -17,7 +17,7 @@ from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.service import Inbound, OnCommand, Service
-from mesh.protocol.features import Feature
+from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.task_events import escaped
@@ -113,7 +113,7 @@ class BookingOrders(Service):
             if self._direct.knows(lender, Feature.BOOKINGS):
                 self._ask(order, lender, None, now, out)
             else:
-                order.refusals[lender] = "its zenmesh is too old to take bookings"
+                order.refusals[lender] = f"it needs {needed_for(Feature.BOOKINGS)} to take bookings"
         self._go_on(order, now, out)
 
     def _ask(self, order: _Order, lender: PeerId, quote: Quote | None, now: Instant, out: Outbox) -> None:

@@ -274,14 +274,12 @@ def test_an_old_lender_gets_nothing_new_and_is_warned_of() -> None:
         *("beta", "gamma", "gamma")
     ]
     assert submit(sim, wait_s=30, max_usd=1)["swarm"] == "gamma"
-    assert (
-        "newer zenmesh at beta" in refused(sim, "alpha", TaskSubmit(type="indexer", swarm="beta", data=b"")).message
-    )
+    assert "0.3 or newer at beta" in refused(sim, "alpha", TaskSubmit(type="indexer", swarm="beta", data=b"")).message
     assert "beta is too old to honour --to" in submit(sim, swarm="beta")["warnings"][0]
     assert submit(sim, swarm="gamma")["warnings"] == []
     for swarm, old in (("beta", True), ("gamma", False)):
         output = ask(sim, "alpha", TaskGetOutput(task=submit(sim, swarm=swarm, wait_s=30)["id"]))
-        assert ("too old to send exact output" in str(output["warnings"])) == old
+        assert ("0.3 or newer for exact output" in str(output["warnings"])) == old
         assert ("to report deleted files" in str(submit(sim, swarm=swarm, files="ab" * 32)["warnings"])) == old
 
 

@@ -1,0 +1,10 @@
+"""The number of this release. It is a constant, because reading the package metadata is slow."""
+
+from zenmesh.errors import UsageError
+
+VERSION = "0.6.0"  # as in pyproject.toml
+
+
+def node_too_old(what: str = "this") -> UsageError:
+    """Return the error for a request that this client knows and its node does not."""
+    return UsageError(f"your node is too old for {what}: restart it with zenmesh {VERSION}")
