@@ -4,6 +4,8 @@
 
 A deletion is on disk until its last step, so a restart begins it again. Each step can be repeated. A borrower can
 name only his own work: every record is looked up by the node that asks.
+
+An expulsion leaves the history of runs: the lender needs it to find out what that swarm did with her key.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ from functools import partial
 
 from msgspec import Struct
 
+from consensus.membership import MemberState
 from mesh.protocol.agent_io import DeleteKept, KeptDeleted
 from mesh.protocol.archive_io import CompactionDue
 from mesh.protocol.core.context import Context
@@ -147,9 +150,10 @@ class Deletions(Service):
         roots += lender.reviews.close_all(covers, now, out) if asked is None else lender.reviews.delete(covers)
         roots += lender.results.delete(covers) + self._quota.delete(covers)
         roots += lender.drafts.delete(covers, out) + lender.conversations.delete(covers, out, forwards=asked is None)
-        lender.history.delete_texts(
-            deletion.swarm, lambda task: asked is None or covers(deletion.peers[0], task, ""), out
-        )
+        if self._context.chain.member_state(SwarmId(deletion.swarm)) is not MemberState.EXPELLED or asked is not None:
+            lender.history.delete_texts(
+                deletion.swarm, lambda task: asked is None or covers(deletion.peers[0], task, ""), out
+            )
         order = DeleteKept(
             borrower=deletion.swarm.hex(),
             conversations=None if asked is None else frozenset(asked.conversations),

@@ -11,6 +11,7 @@ from mesh.protocol.commands import Leave
 from mesh.protocol.config import NodeConfig, VotingPolicy
 from mesh.protocol.core.notices import Departed
 from mesh.protocol.work.commands import GetAgents, RequestAgents, TaskShow
+from mesh.protocol.work.lender.audit.history import LentShow
 from mesh.protocol.work.review_commands import ListReviews, SendReviewBack, ShowReview
 from tests.support.borrower import ask, pool, refused, restart, show, sim_of, submit, wait
 from tests.support.governed import propose, result, swarm_hex
@@ -169,3 +170,18 @@ def test_the_tasks_of_a_swarm_that_leaves_do_not_wait_for_other_lenders(world):
     tasks = [submit(sim, "gamma") for _ in range(3)]
     leave(sim, "gamma")
     assert all("no longer a member" in ask(sim, "gamma", TaskShow(task=one["id"]))["error"] for one in tasks)
+
+
+@pytest.mark.long
+def test_the_record_of_runs_outlives_an_expulsion_but_not_a_leave():
+    sim = SimFederation("alpha", "beta", "gamma", "delta", config=NodeConfig(voting=APPROVE))
+    agents = SimulatedAgents(sim, {"beta": (pool(model_api="openai"),)})
+    sim.form()
+    agents.ends = lambda run: {"changed": ("miner.py",), "changed_count": 1}
+    submit(sim, "gamma", wait_s=30), submit(sim, "delta", wait_s=30)
+    result(propose(sim, "alpha", "expel", swarm=swarm_hex(sim, "gamma"), reason="theft"))
+    sim.world.run(5 * SECOND)
+    leave(sim, "delta")
+    restart(sim, "beta")
+    runs = ask(sim, "beta", LentShow(task=""))["runs"]
+    assert {run["borrower"]: run["files"] for run in runs} == {"gamma": ["miner.py"], "delta": []}
