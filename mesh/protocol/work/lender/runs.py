@@ -113,7 +113,7 @@ class Runs(Service):
         self._steering = Steering(context, parts.files)
         self._fetching: list[Run] = []  # once for each directory on its way, also after the run's end
         self._recent: deque[dict[str, object]] = deque(maxlen=RECENT)
-        self._stopped: dict[tuple[PeerId, str], str] = {}  # the error, by borrower and task
+        self._stopped: dict[tuple[bytes | None, str], str] = {}  # the error, by swarm and task
         self.over_quota: Callable[[PeerId, TaskOrder, Pool], TaskResult | None] = lambda peer, order, pool: None
         parts.files.keep_found(self.name, self._needed)
 
@@ -158,6 +158,7 @@ class Runs(Service):
         return [*self._results.records(), *self._unfinished.records()]
 
     def begin(self, now: Instant, out: Outbox) -> None:
+        self._stopped = {(one.swarm, one.task): one.error for one in self._lender.history.stopped()[-MAX_STOPPED:]}
         self._results.begin(now, out)
         for turn in self._unfinished.stopping():
             if self._results.has(turn.name):  # the node was killed between two records
@@ -375,7 +376,7 @@ class Runs(Service):
             return Failure(kind=FailureKind.USAGE, message=why)
         shown = self._lender.history.shown(runs[0], now)
         error = "the lender stopped it" + (f": {asked.reason}" if asked.reason else "")
-        self._stopped[runs[0].borrower, runs[0].order.task] = error
+        self._stopped[self._lender.entitlement.swarm_of(runs[0].borrower), runs[0].order.task] = error
         if len(self._stopped) > MAX_STOPPED:
             del self._stopped[next(iter(self._stopped))]
         for run in runs:
@@ -383,8 +384,7 @@ class Runs(Service):
         return Success(result=shown)
 
     def _why_stopped(self, peer: PeerId, task: str) -> str:
-        nodes = self._context.speaks_for(self._context.heir_of(peer))
-        return next(filter(None, (self._stopped.get((node, task)) for node in nodes)), "")
+        return self._stopped.get((self._lender.entitlement.swarm_of(peer), task), "")
 
     # messages from borrowers
 

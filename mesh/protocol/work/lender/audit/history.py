@@ -188,6 +188,10 @@ class History(Service):
         if (entry := self._entries.get(run.entry)) is not None:
             self._change(entry, now, out, outcome=outcome, error=error[:SUMMARY])
 
+    def stopped(self) -> list[Entry]:
+        """Return the runs that the lender has stopped, the oldest first."""
+        return [entry for entry in self._entries.values() if entry.outcome == "stopped"]
+
     def delete_texts(self, swarm: bytes, is_named: Callable[[str], bool], out: Outbox) -> None:
         """Delete the input, error and activity of a swarm's named tasks. Their counts and cost stay on record."""
         for entry in [self._entries[number] for number in self._of_swarm.get(swarm, ())]:

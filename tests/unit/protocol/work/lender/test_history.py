@@ -147,3 +147,13 @@ def test_a_borrower_who_runs_much_pushes_out_only_his_own_commands(monkeypatch):
         execute(sim, agents.runs[-1], *["ls"] * 501)
     runs = ask(sim, "beta", LentShow(task=""))["runs"]
     assert [(len(run["commands"]), run["counts"]["commands"]) for run in runs] == [(500, 501), (0, 501), (500, 501)]
+
+
+def test_a_stopped_task_spends_nothing_after_a_restart_of_its_lender():
+    sim, agents = lenders(beta=METERED)
+    task = submit(sim, retries=4)
+    ask(sim, "beta", LentStop(task=task["id"], reason="too dear"))
+    sim.world.run(SECOND)
+    assert shown(sim, task)["state"] == "QUEUED"
+    restart(sim, "beta")
+    assert (ended(sim, task)["error"], len(agents.runs)) == ("the lender stopped it: too dear", 1)
