@@ -368,6 +368,7 @@ class Daemon:
             voting=config.voting,
             relays=config.relays,
             notifies=bool(self._pools.notify),
+            blocked=self._pools.blocked,
         )
 
     # discovery

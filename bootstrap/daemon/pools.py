@@ -73,6 +73,10 @@ class Pools:
         pools, sandbox = self._prepare(config)
         self.agents = Agents(pools, home.agents, report, chunks, sandbox, CALL_SERVER)
 
+    @property
+    def blocked(self) -> tuple[str, ...]:
+        return self._config.blocked
+
     async def serve(self) -> None:
         """Start the built-in checker pool when the node first has a result to check."""
         async for _ in self._asked:

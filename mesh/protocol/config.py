@@ -192,3 +192,4 @@ class NodeConfig:
     notifies: bool = False  # the owner has a notify command
     max_pairings: int = 8  # requests that wait for the operator; each is one guess at a newcomer's code
     pairing_life: int = seconds(600)
+    blocked: tuple[str, ...] = ()  # names and ids of swarms; a node without pools blocks too

@@ -64,6 +64,7 @@ def _change(option: str | None, swarm: str, *, blocks: bool) -> Blocked:
 def _show_blocked(result: Result) -> None:
     swarm, types = result["swarm"], ", ".join(result["types"])
     say(f"{swarm} is blocked" + (f", and loses {types}. Its tasks here stop" if types else ""))
+    say("Those that joined through it get only pools that name them. Your tasks go to it or to them only with --to")
     say(f"`zenmesh lent unblock {swarm}` undoes that")
     if not result["running"]:
         warn("the node does not run, so it is not checked that a member has this name")

@@ -127,7 +127,7 @@ def borrower_services(
 
     The records of these services are copied to a queen's backups.
     """
-    store, offers = TaskStore(context, archive), ReceivedOffers(context, direct)
+    store, offers = TaskStore(context, archive), ReceivedOffers(context, direct, lending.entitlement.why_distrusted)
     requests = LeaseRequests(context, direct, offers)
     borrowing = Borrowing(context, direct, lending.problem, offers, requests)
     reservations = Reservations(context, offers, borrowing)

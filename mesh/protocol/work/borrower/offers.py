@@ -8,7 +8,7 @@ A task counts once against a lender, and against none if it also fails at a lend
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -22,6 +22,7 @@ from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.messages import ONLY_WORDS, Choices, Offer
+from mesh.protocol.work.permits import MAX_SWARMS
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant, seconds
 from zenmesh._policy import forbidden_text
@@ -70,9 +71,12 @@ class _Record:
 class ReceivedOffers:
     """The pools that this node may borrow from, its own included."""
 
-    def __init__(self, context: Context, direct: Direct) -> None:
+    def __init__(
+        self, context: Context, direct: Direct, why_distrusted: Callable[[SwarmId | None], str] = lambda swarm: ""
+    ) -> None:
         self._context = context
         self._direct = direct
+        self._why_distrusted = why_distrusted
         self._offers: dict[PeerId, dict[str, Offer]] = {}
         self._away: dict[PeerId, dict[str, Offer]] = {}  # what lenders offered until their links broke
         self._denied: dict[tuple[PeerId, str], str] = {}  # why a lender with free agents gives us none of this type
@@ -229,7 +233,21 @@ class ReceivedOffers:
             and (peer == context.me.peer or not context.is_out())
             and (want.swarm is None or swarm_named(context.chain, want.swarm) == context.swarm_of(peer))
             and (not want.swarms or context.swarm_of(peer) in want.swarms)
+            and not self._why_unnamed(want, peer)
         )
+
+    def _why_unnamed(self, want: Requirements, peer: PeerId) -> str:
+        """Say why this lender would get the task only if the user named it."""
+        return "" if want.swarm or want.swarms or want.lease else self._why_distrusted(self._context.swarm_of(peer))
+
+    def permitted(self, task: Task) -> tuple[bytes, ...]:
+        """Return the swarms to which a running task may move. Empty means all."""
+        context = self._context
+        if task.swarms or not any(map(self._why_distrusted, context.others())):
+            return task.swarms
+        trusted = (swarm for swarm in context.others() if not self._why_distrusted(swarm))
+        swarms = context.swarm_of(PeerId(task.lender)), context.me.swarm, *trusted
+        return tuple(dict.fromkeys(filter(None, swarms)))[:MAX_SWARMS]
 
     def matching(self, want: Requirements) -> list[tuple[PeerId, Offer]]:
         """Return the matching pools, busy or not. Pools with `works_on` count only if no other pool matches."""
@@ -305,8 +323,15 @@ class ReceivedOffers:
             return ""
         return "" if self._context.is_out() else forbidden_text(want.type, self.allowed_types() or ())
 
+    def _why_blocked(self, want: Requirements) -> str:
+        """Name a lender of the type that is left out because of a block, unless another one may come back."""
+        for peer, offer in () if self._away_with(want) else self:
+            if offer.type == want.type and want.keeper in ("", peer) and (why := self._why_unnamed(want, peer)):
+                return f"{why}, so its {want.type} agents get a task only with --to {self._names([peer])}"
+        return ""
+
     def _why_none(self, want: Requirements) -> str:
-        if forbidden := self._why_forbidden(want):
+        if forbidden := self._why_forbidden(want) or self._why_blocked(want):
             return forbidden
         if want.keeper and not self._direct.reaches(PeerId(want.keeper)):
             return f"its conversation is at {self._names([PeerId(want.keeper)])}, which is not reachable"
@@ -352,7 +377,7 @@ class ReceivedOffers:
             return Failure(kind=FailureKind.USAGE, message=message)
         if not self.are_complete(now) or self.matching(want._replace(budget_milli=None)):
             return None
-        if forbidden := self._why_forbidden(want):
+        if forbidden := self._why_forbidden(want) or self._why_blocked(want):
             return Failure(kind=FailureKind.REJECTED, message=forbidden)
         if self._away_with(want):
             return None

@@ -520,7 +520,8 @@ class Tasks(Service):
         if task.keeper or task.checkpoint or task.reserved or task.works_on:
             self._store.commit(now, out)  # else a crash could repeat the turn, or its cost
         order = replace(order, lease=borrowed.lease.id, run=task.run, attached_s=self.attendance.left_s(task, now))
-        order = with_permit(context, order, task.type, [one.hex() for one in task.swarms], task.budget_milli, now)
+        permitted = [swarm.hex() for swarm in self._offers.permitted(task)]
+        order = with_permit(context, order, task.type, permitted, task.budget_milli, now)
         self._direct.send(borrowed.lender, MessageType.TASK, order, now, out)
         self.changed(task, now, out)
         return True

@@ -48,13 +48,35 @@ class Entitlement:
         types = self._context.chain.standing.policy_of(swarm).allowed_types
         if types is not None and pool.type not in types:
             return False
-        return ("*" in pool.lend_to and not pool.runs_code) or self.is_named(swarm, pool.lend_to)
+        is_for_all = "*" in pool.lend_to and not pool.runs_code
+        return (is_for_all and not self.why_distrusted(swarm)) or self.is_named(swarm, pool.lend_to)
 
     def is_blocked(self, swarm: SwarmId | None) -> bool:
         """Return True if the lender has blocked a swarm. A name blocks each bearer, so joining anew does not help."""
         if swarm is None or swarm == self._context.me.swarm or not (blocked := self._roster.blocked):
             return False
-        return self._context.name_of(swarm) in blocked or self.is_named(swarm, blocked)
+        member = self._context.chain.state.membership.everyone.get(swarm)
+        return (member is not None and member.name in blocked) or self.is_named(swarm, blocked)
+
+    def why_distrusted(self, swarm: SwarmId | None) -> str:
+        """Say why a swarm does not count where this node means "any member"; empty if it does.
+
+        A blocked swarm can invite a new one of its own. So its guests and their guests count only where named.
+        """
+        if not self._roster.blocked:
+            return ""
+        everyone, passed = self._context.chain.state.membership.everyone, list[SwarmId]()
+        while swarm is not None and swarm in everyone and swarm not in (self._context.me.swarm, *passed):
+            if self.is_blocked(swarm):
+                name = everyone[swarm].name
+                return (
+                    f"{everyone[passed[0]].name} joined through the blocked {name}"
+                    if passed
+                    else f"{name} is blocked"
+                )
+            passed.append(swarm)
+            swarm = everyone[swarm].inviter
+        return ""
 
     def may_keep(self, loan: LentLease) -> bool:
         """Return True while the configuration and the bookings allow new tasks on this lease."""
@@ -71,12 +93,18 @@ class Entitlement:
         return any(swarm_named(self._context.chain, name) == swarm for name in names)
 
     def warnings(self) -> Iterator[str]:
-        """Yield a warning for each configured name that admits nobody."""
+        """Yield a warning for each configured name that admits nobody, and for each guest of a blocked swarm."""
         chain = self._context.chain
         for pool in self._roster.pools.values():
             for name in dict.fromkeys((*pool.lend_to, *(pool.move_to or ()))):
                 if name not in ("*", self._context.me.name) and chain.member(swarm_named(chain, name)) is None:
                     yield f"the pool {pool.type} names {name}, but {self._why_nobody(name, pool)}"
+            for swarm in self._context.others() if "*" in pool.lend_to else ():
+                if (why := self.why_distrusted(swarm)) and not (
+                    self.is_blocked(swarm) or self.is_named(swarm, pool.lend_to)
+                ):
+                    remedy = f"zenmesh lend {pool.type} --add {self._context.name_of(swarm)}"
+                    yield f"{why}, and gets no {pool.type}. If you trust it: `{remedy}`"
 
     def _why_nobody(self, name: str, pool: Pool) -> str:
         chain = self._context.chain

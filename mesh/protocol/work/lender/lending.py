@@ -44,6 +44,7 @@ from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.work.lender.availability import DRAINS
+from mesh.protocol.work.lender.entitlement import Entitlement
 from mesh.protocol.work.lender.negotiation.bookings import LentBookings
 from mesh.protocol.work.lender.negotiation.calendar import SHORTEST_MS
 from mesh.protocol.work.lender.notices import BookingUsed, Reconfigured
@@ -90,6 +91,10 @@ class Lending(Service):
         self.bookings = LentBookings(context, direct, parts)
         self._answers: dict[tuple[PeerId, bytes], LeaseGrant] = {}  # the last ones, since a request may be repeated
         self._followed = directive_table()  # the decisions seen at the last check
+
+    @property
+    def entitlement(self) -> Entitlement:
+        return self._entitlement
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         heard = {
@@ -415,7 +420,8 @@ class Lending(Service):
         self._lender.metering.share(now, out)
         self._lender.destinations.publish(now, out)
         for lent in list(self._roster.leases.values()):
-            if self._entitlement.is_blocked(self._entitlement.swarm_of(lent.borrower)):
+            distrusted = self._entitlement.why_distrusted(self._entitlement.swarm_of(lent.borrower))
+            if distrusted and not self._entitlement.may_borrow(lent.borrower, lent.agent.pool):
                 self.end(lent, "the lender no longer lends to you", now, out)
             elif not self._entitlement.may_keep(lent) and (lent.run is None or not lent.run.started):
                 self.end(lent, "its agent is no longer lent", now, out)

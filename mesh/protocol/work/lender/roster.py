@@ -183,7 +183,7 @@ class Roster:
         self.arriving: dict[bytes, Arriving] = {}  # by lease
         self.forwarding: dict[tuple[PeerId, bytes], PeerId] = {}  # (borrower, lease): where its agent has moved
         self._runs_begun = 0
-        self.configure(context.config.agents)
+        self.configure(context.config.agents, context.config.blocked)
 
     def configure(self, pools: Iterable[Pool], blocked: Iterable[str] = ()) -> None:
         """Take the pools of the configuration, and the swarms that it blocks."""

@@ -322,7 +322,8 @@ class Moves(Service):
     def _offers(self, request: MoveRequest, wanted: str | None) -> list[tuple[PeerId, Offer]]:
         """Return the pools of the request's type that are lent to its borrower by name, or to this node."""
         offers = self._destinations.lending_to(PeerId(request.borrower), request.type)
-        offers.update(self._borrowing.offers(Requirements("", request.type)))
+        members = self._context.me.swarm, *self._context.others()  # blocked ones too, so that a refusal names them
+        offers.update(self._borrowing.offers(Requirements("", request.type, swarms=members)))
         swarm = None if wanted is None else swarm_named(self._context.chain, wanted)
         return [row for row in offers.items() if swarm in (None, self._context.swarm_of(row[0]))]
 

@@ -4,21 +4,25 @@ import pytest
 
 from mesh.protocol.agent_io import PoolsChanged
 from mesh.protocol.commands import GetStatus, Leave
-from mesh.protocol.work.commands import GetAgents, MoveAgent
+from mesh.protocol.config import NodeConfig
+from mesh.protocol.work.commands import GetAgents, MoveAgent, TaskSubmit
+from tests.support.borrower import refused
 from tests.support.governed import swarm_hex
 from tests.support.lenders import ask, ended, lenders, pool, shown, start_at, submit, tell
+from tests.support.simulated_agents import SimulatedAgents
+from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
 
 
 @pytest.mark.parametrize("by_id", [False, True])
 def test_a_block_stops_only_that_swarm_until_it_is_lifted(by_id):
     sim, _ = lenders(beta=pool(count=2))
-    task, other = submit(sim), submit(sim, "gamma")
-    tell(sim, "beta", PoolsChanged(pools=(pool(count=2, blocked=(swarm_hex(sim, "alpha") if by_id else "alpha",)),)))
-    assert ended(sim, other, "gamma")["attempt"] == 1
-    assert (shown(sim, task)["state"], ask(sim, "alpha", GetAgents())["offers"]) == ("QUEUED", [])
+    task, other = submit(sim, "gamma"), submit(sim)
+    tell(sim, "beta", PoolsChanged(pools=(pool(count=2, blocked=(swarm_hex(sim, "gamma") if by_id else "gamma",)),)))
+    assert ended(sim, other)["attempt"] == 1
+    assert (shown(sim, task, "gamma")["state"], ask(sim, "gamma", GetAgents())["offers"]) == ("QUEUED", [])
     tell(sim, "beta", PoolsChanged(pools=(pool(count=2),)))
-    assert ended(sim, task)["state"] == "DONE"
+    assert ended(sim, task, "gamma")["state"] == "DONE"
 
 
 def test_status_has_near_misses_and_former_members():
@@ -44,4 +48,49 @@ def test_a_blocked_swarm_moves_in_no_work_of_others():
     sim, _ = lenders(beta=pool(), gamma=pool(lend_to=("alpha",), blocked=("beta",)))
     task = start_at(sim, "beta")
     assert "it has blocked" in ask(sim, "beta", MoveAgent(agent="indexer-1", swarm="gamma", wait=True))["cause"]
+    assert ended(sim, task)["result"] == {"by": "beta"}
+
+
+@pytest.mark.long
+def test_a_blocked_swarm_gains_nothing_by_inviting_others_and_leaving():
+    sim = SimFederation("alpha", "beta", "gamma", "delta", "epsilon")
+    SimulatedAgents(sim, {"beta": (pool(blocked=("gamma",)),)})
+    sim.form(("alpha", "beta", "gamma"))
+    for guest, inviter in {"delta": "gamma", "epsilon": "delta"}.items():
+        sim.join(guest, sim.ticket(inviter))
+        sim.world.run(10 * SECOND)
+    ask(sim, "gamma", Leave())
+    sim.world.run(5 * SECOND)
+
+    def borrowers():
+        return [name for name in ("alpha", "delta", "epsilon") if ask(sim, name, GetAgents())["offers"]]
+
+    assert borrowers() == ["alpha"]
+    assert "`zenmesh lend indexer --add epsilon`" in str(ask(sim, "beta", GetStatus())["warnings"])
+    tell(sim, "beta", PoolsChanged(pools=(pool(lend_to=("*", "epsilon"), blocked=("gamma",)),)))
+    assert borrowers() == ["alpha", "epsilon"]
+
+
+def test_a_block_stops_the_running_task_of_a_guest():
+    sim, _ = lenders(beta=pool())
+    task = submit(sim, "gamma")
+    tell(sim, "beta", PoolsChanged(pools=(pool(blocked=("alpha",)),)))
+    assert shown(sim, task, "gamma")["state"] == "QUEUED"
+
+
+@pytest.mark.long
+def test_a_blocked_swarm_gets_a_task_only_by_name():
+    sim = SimFederation("alpha", "beta", config=NodeConfig(blocked=("beta",)))
+    SimulatedAgents(sim, {"beta": (pool(),)})
+    sim.form()
+    sim.world.run(3 * SECOND)
+    assert "only with --to beta" in refused(sim, "alpha", TaskSubmit(type="indexer")).message
+    assert ended(sim, submit(sim, swarms=("beta",)))["state"] == "DONE"
+
+
+def test_no_lender_moves_a_task_to_a_swarm_that_its_borrower_has_blocked():
+    sim, _ = lenders(beta=pool(), gamma=pool())
+    tell(sim, "alpha", PoolsChanged(pools=(), blocked=("gamma",)))
+    task = submit(sim)
+    assert "did not name it" in ask(sim, "beta", MoveAgent(agent="indexer-1", swarm="gamma", wait=True))["cause"]
     assert ended(sim, task)["result"] == {"by": "beta"}
