@@ -133,7 +133,7 @@ def borrower_services(
     reservations = Reservations(context, offers, borrowing)
     tasks = Tasks(context, direct, borrowing, files, store, offers)
     answers = Answers(store, tasks)
-    submission = Submission(context, store, offers, tasks, answers)
+    submission = Submission(context, store, offers, tasks, answers, lending.entitlement.would_expose)
     steering = Steering(context, direct, files, store, offers, tasks, answers, submission)
     operations = TaskOperations(context, store, tasks, answers)
     reports = Reports(context, direct, files, ledger, store, tasks)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from msgspec import Raw
 from msgspec.structs import replace
@@ -31,7 +31,7 @@ from mesh.protocol.work.comparison import Comparison
 from mesh.protocol.work.messages import MAX_VALUE, ONLY_WORDS, Checkpoint, Remark, ReviewState
 from mesh.protocol.work.plan_commands import PlanStep
 from mesh.protocol.work.priorities import lease_priority
-from wire.ids import sha256
+from wire.ids import PeerId, sha256
 from wire.time import MILLISECOND, SECOND, Instant
 from wire.types import MIB
 from zenmesh._keys import is_default_key
@@ -53,13 +53,20 @@ class Submission(Service):
     """Answers `task/submit` and `task/submit-many`, also for a task that submits subtasks."""
 
     def __init__(
-        self, context: Context, store: TaskStore, offers: ReceivedOffers, tasks: Tasks, answers: Answers
+        self,
+        context: Context,
+        store: TaskStore,
+        offers: ReceivedOffers,
+        tasks: Tasks,
+        answers: Answers,
+        would_expose: Callable[[PeerId, str], bool] = lambda peer, type_: False,
     ) -> None:
         self._context = context
         self._store = store
         self._offers = offers
         self._tasks = tasks
         self._answers = answers
+        self._would_expose = would_expose
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {TaskSubmit: refusable(self.submit), TaskSubmitMany: refusable(self.submit_many)}
@@ -262,9 +269,23 @@ class Submission(Service):
             if options.lease is not None:
                 raise Refused(FailureKind.REJECTED, "the subtask was not taken: it cannot name a lease")
             derive(Derived.SUBTASK, draft, parent)
+            self._protect_open_agents(draft, parent)
         if draft.personal and not self._may_use_personal(draft):
             draft.personal = None
         return draft
+
+    def _protect_open_agents(self, subtask: Task, parent: Task) -> None:
+        """Raise Refused if a lender would reach an open agent of this node through a subtask, unasked by the user."""
+        ancestors, me = [parent], self._context.me
+        while (older := self._store.active(ancestors[-1].parent)) is not None:
+            ancestors.append(older)
+        if me.swarm in ancestors[-1].swarms or not subtask.admits(me.swarm):
+            return
+        for task in ancestors:
+            if task.lender and self._would_expose(PeerId(task.lender), subtask.type):
+                why = f"the {subtask.type} agents of {me.name} are open, and not lent to {task.at}"
+                remedy = f"name other swarms for it, or add --to {me.name} to the first task"
+                raise Refused(FailureKind.REJECTED, f"the subtask was not taken: {why}; {remedy}")
 
     def _may_use_personal(self, task: Task) -> bool:
         """Return False if only agents that read no personal files are on offer. They need not travel then."""

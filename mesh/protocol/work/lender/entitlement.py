@@ -78,6 +78,11 @@ class Entitlement:
             swarm = everyone[swarm].inviter
         return ""
 
+    def would_expose(self, peer: PeerId, type_: str) -> bool:
+        """Return True if this node's agents of the type reach its owner's files, and are not lent to `peer`."""
+        pool = self._roster.pools.get(type_)
+        return pool is not None and not pool.confined and not self.may_borrow(peer, pool)
+
     def may_keep(self, loan: LentLease) -> bool:
         """Return True while the configuration and the bookings allow new tasks on this lease."""
         if loan.agent.booked is not None and loan.agent.booked[1] != self.swarm_of(loan.borrower):

@@ -14,6 +14,7 @@ from mesh.protocol.features import Feature
 from mesh.protocol.replication.shared import SharedGet, SharedList, SharedPut, SharedRemove
 from mesh.protocol.spending import Usage
 from mesh.protocol.task_events import Plan, encode
+from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.commands import (
     Drain,
     TaskAnswer,
@@ -221,3 +222,18 @@ async def test_no_call_ends_the_borrowers_node(body: bytes, kind: FailureKind) -
         nursery.start_soon(worker.run)
         assert (await reports.receive()).failure.kind is kind
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.long
+def test_a_lender_reaches_no_open_agent_that_is_not_lent_to_her() -> None:
+    own = pool("shell", lend_to=()), pool("closed", lend_to=(), closed=True), pool("lent", lend_to=("beta",))
+    sim, agents = sim_of({"alpha": own, "beta": (pool(count=2),)})
+    _, run = running(sim, agents, subtask_depth=2)
+    for swarms in ((), ("alpha",)):
+        assert "not lent to beta" in denied(sim, run, TaskSubmit(type="shell", swarms=swarms))
+    call(sim, run, TaskSubmit(type="lent"))
+    between = call(sim, run, TaskSubmit(type="closed", swarms=("alpha",), subtask_depth=1, wait_s=1))
+    run = sim.node("alpha").services.find(TaskStore).active(between["id"]).run
+    assert "not lent to beta" in denied(sim, run, TaskSubmit(type="shell"))
+    _, run = running(sim, agents, subtask_depth=1, swarms=("alpha", "beta"))
+    assert call(sim, run, TaskSubmit(type="shell", wait_s=1))["swarm"] == "alpha"
