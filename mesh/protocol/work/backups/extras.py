@@ -2,7 +2,7 @@
 
     here the task is            it was done there                         it has ended otherwise there
     unknown                     it is kept                                it is kept
-    open, failed or cancelled   it is done, with that result              nothing changes
+    open, failed or cancelled   it is done, with that result              a cancel ends an open task
     done                        its result stays, and both runs count     nothing changes
     removed                     it stays removed                          it stays removed
 
@@ -23,8 +23,9 @@ from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import NO_USAGE
 from mesh.protocol.work.backups.messages import Parcel
+from mesh.protocol.work.borrower.notices import TasksHandedOver
 from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import MAX_ATTEMPTS, Effect, Task
+from mesh.protocol.work.borrower.task import MAX_ATTEMPTS, ORPHANED, Effect, Task
 from mesh.protocol.work.borrower.tasks import COUNTED_TURNS, Tasks
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.usage import DAY_MS, KEEP_DAYS
@@ -64,6 +65,7 @@ class Extras:
                 if missing.isdisjoint(task.roots):
                     self._take(task, now, out)
         self._store.commit(now, out)
+        out.notify(TasksHandedOver())
 
     def _is_recent(self, task: Task, now: Instant) -> bool:
         """Return False if the task would have expired here, or the request that tells of its removal."""
@@ -79,6 +81,8 @@ class Extras:
         if (known := self._store.get(extra.id)) is None:
             self._place(extra)
             self._store.keep_copy(extra, now)
+        elif extra.state is TaskState.CANCELLED and extra.error != ORPHANED:  # a subtask follows its parent here
+            self._tasks.terminate(known, TaskState.CANCELLED, extra.error, now, out)
         elif extra.state is TaskState.DONE and (own := self._store.whole(known)) is not None:
             if own.state is not TaskState.DONE:
                 self._finish(own, extra, now, out)

@@ -110,3 +110,7 @@ class TasksRemoved(Struct, frozen=True):
     """The user has removed these tasks. Records that quote them must be rewritten before the next compaction."""
 
     tasks: frozenset[str]
+
+
+class TasksHandedOver(Struct, frozen=True):
+    """A replaced queen has handed over tasks that had ended at her."""

@@ -34,6 +34,7 @@ MAX_PROMPT = 32_000  # bytes of its input that an ended turn keeps
 LAST = 1 << 32  # the checkpoint number of a final result: above all others
 YEAR_S = 366 * 24 * 3600
 REPLACED = "another node took over as queen, and goes on with this task if she has a copy: ask there"
+ORPHANED = "its parent has ended"
 
 ENDED = (TaskState.DONE, TaskState.FAILED, TaskState.CANCELLED)
 TASKS = Transitions[TaskState](

@@ -52,6 +52,7 @@ from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import (
     ENDED,
     LAST,
+    ORPHANED,
     SUMMARY,
     TASKS,
     Attempt,
@@ -756,7 +757,7 @@ class Tasks(Service):
             self.on_end(task, now, out)
         children = [child for child in self._store.all_active() if child.parent == task.id] if task.subtasks else []
         for child in sorted(children, key=lambda child: child.state is TaskState.RUNNING):  # none takes a freed agent
-            self.terminate(child, TaskState.CANCELLED, "its parent has ended", now, out)
+            self.terminate(child, TaskState.CANCELLED, ORPHANED, now, out)
         out.notify(TaskEnded(task))
         self.waiters.changed(task, now, out)
 

@@ -24,7 +24,7 @@ from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.task_events import Reviewed, encode, escaped
 from mesh.protocol.work.borrower.answers import Answers, Refused, Row, refusable
-from mesh.protocol.work.borrower.notices import TaskEnded, TaskReviewed
+from mesh.protocol.work.borrower.notices import TaskEnded, TaskReviewed, TasksHandedOver
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Line, Task, judged_turn
 from mesh.protocol.work.borrower.tasks import Tasks
@@ -39,6 +39,8 @@ from wire.time import SECOND, Instant
 from wire.types import MessageType
 
 UNWANTED = "its borrower has cancelled or removed the task"
+HANDED_OVER_WITHIN = 600 * SECOND  # after a replaced queen has linked
+MAX_EARLY = 256  # further decisions wait until their lenders repeat them
 
 
 class AskedReviews(Service):
@@ -62,6 +64,7 @@ class AskedReviews(Service):
         self._steering = steering
         self._is_dropped = is_dropped  # tells whether a task's plan no longer waits for its change
         self._waiting: dict[int, TaskReview] = {}  # by request
+        self._early: dict[tuple[PeerId, bytes], ReviewDecision] = {}  # a replaced queen may have their tasks
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         kind = MessageType.REVIEW_DECISION
@@ -72,7 +75,12 @@ class AskedReviews(Service):
         return {TaskReview: refusable(self._show)}
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
-        return {TaskEnded: self._on_news, TaskReviewed: self._on_news, Departed: self._on_departed}
+        return {
+            TaskEnded: self._on_news,
+            TaskReviewed: self._on_news,
+            Departed: self._on_departed,
+            TasksHandedOver: self._on_handed_over,
+        }
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         """Recheck the waiting requests, since the project's owner may have left the federation."""
@@ -88,12 +96,26 @@ class AskedReviews(Service):
         return False
 
     def _turn_away(self, peer: PeerId, decision: ReviewDecision, now: Instant, out: Outbox) -> None:
-        """Acknowledge and drop an unexpected decision. If its task is active, send nothing, so that it is resent."""
+        """Acknowledge and drop an unexpected decision. If its task may still come, send nothing: it is resent."""
+        self._early.pop((peer, decision.review), None)
+        if (is_early := self._expects_handover(now)) and len(self._early) < MAX_EARLY:
+            self._early[peer, decision.review] = decision
         with suppress(StoreError):
             if (task := self._store.get(decision.task)) is None or task.ended:
                 self._store.commit(now, out)
-                self._direct.send(peer, MessageType.REVIEW_ACK, ReviewAck(decision.review, UNWANTED), now, out)
+                if not is_early:
+                    self._direct.send(peer, MessageType.REVIEW_ACK, ReviewAck(decision.review, UNWANTED), now, out)
                 out.notify(TaskReviewed(decision.task))
+
+    def _expects_handover(self, now: Instant) -> bool:
+        context = self._context
+        links = (context.links.get(one.peer) for one in context.own_backups() if one.peer in context.successors())
+        return any(link is None or now - link.since < HANDED_OVER_WITHIN for link in links)
+
+    def _on_handed_over(self, notice: TasksHandedOver, now: Instant, out: Outbox) -> None:
+        for (peer, review), decision in list(self._early.items()):
+            if self._has_review(peer, decision):
+                self._on_decision(peer, self._early.pop((peer, review)), now, out)
 
     def _on_decision(self, peer: PeerId, decision: ReviewDecision, now: Instant, out: Outbox) -> None:
         if decision.state not in DECIDED:

@@ -2,7 +2,9 @@
 
 import pytest
 
+from chaos.coding import MAINTAINER
 from mesh.protocol.agent_io import RunUsage
+from mesh.protocol.call_io import ForTask
 from mesh.protocol.outbox import pack
 from mesh.protocol.work.backups.extras import PASSED_OVER
 from mesh.protocol.work.backups.messages import Parcel, WorkCopy
@@ -11,9 +13,11 @@ from mesh.protocol.work.commands import (
     TaskOptions,
     TaskRemove,
     TaskStop,
+    TaskSubmit,
 )
 from mesh.protocol.work.copies.removals import RemoveConversation
 from mesh.protocol.work.plan_commands import PlanStep, RunPlan, ShowPlan
+from mesh.protocol.work.review_commands import AcceptReview, ShowReview
 from mesh.protocol.work.talk.conversation_list import ListConversations, ShowConversation
 from tests.support.backed import (
     DECOY,
@@ -195,17 +199,43 @@ def test_a_plan_ends_with_the_steps_that_were_done():
     assert (ask(sim, SPARE, ShowPlan(name="p"))["state"], len(agents.runs)) == ("DONE", 3)
 
 
-def test_a_cancel_at_a_queen_that_was_cut_off_stops_nothing():
+def test_a_cancel_at_a_queen_that_was_cut_off_stops_only_that_task():
     sim, agents = backed()
     agents.takes = 3600 * SECOND
-    task = submit(sim)
+    task, other = submit(sim), submit(sim)
     sim.world.run(SECOND)
     cut_off(sim, "alpha")
     await_queen(sim)
     ask(sim, "alpha", TaskStop(task=task["id"]))
     sim.world.heal()
     sim.world.run(30 * SECOND)
-    assert listed(sim, SPARE) == [(task["id"], "RUNNING")]
+    assert listed(sim, SPARE) == [(task["id"], "CANCELLED"), (other["id"], "RUNNING")]
+    assert agents.runs[0].ended
+
+
+def test_a_subtask_that_the_takeover_cancelled_goes_on():
+    sim, agents = backed(beta=(pool(count=2),))
+    agents.takes = 3600 * SECOND
+    parent = submit(sim, subtask_depth=1, wait_s=1)
+    run = store_of(sim, "alpha").active(parent["id"]).run
+    ask(sim, "alpha", ForTask(run=run, operation=TaskSubmit(type="indexer", wait_s=1)))
+    swap_roles(sim)
+    assert [state for _, state in listed(sim, SPARE)] == ["RUNNING"] * 2
+
+
+def test_a_decision_that_came_before_its_task_counts():
+    sim, agents = backed(beta=(MAINTAINER,))
+    agents.ends = lambda run: {}
+    lose_copies(sim)
+    task = submit(sim, type=MAINTAINER.type, data=b"add a field", wait_s=30)
+    replace_queen(sim)
+    ask(sim, "beta", AcceptReview(review=task["review"]["id"]))
+    sim.world.run(70 * SECOND)  # the lender now repeats it only after a minute
+    assert listed(sim, SPARE) == []
+    come_back(sim)
+    assert shown(sim, task, SPARE)["review"]["state"] == "accepted"
+    review = ask(sim, "beta", ShowReview(review=task["review"]["id"]))
+    assert (review["told"], review["note"]) == (True, None)
 
 
 @pytest.mark.parametrize(("sender", "receiver"), [("beta", "alpha"), (SPARE, "alpha"), ("alpha", "beta")])
