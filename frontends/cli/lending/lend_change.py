@@ -134,6 +134,8 @@ def change_pool(
         running = save_and_reload(home, file)
     lost = losing(old, pool, members)
     warnings += [*access_warnings(type_, lost, pool, members), *(_strangers(home, pool) if running else ())]
+    if pool.model_headers:  # a proxy's header may hold a second key
+        table["model_headers"] = [f"{header.partition(':')[0]}: ***" for header in pool.model_headers]
     return pool, Lent(type=type_, pool=table, running=running, warnings=warnings, trial=trial, lost=lost)
 
 

@@ -43,6 +43,7 @@ def test_a_trial_says_what_it_cost_and_doctor_what_has_broken_since(home, model)
     conforms(ran.json, "lend")
     assert ran.json["trial"].endswith("cost 1,200 tokens in and 40 out, about $1.20")
     assert [request.headers["x-team"] for request in model.requests] == ["7"]
+    assert (ran.json["pool"]["model_headers"], "x-team: 7" in home.config_file.read_text()) == (["x-team: ***"], True)
     model.queue.append(failure(400, "Your credit balance is too low"))
     assert "model" not in [check["name"] for check in command("doctor", "--json").json["checks"]]
     ran = command("doctor", "--models")
