@@ -112,6 +112,7 @@ class Client:
         continues: str | Task | None = None,
         keep_limits: bool = False,
         settings_of: str | None = None,
+        charge_to: str | None = None,
         **options: Unpack[TaskOptions],
     ) -> Task:
         """Give a task to an agent of `type`. Returns once the task is on the node's disk.
@@ -121,6 +122,7 @@ class Client:
         last conversation of `repo` or of the current directory. `type` is optional then. With `keep_limits`, the turn
         has the last turn's `max_usd`, `max_tokens` and `deadline_s`, unless it names its own. `settings_of` begins
         a new conversation with all that such a turn after that task would inherit, except for files and history.
+        `charge_to` names a task whose cost will include that of this one.
 
         With `best_of`, that many agents try, of one type or of several. The task ends with the smallest change
         that passes `check` in your own sandbox, and `info["comparison"]` has all attempts.
@@ -133,7 +135,7 @@ class Client:
         fields = given(key=new_key() if key is None else key, continues=last_turn and last_turn["id"])
         if keep_limits and last_turn is not None and "limits" in last_turn:  # an older node reports and keeps none
             fields["keep_limits"] = True
-        fields |= type_fields(type) | given(settings_of=settings_of)
+        fields |= type_fields(type) | given(settings_of=settings_of, charge_to=charge_to)
         exact = data if text is None else text
         fields |= json_fields(self._session, input) if exact is None else data_fields(self._session, exact)
         parent = self.task(settings_of).info if settings_of and not last_turn else last_turn

@@ -123,6 +123,7 @@ def test_the_api_has_all_settings_with_their_bounds():
         "merge",
         "keep_limits",
         "settings_of",
+        "charge_to",
     }
     spelled = {setting.spelling("api") for setting in SETTINGS.values()}
     assert {field.name for field in fields(TaskSubmit)} - of_request - of_client == spelled

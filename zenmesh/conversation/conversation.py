@@ -41,6 +41,7 @@ def next_turn(
     options: TaskOptions,
     type_: str | None = None,
     replaced: str | None = None,
+    charge_to: str | None = None,
 ) -> Task:
     """Submit the turn of a chat after `last`, or a first one with the settings of the turn `replaced`."""
     if isinstance(last, str):
@@ -50,7 +51,9 @@ def next_turn(
     parent = client.task(replaced) if replaced else last
     kept = {name: most for name, most in limits_after(parent.info).items() if name in _OF_A_TURN} if parent else {}
     options = cast(TaskOptions, kept | given(**options))
-    task = client.submit(type_, text=text, continues=last, keep_limits=True, settings_of=replaced, **options)
+    task = client.submit(
+        type_, text=text, continues=last, keep_limits=True, settings_of=replaced, charge_to=charge_to, **options
+    )
     if limits := {name: most for name, most in task.info.get("limits", {}).items() if name in _OF_A_TURN}:
         notes.remember(task.info, replace(notes.recall(task.info), limits=limits))
     return task

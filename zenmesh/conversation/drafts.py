@@ -1,23 +1,25 @@
 """Has the agent of a conversation draft a commit message, or the title and the text of a pull request.
 
 A draft is a small task of its own, at the same lender and within the same limits. So it changes no file, runs no
-check, and is no turn. It describes the user's real diff, which lacks what she has rejected.
+check, and is no turn. Its cost is added to the turn that it is about. It describes the user's real diff, which lacks
+what she has rejected.
 """
 
 from __future__ import annotations
 
 import re
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from hashlib import sha256
 from pathlib import Path
 
 from zenmesh._client import Client
+from zenmesh._submission import TaskOptions
 from zenmesh._task import Task
 from zenmesh._text import clean, shortened
 from zenmesh.conversation.conversation import next_turn
 from zenmesh.conversation.settings import has_coding_agent
-from zenmesh.errors import ZenmeshError
+from zenmesh.errors import UsageError, ZenmeshError
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.conversation import Conversation as SentFiles
 from zenmesh.files.git import git
@@ -109,9 +111,12 @@ class Drafts:
 
     def _ask(self, prompt: str) -> str:
         client, info = Client(self._task._session.transport, on_warning=lambda _: None), self._task.info
-        asked = next_turn(
-            client, None, prompt, {"to": info["swarm"] or (), "deadline_s": DRAFT_S}, info["type"], info["id"]
-        )
+        options: TaskOptions = {"to": info["swarm"] or (), "deadline_s": DRAFT_S}
+        submit = partial(next_turn, client, None, prompt, options, info["type"], info["id"])
+        try:
+            asked = submit(charge_to=info["id"])
+        except UsageError:  # an older node does not know the field; any other error recurs
+            asked = submit()
         try:
             return str(asked.result())
         finally:

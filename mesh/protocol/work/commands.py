@@ -125,6 +125,7 @@ class TaskSubmit(TaskOptions):
     keep_limits: bool = False  # with `continues`: limits that it does not name are those of the last turn
     handover: AgentHistory | None = None  # a new conversation begins with this history
     settings_of: Id | None = None  # a new conversation gets what a turn after this task would, with `keep_limits`
+    charge_to: Id | None = None  # its usage also counts as that task's, and so toward its conversation or plan
 
     def patience_s(self) -> float:
         return float(self.wait_s)

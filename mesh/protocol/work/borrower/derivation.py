@@ -107,6 +107,7 @@ def _check_subtask(task: Task, parent: Task) -> None:
         "it cannot have attachments": not task.attachments,
         "it cannot have personal files": not task.personal,
         "it cannot run after other tasks": not task.after,
+        "it cannot be charged to another task": not task.charged_to,
         "it cannot have several attempts": not task.comparison,
         "it cannot use the agent that runs checks": task.type != CHECKER,
     }

@@ -163,8 +163,15 @@ class Reports(Service):
             ancestor.subtask_micro_usd = min(MAX_TOKENS, ancestor.subtask_micro_usd + more.micro_usd)
             self._store.save(ancestor, now)
         self._tasks.count_attempt(task, more, now)
+        self._charge(task.charged_to, more, now)
         self._store.commit(now, out)
         self._ledger.borrowed(PeerId(attempt.lender), task.type, more, now, out)
+
+    def _charge(self, id_: str, more: Usage, now: Instant) -> None:
+        with suppress(StoreError):  # the ledger still counts it
+            if (found := self._store.get(id_)) is not None and (payer := self._store.whole(found)) is not None:
+                payer.usage += more
+                self._store.save(payer, now)
 
     def _limit_tokens(self, task: Task, now: Instant, out: Outbox) -> None:
         """Fail tasks whose total with their subtasks has reached a limit. A lender can limit only a single run."""

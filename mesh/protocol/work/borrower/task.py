@@ -251,6 +251,7 @@ class Task(Struct, array_like=True, kw_only=True):
     in_batch: str = ""  # the key of the batch that submitted it
     personal: Bytes32 | None = None
     copied: bool = False  # it has ended at another queen of this swarm
+    charged_to: str = ""  # the task whose usage includes that of this one, such as the turn that it describes
 
     @property
     def warnings(self) -> list[str]:

@@ -249,3 +249,20 @@ def test_what_the_attempts_of_a_best_of_task_may_have_spent_stays_reserved():
     sim.world.heal()
     sim.world.run_until(lambda: not ask(sim, "alpha", ShowPlan(name="p"))["warnings"], 120 * SECOND)
     assert shown(sim, {"id": task})["cost"]["usd"] == 0.5
+
+
+def test_drafts_count_toward_the_cost_and_the_budget_of_their_conversation_after_they_are_removed():
+    sim, agents = lenders(beta=coder(model_api="anthropic"))
+    turn = submit(sim, conversation_usd=1)
+    spend(sim, agents.runs[0], 10, 0.5)
+    ended(sim, turn)
+    sim.world.run(5 * SECOND)  # it is in the archive
+    for _ in range(2):
+        draft = submit(sim, settings_of=turn["id"], charge_to=turn["id"])
+        spend(sim, agents.runs[-1], 10, 0.25)
+        ask(sim, "alpha", TaskRemove(tasks=(ended(sim, draft)["id"],)))
+    restart(sim, "alpha")
+    assert shown(sim, turn)["cost"]["usd"] == 1
+    assert "has used its $1.00" in refused(sim, "alpha", TaskSubmit(continues=turn["id"])).message
+    assert ended(sim, submit(sim, settings_of=turn["id"], charge_to=turn["id"]))["state"] == "FAILED"
+    assert [run.order.max_micro_usd for run in agents.runs[1:]] == [500_000, 250_000]
