@@ -114,8 +114,11 @@ class TaskArchive(Protocol):
 
     def effects(self, task_key: str) -> list[bytes]: ...
 
-    def roots(self, since_ms: int) -> list[bytes]:
-        """Return the roots of the directories of the tasks that ended since `since_ms`."""
+    def roots(self, since_ms: int, last_since_ms: int | None = None) -> list[bytes]:
+        """Return the roots of the directories of the tasks that ended since `since_ms`.
+
+        Turns after which no other is done count since `last_since_ms`.
+        """
         ...
 
     def totals(self) -> Totals:

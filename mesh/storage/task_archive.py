@@ -187,10 +187,17 @@ class SqliteArchive:
     def effects(self, task_key: str) -> list[bytes]:
         return self._checked("SELECT task_key, record FROM effects WHERE task_key = ?", (task_key,))
 
-    def roots(self, since_ms: int) -> list[bytes]:
-        query = "SELECT DISTINCT roots FROM tasks WHERE roots IS NOT NULL AND ended_ms >= ?"
+    def roots(self, since_ms: int, last_since_ms: int | None = None) -> list[bytes]:
+        query = """
+            SELECT roots FROM tasks WHERE roots IS NOT NULL AND ended_ms >= :all
+            UNION SELECT roots FROM tasks
+            WHERE roots IS NOT NULL AND ended_ms BETWEEN :last AND :all AND conversation IS NOT NULL AND NOT EXISTS (
+                SELECT 1 FROM tasks later INDEXED BY by_conversation
+                WHERE later.conversation = tasks.conversation AND later.number > tasks.number AND later.state = 'DONE'
+            )"""
+        since = {"all": since_ms, "last": last_since_ms}
         with self._errors():
-            joined = b"".join(roots for (roots,) in self._reader.execute(query, (since_ms,)))
+            joined = b"".join(roots for (roots,) in self._reader.execute(query, since))
         return [joined[at : at + ROOT_BYTES] for at in range(0, len(joined), ROOT_BYTES)]
 
     def totals(self) -> Totals:

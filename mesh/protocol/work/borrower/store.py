@@ -51,6 +51,7 @@ EXPIRE_EVERY = seconds(3600)
 COMPACT_AFTER = 2000  # archived tasks
 DAY_MS = 24 * 3600 * 1000
 KEEP_FILES_MS = 7 * DAY_MS
+KEEP_LAST_WORK_MS = 30 * DAY_MS  # longer than a holiday
 NEARLY_FULL = 80  # per cent of the archive that is filled by results that nobody has fetched
 
 Removed = Callable[[ArchiveWritten, Instant, Outbox], None]
@@ -289,12 +290,25 @@ class TaskStore(Service):
         return []
 
     def has_files(self, task: Task, now: Instant) -> bool:
-        """Return True while a task's files are kept. They may be large, so they expire long before its result."""
-        return not task.ended or task.ended_ms >= self._context.wall_ms(now) - KEEP_FILES_MS
+        """Return True while a task's files are kept. They may be large, so they expire long before its result.
+
+        A turn keeps them longer while no later turn is done, since they may be the only copy of the agent's work.
+        """
+        age_ms = self._context.wall_ms(now) - task.ended_ms
+        return not task.ended or age_ms <= KEEP_FILES_MS or (age_ms <= KEEP_LAST_WORK_MS and self._is_last_work(task))
+
+    def _is_last_work(self, task: Task) -> bool:
+        if not task.conversation_id:
+            return False
+        with suppress(StoreError):
+            done = self.search(Search(conversation=task.conversation_id, state=TaskState.DONE), 1)
+            return all(turn.number <= task.number for turn in done)
+        return True
 
     def roots(self, now: Instant) -> list[bytes]:
         """All directories that tasks still need."""
-        archived = [] if self._archive is None else self._archive.roots(self._context.wall_ms(now) - KEEP_FILES_MS)
+        wall_ms, archive = self._context.wall_ms(now), self._archive
+        archived = [] if archive is None else archive.roots(wall_ms - KEEP_FILES_MS, wall_ms - KEEP_LAST_WORK_MS)
         arriving = [root for live in self._live.values() for root in live.fetching]
         return (
             archived

@@ -479,3 +479,18 @@ def test_an_agent_is_busy_until_it_has_stopped() -> None:
     sim.world.run(SECOND)
     (row,) = ask(sim, "beta", GetAgents())["agents"]
     assert (row["state"], row["task"]) == ("busy", None)
+
+
+def test_the_last_work_of_a_conversation_outlasts_a_holiday(monkeypatch: pytest.MonkeyPatch) -> None:
+    sim, agents = sim_of({"beta": (pool(),)})
+    turns, last = [], None
+    for end in ({"files": b"1" * 32}, {"files": b"2" * 32}, {"files": b"3" * 32, "error": "it gave up"}):
+        agents.ends = lambda run, end=end: end
+        turns.append(submit(sim, want_files=True, continues=last, wait_s=30))
+        last = turns[-1]["id"]
+    assert [turn["state"] for turn in turns] == ["DONE", "DONE", "FAILED"]
+    for limit, kept in (("KEEP_FILES_MS", {b"2" * 32, b"3" * 32}), ("KEEP_LAST_WORK_MS", set())):
+        monkeypatch.setattr(f"mesh.protocol.work.borrower.store.{limit}", 1000)
+        sim.world.run(5 * SECOND)
+        assert set(sim.node("alpha").services.find(TaskStore).roots(sim.world.now)) == kept
+        assert {bytes.fromhex(root) for turn in turns if (root := show(sim, turn)["files"])} == kept
