@@ -221,5 +221,6 @@ def _tell_what_git_sees(place: Path, done: list[Change], report: Report) -> None
         added = [os.fsencode(change.path) for change in done if change.status in ("added", "renamed")]
         for path in git.ignored_among(place, added):
             report(path, _HIDDEN)
-        for name in Survey(place, repo=True).rules.held:
-            report(os.fsencode(name), _UNCOVERED)
+        survey = Survey(place, repo=True)
+        for path in sorted(set(map(os.fsencode, survey.rules.held)) - survey.encrypted):
+            report(path, _UNCOVERED)

@@ -30,6 +30,7 @@ from zenmesh.files.trees.unpacking import check_out, unpack
 
 _ADVICE = f"To keep files here, use --repo, --exclude or {IGNORE_FILE}"
 _STAYS = "is left out, because it was ignored or not sent earlier. `--include PATTERN` sends it"
+_ENCRYPTED = "is encrypted in git, so it is left out. `--include PATTERN` sends it in plain text"
 _MISSPELLED = "has another case or Unicode form on the disk than in git: left out, until you rename it"
 
 Filter = Callable[[Found], bool]
@@ -144,7 +145,10 @@ class _Repository:
         paths.difference_update(on_disk.keys() - on_disk.values(), refused)
         self._paths = paths
         self._respelled = {_first_difference(path, other) for path, other in tracked.items()}
-        for path in outermost([path for path, why in refused.items() if why != EXCLUDED], self._paths):
+        held = {path for path, why in refused.items() if why != EXCLUDED}
+        for path in sorted(held & survey.encrypted):
+            report(path, _ENCRYPTED)
+        for path in outermost(held - survey.encrypted, self._paths):
             report(path, _STAYS)
         self._directories = {path.rpartition(b"/")[0] for path in self._paths}
         self._directories.update([parent for path in self._directories for parent in parents(path)])

@@ -32,6 +32,7 @@ from zenmesh.files.git.commits import (
     digest_of,
     write_files,
 )
+from zenmesh.files.git.encrypted import encrypted_among
 from zenmesh.files.git.returned import edits_of
 from zenmesh.files.git.rules import Rules
 from zenmesh.files.git.versions import changed_between
@@ -139,7 +140,8 @@ class _NextTurn:
             for version in (one for commit in (data.work() or Work()).commits for one in commit.changes):
                 if unseen.get(version.path):
                     unseen[version.path].discard(git.id_of(data.blob(version)))
-        return [path for path, ids in unseen.items() if ids]
+        private = {path for path, ids in unseen.items() if ids}
+        return sorted(private and private - encrypted_among(self._place, private))  # commits have no plain text
 
     def carry(self, record: Sent, files: Files, tell: Tell) -> Sent:
         """Add the agent's work to `files`, and return `record` with the base."""

@@ -6,12 +6,14 @@ import os
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
+from itertools import chain
 from pathlib import Path
 
 from zenmesh._manifest import Checkout
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.ignore_search import IgnoreSearch
 from zenmesh.files.git import git
+from zenmesh.files.git.encrypted import encrypted_among
 from zenmesh.files.git.git_rules import GitRules
 from zenmesh.files.git.rules import Rules, matcher, under
 from zenmesh.files.trees.background import in_background
@@ -31,6 +33,7 @@ class Survey:
         self.checkout: Checkout | None = None
         self.known = git.Known()
         self.git: GitRules | None = None
+        self.encrypted: set[bytes] = set()  # git encrypts them, so only an include sends their plain text
         self._ignored: list[bytes] = []  # untracked files and whole directories
         if repo:
             with remembering():
@@ -43,7 +46,9 @@ class Survey:
                 self.git = self._git_rules(self._checkout(travels=False), ignored(), tracked)
             listed = *self.known.tracked, *self.known.untracked, *self._ignored
             self.rules = self._search.rules(self._unsent(), listed=listed)
-            self.rules = replace(self.rules, git=(self.git,), held=self._held(self.checkout.prefix, note))
+            self.encrypted = set(self._encrypted())
+            held = *self._held(self.checkout.prefix, note), *sorted(map(os.fsdecode, self.encrypted))
+            self.rules = replace(self.rules, git=(self.git,), held=held)
         else:
             self._search = IgnoreSearch(place)
             self.rules = self._search.rules(exclude=tuple(exclude))
@@ -64,6 +69,12 @@ class Survey:
     def included(self, patterns: Sequence[str]) -> list[bytes]:
         """Return the ignored files that `patterns` match."""
         return list(filter(matcher(patterns), self._ignored_files)) if patterns else []
+
+    def _encrypted(self) -> Iterator[bytes]:
+        for top in (b"", *self.known.submodules):
+            known = chain(self.known.tracked, self.known.untracked)
+            inside = (path[len(top) :] for path in known if path.startswith(top))
+            yield from (top + path for path in encrypted_among(self.place / os.fsdecode(top), inside))
 
     def _unsent(self) -> set[bytes]:
         return {*self._ignored, *(path.rstrip(b"/") for path in self.known.foreign)}

@@ -231,12 +231,13 @@ def unwatched_in(directory: Path) -> list[bytes]:
     return [row[2:] for row in rows if row.startswith(b"S") or row[:1].islower()]
 
 
-def filtered_among(top: Path, paths: Iterable[bytes]) -> set[bytes]:
-    """Return the paths whose contents `git add` converts, beyond their line endings."""
+def filtered_among(top: Path, paths: Iterable[bytes], by: Container[bytes] | None = None) -> set[bytes]:
+    """Return the paths whose contents `git add` converts, beyond their line endings. `by` names the filters."""
     options = "-z", "--stdin", "filter", "ident", "working-tree-encoding"
     asked = b"".join(path + b"\0" for path in paths)
     rows = names(run(top, "check-attr", *options, stdin=asked, limited=True, size=_INDEX).stdout)
-    return {path for path, how in zip(rows[::3], rows[2::3], strict=True) if how not in (b"unspecified", b"unset")}
+    found = zip(rows[::3], rows[2::3], strict=True)
+    return {path for path, how in found if how not in (b"unspecified", b"unset") and (by is None or how in by)}
 
 
 def rules_in(text: bytes) -> bytes:

@@ -1,0 +1,45 @@
+"""The plain text of a file that git encrypts stays at home. The filter has git-crypt's name, and rotates letters."""
+
+import pytest
+
+from tests.support.git_talk import Talk
+from tests.support.trees import repository, sh
+
+pytestmark = pytest.mark.long
+
+UNLOCK = "for way in clean smudge; do git config filter.git-crypt.$way 'tr a-z n-za-m'; done"
+
+
+@pytest.fixture
+def vault(tmp_path):
+    top = repository(tmp_path / "vault", {".gitattributes": "/app/*.key filter=git-crypt\n", "app/a": "a\n"})
+    sh(top, f"{UNLOCK}; echo password > app/db.key; git add -A; git commit -qm key; echo password > app/new.key")
+    return top
+
+
+def has_left(talk):
+    return any(b"password" in chunk for chunk in talk.store.chunks.values())
+
+
+@pytest.mark.parametrize("history", [False, True])
+def test_it_is_named_never_leaves_and_stays_on_the_branch(vault, history):
+    talk = Talk(vault)
+    talk.turn("echo 1 >> app/a; git add -A; git commit -qm one", history=history)
+    assert talk.heard("app/db.key is encrypted in git")
+    talk.at_home("echo password 2 > app/db.key; git commit -qam rotate")
+    talk.turn("echo 2 >> app/a; echo planted > app/db.key")
+    talk.branch()
+    assert talk.at_home("git diff --name-only HEAD fix").split() == talk.apply() == ["app/a"]
+    assert not has_left(talk)
+
+
+def test_an_include_sends_it_from_a_subdirectory(vault):
+    assert Talk(vault / "app").turn("ls; cat db.key", include=["db.key"]).split() == ["a", "db.key", "password"]
+
+
+def test_a_submodule_is_held_back_once_it_is_unlocked(vault, tmp_path):
+    top = repository(tmp_path / "shop", {"b": "b\n"})
+    sh(top, "git submodule -q add ../vault; git commit -qm vault")
+    assert Talk(top).turn("cat vault/app/db.key") == "cnffjbeq\n"
+    sh(top / "vault", f"{UNLOCK}; rm app/db.key; git checkout -q .")
+    assert Talk(top).turn("ls vault/app") == "a\n"

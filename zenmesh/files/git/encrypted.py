@@ -1,0 +1,18 @@
+"""Finds the files that a git filter encrypts, such as git-crypt. The working tree has them in plain text."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+
+from zenmesh.files.git import git
+
+_FILTERS = r"^filter\..*(crypt|sops|strongbox).*\."  # "crypt" is also in the names of transcrypt and git-agecrypt
+
+
+def encrypted_among(directory: Path, paths: Iterable[bytes]) -> set[bytes]:
+    """Return the paths that git encrypts here. A locked repository has no such filter, and no plain text."""
+    keys = git.run(directory, "config", "-z", "--name-only", "--get-regexp", _FILTERS, codes=(0, 1)).stdout
+    if not (filters := {key.removeprefix(b"filter.").rpartition(b".")[0] for key in git.names(keys)}):
+        return set()
+    return git.filtered_among(directory, paths, filters)
