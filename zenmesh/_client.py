@@ -310,11 +310,14 @@ class Client:
 
     # plans
 
-    def run_plan(self, file: StrPath | PlanFile, *, dry_run: bool = False, keep_base: bool = False) -> Plan:
+    def run_plan(
+        self, file: StrPath | PlanFile, *, dry_run: bool = False, keep_base: bool | Callable[[str], bool] = False
+    ) -> Plan:
         """Submit the steps of a plan file. A second run does only what is missing or has changed.
 
         Raises UsageError with the line of each fault. With `dry_run`, nothing is submitted. With `keep_base`, and
-        while the plan runs, its steps start from the files of the last run, although you have changed yours.
+        while the plan runs, its steps start from the files of the last run, although you have changed yours. A
+        function decides that for each repository with a step that is done. It gets your change in words.
         """
         from zenmesh._plan import run
         from zenmesh._plan_file import PlanFile

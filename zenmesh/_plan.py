@@ -103,13 +103,20 @@ def branch_owner(plan: str) -> str:
     return f"of the plan {plan}"
 
 
-def run(session: Session, file: PlanFile, agents: Agents, *, dry_run: bool = False, keep_base: bool = False) -> Plan:
+def run(
+    session: Session,
+    file: PlanFile,
+    agents: Agents,
+    *,
+    dry_run: bool = False,
+    keep_base: bool | Callable[[str], bool] = False,
+) -> Plan:
     """Check a plan against the offers, and submit it. Raises UsageError with the line of each fault."""
     from zenmesh._plan_base import Bases
 
     state = next((plan["state"] for plan in session.retry("plan/list")["plans"] if plan["name"] == file.name), None)
     last_run = session.retry("plan/show", {"name": file.name})["steps"] if state else []
-    bases = Bases(session, file.path, last_run, keep=keep_base or state == "RUNNING")
+    bases = Bases(session, file.path, last_run, keep=state == "RUNNING" or keep_base)
     rules = restrictions(ignored=session.restrictions is None)
     steps = with_merges(with_restrictions(file, with_types(file, agents, last_run), agents, rules))
     _check_branches(file, steps)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -33,10 +33,21 @@ if TYPE_CHECKING:
 
 
 class Bases:
-    """The files of a plan's last run. With `keep`, they count although the user has changed hers since."""
+    """The files of a plan's last run. With `keep`, they count although the user has changed hers since.
 
-    def __init__(self, session: Session, plan_file: Path, last_run: Sequence[PlanStepInfo], *, keep: bool) -> None:
-        self._session, self._plan_file, self._last_run, self._keep = session, plan_file, last_run, keep
+    A function as `keep` gets the change in words, if that would repeat a step that is done.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        plan_file: Path,
+        last_run: Sequence[PlanStepInfo],
+        *,
+        keep: bool | Callable[[str], bool],
+    ) -> None:
+        self._session, self._plan_file, self._last_run = session, plan_file, last_run
+        self._keep, self._decide = (False, keep) if callable(keep) else (keep, None)
 
     def choose(self, repo: Path, origin: str, now: str, steps: Sequence[str]) -> dict[str, dict[str, str]]:
         """Return the fields `files` and `origin` for each step of a repository, whose files have the root `now`."""
@@ -92,6 +103,9 @@ class Bases:
             return root
         return None
 
+    def _has_done_step(self, root: str) -> bool:
+        return any(row["state"] == "DONE" and self._root_of(row["task"]) == root for row in self._last_run)
+
     def _stays(self, repo: Path, last: str, now: str) -> bool:
         """Decide whether the root `last` is sent in place of `now`, and tell the user how they differ."""
         old, new, warn = bytes.fromhex(last), bytes.fromhex(now), self._session.warn
@@ -102,12 +116,15 @@ class Bases:
                 if names := [name for name in chosen[0] if chosen[0][name] != chosen[1][name]]:
                     warn(f"you have changed {' and '.join(names)} for {repo}, so its steps run again")
                     return False  # files must never leave under rules that the user has replaced
-                if self._keep and (withdrawn := withdrawn_from(old, self._session.chunks())):
+                decide = self._decide if self._decide and self._has_done_step(last) else None
+                if (self._keep or decide) and (withdrawn := withdrawn_from(old, self._session.chunks())):
                     warn(f"your rules now keep {withdrawn} at home, so the steps of {repo} run again")
                     return False
                 changes = " and ".join(self._changes(repo, old, new, *trees))
         except DirectoryError:  # the node has dropped them
             return False
+        if changes and decide:
+            return decide(f"{changes} in {repo}")
         if changes and self._keep:
             warn(f"the plan keeps the files of its last run, though you have changed {changes} in {repo}")
         elif changes:

@@ -17,7 +17,18 @@ from wire.text import clean
 if TYPE_CHECKING:
     from rich.console import Console
 
-__all__ = ["clean", "facts", "harmless", "on_terminal", "rich_console", "say", "show_text", "table"]
+__all__ = [
+    "agrees",
+    "can_ask",
+    "clean",
+    "facts",
+    "harmless",
+    "on_terminal",
+    "rich_console",
+    "say",
+    "show_text",
+    "table",
+]
 
 _GAP = "  "
 _WORD = 12  # a column as narrow as this is not folded
@@ -25,6 +36,17 @@ _WORD = 12  # a column as narrow as this is not folded
 
 def on_terminal() -> bool:
     return sys.stdout.isatty()
+
+
+def can_ask() -> bool:
+    """Return True if a person can answer a question. A script is never asked."""
+    return on_terminal() and sys.stdin.isatty()
+
+
+def agrees(question: str) -> bool:
+    """Ask a question whose default is no."""
+    print(f"{clean(question)} [y/N] ", end="", flush=True)
+    return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
 def rich_console() -> Console:

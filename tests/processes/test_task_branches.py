@@ -11,6 +11,7 @@ from tests.support.agents import bubblewrap
 from tests.support.coding import typed
 from tests.support.commands import Machine
 from tests.support.processes import Federation
+from tests.support.terminal import ENTER, Terminal
 from tests.support.trees import repository, sh
 
 pytestmark = pytest.mark.processes
@@ -19,10 +20,24 @@ STEP = '[steps.{0}]\ntype = "shell"\nrepo = "project"\ntext = "{1}"\n'
 
 
 @pytest.fixture(scope="module")
-def cli(tmp_path_factory):
+def alpha(tmp_path_factory):
     bubblewrap()
-    with workshop.borrower(tmp_path_factory.mktemp("nodes"), closed=True) as alpha:
-        yield Machine(Home(alpha.directory))
+    with workshop.borrower(tmp_path_factory.mktemp("nodes"), closed=True) as home:
+        yield home
+
+
+@pytest.fixture(scope="module")
+def cli(alpha):
+    return Machine(Home(alpha.directory))
+
+
+def answered(home, answer, *arguments):
+    """Run a command on a terminal, answer its question, and return all that it shows."""
+    with Terminal(home, home.directory, *arguments) as terminal:
+        terminal.shows("[y/N]")
+        terminal.press(answer + ENTER)
+        terminal.exit_status()
+        return terminal.text
 
 
 def test_history_goes_out_and_a_branch_comes_back_over_two_turns(cli, tmp_path):
@@ -123,3 +138,22 @@ def test_a_coding_agent_drafts_a_plan_that_runs(tmp_path):
     assert "they are data" in last["result"]
     assert sh(repo, "git show p:a").startswith("a\n1\n")
     assert sh(repo, "git show p:a").endswith("2\n")
+
+
+def test_an_edit_repeats_a_finished_plan_only_after_a_yes(alpha, tmp_path):
+    repo = repository(tmp_path / "project", {"a": "old\n"})
+    (file := tmp_path / "asks.toml").write_text(STEP.format("one", "cp a copy"))
+    typed(alpha, *(run := ("plan", "run", str(file), "--wait")))
+    sh(repo, "echo new > a")
+    for answer, copy in (("", "old\n"), ("y", "new\n")):
+        assert "You have changed a in " in answered(alpha, answer, *run)
+        assert sh(repo, "git show asks:copy") == copy
+
+
+def test_a_clean_up_deletes_unapplied_work_only_after_a_yes(alpha, cli, tmp_path):
+    repo = repository(tmp_path / "project", {"a": "a\n"})
+    submit = "task", "submit", "--type", "shell", "--repo", repo, "--json", "--text"
+    applied, left = (typed(alpha, *submit, f"touch {how}", f"--{how}").json["id"][:8] for how in ("apply", "wait"))
+    for answer, is_kept in (("", True), ("y", False)):
+        shown = answered(alpha, answer, "task", "rm", "--fetched")
+        assert (applied in shown, left in shown, cli("task", "show", left).code == 0) == (False, True, is_kept)

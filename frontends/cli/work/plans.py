@@ -16,7 +16,7 @@ import typer
 
 import zenmesh
 from frontends.cli.asking import Result, hand_over, node_of, print_json, typed_text, warn
-from frontends.cli.console import clean, say, table
+from frontends.cli.console import agrees, can_ask, clean, say, table
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import pull_requests as pulls
 from frontends.cli.work.checker import warn_of_checker
@@ -73,7 +73,8 @@ def run(
         if publisher:
             publisher.check_plan(read)
         node = node_of(home, credentials, bar.transfer, restricted=not no_settings)
-        plan = node.run_plan(read, dry_run=dry_run, keep_base=keep_base)
+        asks = can_ask() and not (keep_base or dry_run or as_json)
+        plan = node.run_plan(read, dry_run=dry_run, keep_base=partial(_keeps_base, bar) if asks else keep_base)
     warn_of_checker(home, _checked_here(read, plan.info))
     if dry_run:
         result = {**plan.info, "most_usd": _most_usd(read, plan.info)}
@@ -143,6 +144,12 @@ def _each_fault_on_a_line(as_json: bool) -> Iterator[None]:
             warn(line)
         error.args = (last,)
         raise
+
+
+def _keeps_base(bar: Bar, change: str) -> bool:
+    bar.hide()
+    say(f"You have changed {change} since the last run.")
+    return not agrees("Run the steps that are done again, on your new files? No keeps their work.")
 
 
 def _checked_here(file: PlanFile, plan: Result) -> list[tuple[Path, Result]]:

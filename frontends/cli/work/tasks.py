@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import time
 from contextlib import ExitStack, redirect_stdout
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,7 +13,7 @@ import typer
 
 from bootstrap import streams
 from frontends.cli.asking import Result, hand_over, node_of, print_json, typed_text, warn
-from frontends.cli.console import on_terminal, say, show_text
+from frontends.cli.console import agrees, can_ask, on_terminal, say, show_text
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, between
 from frontends.cli.work import pull_requests as pulls
 from frontends.cli.work import task_options as shared
@@ -369,7 +370,27 @@ def rm(
     node = node_of(home, credentials)
     if tasks:
         fields["tasks"] = [_id_of(node, task) for task in tasks]
+    elif can_ask() and not as_json and (unapplied := _unapplied(node, fields)):
+        say("Your files lack the changes of these conversations:")
+        for line in unapplied:
+            say(f"  {line}")
+        if not agrees("They may be deleted too. Go on?"):
+            raise UsageError("nothing was deleted. `zenmesh task apply ID` takes the changes")
     hand_over(node.call("task/rm", fields or {"all": True}), as_json, show_removed)
+
+
+def _unapplied(node: Client, filters: Result) -> list[str]:
+    """Name the unapplied work that the filters of `task/rm` may match. Only the node knows what was fetched."""
+    ended_by_ms = (time.time() - filters.get("older_than_s", 0)) * 1000
+    return [
+        f"{work['id'][:8]}  {row['title']}"
+        for row in node.conversations()
+        if row.get("applied") is False
+        and (work := row["last_work"])
+        and filters.get("state") in (None, work["state"])
+        and filters.get("type") in (None, work["type"])
+        and (work["ended_ms"] or 0) <= ended_by_ms
+    ]
 
 
 def _id_of(node: Client, task: str) -> str:
