@@ -333,6 +333,11 @@ class Submission(Service):
             raise Refused(FailureKind.USAGE, f"no lease {options.lease} is held here: see `zenmesh leases`")
         if first.continues:
             self._find_conversation(first, now)
+        if (limit := first.conversation_limit) is not None and limit.spent >= limit.micro_usd:
+            message = (
+                f"this conversation has used its {dollars(limit.micro_usd)}: go on with a higher --conversation-usd"
+            )
+            raise Refused(FailureKind.REJECTED, message)
         if first.works_on and first.order(first.submitted_ms).brings_files:
             raise Refused(FailureKind.REJECTED, f"the agent of this conversation {ONLY_WORDS}")
         if _tries_project(first):  # its pool starts on demand, so nothing is on offer yet
@@ -370,11 +375,6 @@ class Submission(Service):
         if newest is not last:
             raise Refused(FailureKind.REJECTED, f"this conversation has a later turn: use --continue {short}")
         self._tasks.count_turns(task)
-        if (limit := task.conversation_limit) is not None and limit.spent >= limit.micro_usd:
-            message = (
-                f"this conversation has used its {dollars(limit.micro_usd)}: go on with a higher --conversation-usd"
-            )
-            raise Refused(FailureKind.REJECTED, message)
         origin = self._tasks.origin(last)
         task.keeper = (later[0] if later else last).keeper or origin.keeper
         if self._store.has_files(origin, now):
