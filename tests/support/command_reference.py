@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import inspect
 import re
+from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any
 
@@ -22,11 +23,12 @@ HEAD = """\
 
 <!-- This page is generated: python -m tests.support.command_reference -->
 
-This page lists every command and option, as `zenmesh help COMMAND` does. These options mean the same in all commands
-that take them:
+This page lists every command and option, as `zenmesh help COMMAND` does. Every command takes `--json`, and
+those that use a node take `--home`. A command that can reach a node on another host says that it takes `--url`.
 """
 _COMMON_OF = ("status", "up")  # between them, these commands take all common options
 _COMMON = ("--home", "--credentials", "--json", "-h")
+_OPTION = re.compile(r"--[\w-]+")
 _MARKUP = re.compile(r"`[^`]*`|([\\*<\[])")  # code, or a character that Markdown would interpret outside of it
 
 
@@ -38,10 +40,11 @@ def generated() -> str:
     rows = [row for one in contexts for section in one.command.sections(one).values() for row in section]
     common = sorted({row for row in rows if row[0].startswith(_COMMON)})
     own = [one.get_help_record(top) for one in root.params]
-    parts = [HEAD.strip(), _table("option", common), "Without a command, the program takes:", _table("option", own)]
+    parts = [HEAD.strip(), _list(common), "Without a command, the program takes:", _list(own)]
+    explained: dict[Row, str] = {}
     for title, names in by_section(root.commands).items():
         parts.append(f"## {title}")
-        parts += [part for name in names for part in _command(_context(top, name), common)]
+        parts += [part for name in names for part in _command(_context(top, name), common, explained)]
     return "\n\n".join(parts) + "\n"
 
 
@@ -50,28 +53,38 @@ def _context(parent: Any, name: str) -> Any:
     return command.context_class(command, info_name=name, parent=parent)
 
 
-def _command(context: Any, common: list[Row]) -> Iterator[str]:
-    """Yield the paragraphs about a command, or about each command of a group."""
+def _command(context: Any, common: list[Row], explained: dict[Row, str]) -> Iterator[str]:
+    """Yield the paragraphs about a command, or about each command of a group.
+
+    `explained` has the options of earlier commands, each with the command that it stands under.
+    """
     command = context.command
     if hasattr(command, "commands"):
         for name in command.commands:
-            yield from _command(_context(context, name), common)
+            yield from _command(_context(context, name), common, explained)
         return
     yield f"### {context.command_path}"
-    yield f"```text\n{' '.join([context.command_path, *command.collect_usage_pieces(context)])}\n```"
     yield _escaped(inspect.cleandoc(command.help))
-    sections = command.sections(context)
-    for title, rows in sections.items():
-        if own := [row for row in rows if row not in common]:
-            yield _table(title.lower(), own)
-    shared = [row for rows in sections.values() for row in rows if row in common and not row[0].startswith("-h")]
-    yield "It also takes " + ", ".join(f"`{name}`" for name, _ in shared) + "."
+    if arguments := command.collect_usage_pieces(context)[1:]:
+        yield f"Arguments: `{' '.join(arguments)}`"
+    sections, repeated = command.sections(context), defaultdict(list)
+    rows = [row for section in sections.values() for row in section]
+    for row in rows:
+        if row in explained and row not in common:
+            repeated[explained[row]].append(row)
+    for title, section in sections.items():
+        if own := [row for row in section if row not in explained and row not in common]:
+            yield f"{title}:\n\n" * (title not in ("Arguments", "Options")) + _list(own)
+            explained.update({row: context.command_path for row in own if row[0].startswith("-")})
+    for path, same in repeated.items():
+        names = ", ".join(f"`{_OPTION.findall(name)[0]}`" for name, _ in same)
+        yield f"As in [{path.removeprefix(NAME).strip()}](#{path.replace(' ', '-')}): {names}."
+    if any("--url" in name for name, _ in rows):
+        yield "It takes `--url`."
 
 
-def _table(title: str, rows: list[Row]) -> str:
-    cells = [(f"`{name}`", _escaped(" ".join(text.split()))) for name, text in rows]
-    lines = [" | ".join(cell.replace("|", "\\|") for cell in row) for row in cells]
-    return "\n".join([f"| {title} | meaning |", "|---|---|", *(f"| {line} |" for line in lines)])
+def _list(rows: list[Row]) -> str:
+    return "\n".join(f"- `{name}`: {_escaped(' '.join(text.split()))}" for name, text in rows)
 
 
 def _escaped(text: str) -> str:
