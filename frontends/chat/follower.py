@@ -141,8 +141,11 @@ class Follower:
 
     async def _later_turns(self) -> list[Turn]:
         fields = {"conversation": self._conversation.id} | ({"after": self.turn["id"]} if self.turn else {})
-        turns: list[Turn] = (await in_thread(lambda: self._client.call("conversation/show", fields)))["turns"]
-        if self.offline:
+        found, spent = await in_thread(lambda: self._client.call("conversation/show", fields)), self.spent()
+        turns: list[Turn] = found["turns"]
+        if (work := found["last_work"]) and work["id"] in self._spent:  # a draft adds to its cost
+            self._note_cost(work)
+        if self.offline or self.spent() != spent:
             self.offline = False
             self._view.screen.refresh()
         return turns
