@@ -38,7 +38,7 @@ PYTEST := $(BIN)/pytest -q -rN -o faulthandler_timeout=900 -o faulthandler_exit_
 BY_FILE := --dist loadfile --no-loadscope-reorder
 
 .PHONY: help run lint check test test-all test-fast test-nodes test-unit test-protocol test-code test-core test-long \
-	test-root downloads interop bench bench-long targets soak mutants clean
+	test-root downloads interop bench bench-long targets pictures soak mutants clean
 
 help:
 	@echo "make run        the main job on this machine: a failing test goes to a lent coding agent, and a branch comes back"
@@ -50,6 +50,7 @@ help:
 	@echo "make bench      speed, as ratios against baselines of the same run; fails on a regression"
 	@echo "make bench-long the benchmarks that take minutes each: a hundred nodes, long runs, the simulator"
 	@echo "make targets    one table: does a federation of real nodes meet its targets for speed, cost and size?"
+	@echo "make pictures   makes the pictures of the manual anew"
 	@echo "make soak       the tests with their full counts"
 	@echo "make mutants    small changes to crdt/ and the machines that replicate it: which of them does no test notice?"
 	@echo "make clean      removes what the other targets made"
@@ -140,6 +141,9 @@ bench-long: $(READY)
 
 targets: $(READY)
 	$(BIN)/python -m benchmarks targets
+
+pictures: $(READY)
+	$(BIN)/pytest -q --no-skips tests/interop/pictures.py
 
 soak: $(READY)
 	ZENMESH_SOAK=1 $(BIN)/pytest -q -n $(JOBS) --dist loadfile tests $(addprefix --ignore=,$(INTEROP))
