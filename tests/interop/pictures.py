@@ -58,6 +58,7 @@ def save_terminal(browser, terminal, name):
     screen, page = terminal.screen, browser.new_page()
     rows = (screen.buffer[y] for y in range(len(terminal.text.splitlines())))
     text = "\n".join("".join(cell(row[x]) for x in range(screen.columns)) for row in rows)
+    text = text.replace("⎿", "└")  # the font lacks it
     page.set_content(f'<pre style="{SCREEN}">{text}</pre>')
     page.locator("pre").screenshot(path=GUIDES / name)
 
@@ -113,9 +114,11 @@ def test_the_review_and_the_plan_of_the_demo(browser):
                 bob.get_by_role("link", name=name, exact=True).click()
             review = alice.locator("main a[href^='#/reviews/']").first
             expect(review).to_be_visible()
+            expect(alice.locator("main")).not_to_contain_text("No task runs")
             save(alice, "web.png")
+            alice.set_viewport_size({"width": 1280, "height": 1180})  # only a visible diff is drawn
             review.click()
-            expect(alice.locator(".diff strong").first).to_have_text("orders.py")
+            expect(alice.locator("main")).to_contain_text("assertEqual")
             save(alice, "review.png")
             alice.get_by_role("button", name="Accept").click()
             alice.get_by_role("dialog").get_by_role("button", name="Accept").click()
