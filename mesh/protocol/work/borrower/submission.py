@@ -278,9 +278,7 @@ class Submission(Service):
 
     def _protect_open_agents(self, subtask: Task, parent: Task) -> None:
         """Raise Refused if a lender would reach an open agent of this node through a subtask, unasked by the user."""
-        ancestors, me = [parent], self._context.me
-        while (older := self._store.active(ancestors[-1].parent)) is not None:
-            ancestors.append(older)
+        ancestors, me = [parent, *self._store.ancestors(parent)], self._context.me
         if me.swarm in ancestors[-1].swarms or not subtask.admits(me.swarm):
             return
         for task in ancestors:
