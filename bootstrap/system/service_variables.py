@@ -16,7 +16,8 @@ from wire.errors import UsageError
 
 FILE = "service.env"
 _PROXIES = ("HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY")
-_ALWAYS = ("PATH", "LANG", "SSL_CERT_FILE", "SSL_CERT_DIR", *_PROXIES, *map(str.lower, _PROXIES))
+_NETWORK = ("SSL_CERT_FILE", "SSL_CERT_DIR", *_PROXIES, *map(str.lower, _PROXIES))
+_ALWAYS = ("PATH", "LANG", *_NETWORK)
 _HEAD = "# Variables for the service, as NAME='value'. `zenmesh service install` updates those that your shell has."
 
 
@@ -28,6 +29,20 @@ def named_by_pools(config: Config) -> list[str]:
 
 def saved_names(home: Path) -> list[str]:
     return [_name(line) for line in _lines(home) if "=" in line and not line.startswith("#")]
+
+
+def other_in_service(home: Path, key_env: str) -> list[str]:
+    """Name the variables by which a gateway of the service reaches its model otherwise than one of this process."""
+    saved = {_name(line): line.partition("=")[2] for line in _lines(home)}
+    names = filter(None, (*_NETWORK, key_env) if saved else ())
+    return [name for name in names if _unquoted(saved.get(name, "")) != os.environ.get(name, "")]
+
+
+def _unquoted(text: str) -> str:
+    try:
+        return " ".join(shlex.split(text, comments=True))
+    except ValueError:
+        return text
 
 
 def save_variables(home: Path, config: Config) -> None:

@@ -20,6 +20,7 @@ import trio
 from bootstrap.daemon.pools import pools_of, sandbox_of
 from bootstrap.home.config import Config
 from bootstrap.home.home import Home
+from bootstrap.system.service_variables import FILE, other_in_service
 from mesh.agents.context import LOGGER
 from mesh.agents.gateway.apis import smallest_request
 from mesh.agents.gateway.control import key_problem
@@ -63,6 +64,7 @@ class Tried:
     remedy: str = ""
     usage: Usage = NO_USAGE
     answer: str = ""
+    other_variables: tuple[str, ...] = ()  # the service has other values of them, so its tasks may still fail
 
     @property
     def cost(self) -> str:
@@ -74,9 +76,14 @@ class Tried:
             f"{tokens}, about {dollars(used.micro_usd)}" if used.priced_tokens else f"{tokens}, at an unknown price"
         )
 
+    @property
+    def caveat(self) -> str:
+        names = ", ".join(self.other_variables)
+        return f". It used this shell's {names}; the service's {FILE} differs" if names else ""
+
     def __str__(self) -> str:
         if not self.problem:
-            return f"the model answers; the trial cost {self.cost}"
+            return f"the model answers; the trial cost {self.cost}{self.caveat}"
         remedy = f". To fix it: {self.remedy}" if self.remedy else ""
         return f"the trial failed, and cost {self.cost}: {self.problem}{remedy}"
 
@@ -92,7 +99,7 @@ def try_model(home: Home, config: Config, type_: str) -> Tried:
         if not pool.models:
             return Tried(problem="the pool names no model to try", remedy="name one with --model")
         pool = replace(pool, mode=Mode.ONCE, command=_one_request(pool), runs_code=False)
-    return _try(pool, sandbox)
+    return replace(_try(pool, sandbox), other_variables=tuple(other_in_service(home.path, pool.key_env)))
 
 
 def try_agent(home: Home, config: Config, type_: str) -> str:

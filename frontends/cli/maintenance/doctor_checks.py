@@ -287,7 +287,7 @@ def _models(subject: _Subject) -> Iterator[Check]:
         yield Check(name="model", state=State.OK, found="no agent has one")
     for pool in pools:
         tried = try_model(subject.home, config, pool.type)
-        found = f"{pool.type}: {tried.problem or 'it answers'}. The trial cost {tried.cost}"
+        found = f"{pool.type}: {tried.problem or 'it answers'}. The trial cost {tried.cost}{tried.caveat}"
         yield Check(name="model", state=State.FAILED if tried.problem else State.OK, found=found, advice=tried.remedy)
 
 

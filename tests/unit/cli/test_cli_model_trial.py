@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from bootstrap.system.service_variables import save_variables
 from frontends.cli import console
 from tests.support import small_acp_agent
 from tests.support.commands import command, conforms, machine
@@ -72,3 +73,12 @@ def test_on_a_terminal_lend_offers_a_trial(home, model, monkeypatch, typed, requ
     ran = command("lend", "x", "--model-url", model.url, *PLAIN)
     assert (ran.code, "[y/N]" in ran.out, len(model.requests)) == (0, True, requests), ran
     assert "[y/N]" not in command("lend", "x", "--count", "2").out
+
+
+@pytest.mark.long
+def test_a_trial_says_when_the_service_would_connect_otherwise(home, model, monkeypatch):
+    monkeypatch.setenv("NO_PROXY", "a.test, b.test")
+    save_variables(home.path, home.config())
+    assert "service" not in command("lend", "x", "--try", "--json", "--model-url", model.url, *PLAIN).json["trial"]
+    monkeypatch.setenv("NO_PROXY", "a.test")
+    assert "this shell's NO_PROXY; the service's service.env differs" in command("doctor", "--models").out
