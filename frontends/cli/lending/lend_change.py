@@ -127,6 +127,7 @@ def change_pool(
         pools_of(home, config, sandbox)  # raises if the node could not start with this configuration
         warnings = [*_warnings(pool, sandbox), *(try_pool(home, config, pool) if pool.engine is Engine.LOCAL else ())]
         warnings += read_warnings(table.get("readable", ()) if "readable" in given else ())
+        warnings += _key_warnings(home, config.agents) if {"key_file", "readable"} & given.keys() else ()
         warnings += cache_warnings(given.get("prices", ()))
         if "tools" in given and pool.engine is Engine.LOCAL:
             warnings += try_tools(home, config, pool)
@@ -246,6 +247,18 @@ def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
     yield from index_hints(pool)
     if pool.vendor_tools:
         yield "the vendor's tools can reach the internet, and their fees are not counted"
+
+
+def _key_warnings(home: Home, pools: Sequence[Pool]) -> Iterator[str]:
+    """Name the key files in directories that closed agents see. The mount that hides one ends with its inode."""
+
+    def real(path: str | Path) -> Path:
+        return Path(os.path.realpath(home.path / os.path.expanduser(path)))
+
+    seen = list(map(real, ("/usr", "/opt", *(path for pool in pools for path in pool.readable))))
+    for key in dict.fromkeys(real(pool.key_file) for pool in pools if pool.key_file):
+        if any(map(key.is_relative_to, seen)) and not key.is_relative_to(real(home.path)):
+            yield f"a running task can read {key} once an editor or `mv` replaces it: keep it in {home.path} instead"
 
 
 def save_and_reload(home: Home, file: ConfigFile) -> bool:

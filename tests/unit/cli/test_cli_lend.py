@@ -316,3 +316,12 @@ def test_a_node_that_knows_no_blocks_is_called_too_old(home, monkeypatch):
     monkeypatch.setattr("frontends.cli.lending.lend_change.ask", refuse)
     assert "your node is too old" in command("lent", "block", "bob").error(2)
     assert home.config().blocked == ()
+
+
+@pytest.mark.sandbox
+@pytest.mark.long
+def test_a_key_in_a_directory_that_another_pool_reads_gets_a_warning(home, tmp_path):
+    (tmp_path / "data").mkdir()
+    key = shutil.copy("key", tmp_path / "data")
+    assert "replaces it" not in str(lend("x", "--model-url", URL, "--key-file", key, "--", "cat")["warnings"])
+    assert f"can read {key} once" in str(lend("y", "--read", "data", "--", "cat")["warnings"])
