@@ -200,12 +200,15 @@ def file_fields(
         from zenmesh.files.trees.memo import remembering
 
         result = None if last_turn["files"] is None else bytes.fromhex(last_turn["files"])
-        chosen = path, exclude, include
+        chosen, own = (path, exclude, include, work_of(last_turn)), list[bytes]()
         with remembering():
-            root = send_next_turn(bytes.fromhex(sent), result, chunks(), session.warn, *chosen, work_of(last_turn))
+            root = send_next_turn(bytes.fromhex(sent), result, chunks(), session.warn, *chosen, own.append)
+            made = given(made_from=own[0].hex() if own != [root] and session.has("made-from") else None)
             if last_turn["repo"]:
-                return _repository_fields(session, chunks(), root, path, options, (bytes.fromhex(sent), result))
-        return {"files": root.hex(), "repo": False, "want_files": True}
+                return made | _repository_fields(
+                    session, chunks(), root, path, options, (bytes.fromhex(sent), result)
+                )
+        return made | {"files": root.hex(), "repo": False, "want_files": True}
     if last_turn is not None and last_turn.get("repo"):
         expired = f"the node no longer has the files of task {last_turn['id'][:8]}, nor their excludes"
         if path is None:

@@ -44,6 +44,7 @@ _SCRAPERS = 64  # connections to one metrics port
 _TASK_CONNECTIONS = 32  # to one task's socket
 _LOGGER = logging.getLogger("zenmesh.api")
 _OUT_OF_RESOURCES = {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS}
+_FEATURES = (*FEATURES, "made-from")  # the last one concerns only clients, so no link names it
 
 
 class TaskStatus(Protocol):
@@ -251,10 +252,10 @@ class Api:
         with trio.move_on_after(patience_s):
             outcome = await self._control.execute(operation)
         if isinstance(operation, GetStatus) and isinstance(outcome, Success):
-            own = {"rss_bytes": process.resident_bytes(), "cpu_s": process.cpu_seconds(), "features": list(FEATURES)}
+            own = {"rss_bytes": process.resident_bytes(), "cpu_s": process.cpu_seconds(), "features": list(_FEATURES)}
             return Success(result={**outcome.result, **own})
         if isinstance(operation, ShowConversation) and isinstance(outcome, Success):  # a next turn asks nothing else
-            return Success(result={**outcome.result, "features": list(FEATURES)})
+            return Success(result={**outcome.result, "features": list(_FEATURES)})
         return outcome
 
     def _metrics(self) -> Answer:

@@ -32,10 +32,12 @@ def test_the_bill_has_all_that_the_model_has_served(tmp_path):
         submit(alice, "alice large", "--type", "ask", "--wait")
         alice.kill()
         alice.run().wait_ready(60)
+        (shop / "decoy.txt").write_text("a decoy")
         second = submit(bob, "bob =1+1", "--continue", first["id"], "--wait")
         changed = [alice.cli("lent", "show", task["id"]).json["runs"][-1]["files"] for task in (first, second)]
         assert changed == [["large", "small"], ["=1+1"]]
         typed(bob, "conversation", "rm", first["id"])
+        assert not [one for one in (bob.directory / "chunks").iterdir() if b"decoy" in one.read_bytes()]
         assert "only counts remain" in typed(alice, "lent", "show", first["id"]).out
         assert "did you mean bob?" in typed(alice, "lent", "block", "bobb", check=False).err
         assert "loses ask" in typed(alice, "lent", "block", "bob").out

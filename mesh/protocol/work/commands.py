@@ -126,6 +126,7 @@ class TaskSubmit(TaskOptions):
     handover: AgentHistory | None = None  # a new conversation begins with this history
     settings_of: Id | None = None  # a new conversation gets what a turn after this task would, with `keep_limits`
     charge_to: Id | None = None  # its usage also counts as that task's, and so toward its conversation or plan
+    made_from: Root | None = None  # uploaded to make `files`; no lender gets it, and it is removed with the task
 
     def patience_s(self) -> float:
         return float(self.wait_s)

@@ -11,7 +11,7 @@ its file, and `Root.local` keeps the version that it started from: the conflict 
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 from zenmesh._manifest import shown
@@ -44,10 +44,12 @@ def send_next_turn(
     exclude: Sequence[str] = (),
     include: Sequence[str] = (),
     task: str = "",
+    on_packed: Callable[[bytes], None] = lambda root: None,
 ) -> bytes:
     """Store the files for the turn after the one that got `sent` and gave `result`. Raises DirectoryError.
 
     The rules of earlier turns stay in force. `task` is the id under which `apply` recorded `result`.
+    `on_packed` gets the root of the user's own files, which are stored too.
     """
     with Report(tell) as report, explained():
         conversation = Conversation(sent, store, directory)
@@ -60,6 +62,7 @@ def send_next_turn(
         held = () if origin is not None else _never_sent(conversation, patch.edits)
         rules = conversation.rules.joined(Rules(tuple(exclude), tuple(include), held=held))
         current = send(survey, rules, store, tell)
+        on_packed(current)
         switch = switch_since(task, sent, survey.place) if survey.checkout else None
         edits = _carried(patch, switch, task, tell)
         for path, edit in patch.left_out.items():  # the agent keeps a file of its own that the user did not take

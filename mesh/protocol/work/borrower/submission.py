@@ -250,6 +250,8 @@ class Submission(Service):
             derive_anew(draft, self._answers.find(options.settings_of))
         if isinstance(options, TaskSubmit) and options.charge_to is not None:
             draft.charged_to = self._answers.find(options.charge_to).id
+        if isinstance(options, TaskSubmit):
+            draft.made_from = _root(options.made_from)
         draft.after = tuple(dict.fromkeys(self._answers.find(beginning).id for beginning in options.after))
         draft.name, draft.blocked, draft.merges = options.name or "", bool(draft.after), options.merge
         if draft.after and draft.continues:

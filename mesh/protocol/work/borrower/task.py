@@ -252,6 +252,7 @@ class Task(Struct, array_like=True, kw_only=True):
     personal: Bytes32 | None = None
     copied: bool = False  # it has ended at another queen of this swarm
     charged_to: str = ""  # the task whose usage includes that of this one, such as the turn that it describes
+    made_from: Bytes32 | None = None  # the user's files without the agent's changes; only a removal reads it
 
     @property
     def warnings(self) -> list[str]:

@@ -218,7 +218,7 @@ class Removals(Service):
         except StoreError as error:
             self._fail(removal, str(error), now, out)
             return
-        removal.roots += [root for task in tasks for root in (*task.sent_roots, *task.roots)]
+        removal.roots += [root for task in tasks for root in (*task.sent_roots, *task.roots, task.made_from) if root]
         removal.lenders |= {one.lender: one.swarm for one in requests if one.lender and self._is_reported(one)}
         self._remove(removal, [*damaged, *(Search(prefix=task.id) for task in tasks)], requests, now, out)
 
