@@ -109,7 +109,9 @@ class AskedReviews(Service):
 
     def _expects_handover(self, now: Instant) -> bool:
         context = self._context
-        links = (context.links.get(one.peer) for one in context.own_backups() if one.peer in context.successors())
+        links = (
+            context.links.get(PeerId(one.peer)) for one in context.own_backups() if one.peer in context.successors()
+        )
         return any(link is None or now - link.since < HANDED_OVER_WITHIN for link in links)
 
     def _on_handed_over(self, notice: TasksHandedOver, now: Instant, out: Outbox) -> None:
