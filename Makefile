@@ -8,6 +8,7 @@ INSTALLED := $(VENV)/.installed-$(firstword $(shell pwd -P | cksum))
 SHIMS := $(wildcard ./packaging/*-shim)
 READY := $(VENV)/.ready
 JOBS ?= 2
+DOCS := $(VENV)/docs
 MUTANTS := $(VENV)/mutants
 SEED ?= 1
 SAMPLE ?= 150
@@ -38,7 +39,7 @@ PYTEST := $(BIN)/pytest -q -rN -o faulthandler_timeout=900 -o faulthandler_exit_
 BY_FILE := --dist loadfile --no-loadscope-reorder
 
 .PHONY: help run lint check test test-all test-fast test-nodes test-unit test-protocol test-code test-core test-long \
-	test-root downloads interop bench bench-long targets pictures soak mutants clean
+	test-root downloads interop bench bench-long targets pictures soak mutants docs wheels clean
 
 help:
 	@echo "make run        the main job on this machine: a failing test goes to a lent coding agent, and a branch comes back"
@@ -53,6 +54,8 @@ help:
 	@echo "make pictures   makes the pictures of the manual anew"
 	@echo "make soak       the tests with their full counts"
 	@echo "make mutants    small changes to crdt/ and the machines that replicate it: which of them does no test notice?"
+	@echo "make docs       the manual as a site with search, in build/site; fails on a broken link"
+	@echo "make wheels     the wheels of a release, in dist"
 	@echo "make clean      removes what the other targets made"
 
 # An environment that works keeps its Python: `venv` of another Python would leave a mix of both.
@@ -156,6 +159,20 @@ $(MUTANTS)/.ready: Makefile
 
 mutants: $(READY) $(MUTANTS)/.ready
 	$(MUTANTS)/bin/python -m tests.support.mutants --python $(abspath $(BIN))/python --seed $(SEED) --count $(SAMPLE) --minutes $(MINUTES)
+
+# The tools of the site have an environment of their own, so that no other target installs them.
+$(DOCS)/.ready: packaging/requirements-docs.lock $(INSTALLED)
+	$(BIN)/python -I -m venv --clear $(DOCS)
+	$(DOCS)/bin/python packaging/install_locked.py --require-hashes -r $<
+	@touch $@
+
+docs: $(DOCS)/.ready
+	$(DOCS)/bin/mkdocs build --config-file packaging/mkdocs.yml
+	@echo "To read and search it: python3 -m http.server --bind 127.0.0.1 --directory build/site"
+
+wheels: $(INSTALLED)
+	rm -rf dist
+	$(BIN)/python -I -m pip wheel --quiet --disable-pip-version-check --no-deps --wheel-dir dist . $(SHIMS)
 
 clean:
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage* htmlcov build dist
