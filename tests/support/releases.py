@@ -1,9 +1,8 @@
-"""The releases, and the manual's table of what each one needs of the other node."""
+"""The released commits, and the manual's table of what each release added."""
 
 from consensus.governance.state import RULES_SINCE
 from mesh.protocol.features import Feature
 
-# These call themselves 0.1.0.
 COMMITS = {"0.1": "8eff742", "0.2": "5b0be0d", "0.3": "df3967e", "0.4": "ae92933", "0.5": "492ce47"}
 _BEFORE_FEATURES = {"0.1": "shared memory; decisions", "0.2": "tasks; moves"}
 
@@ -15,5 +14,5 @@ def table() -> str:
         name = f"{release} (`{COMMITS[release]}`)" if release in COMMITS else release
         rules = ", ".join(str(number) for number, since in RULES_SINCE.items() if since == release)
         uses = "; ".join(one.use for one in Feature if one.since == release)
-        rows.append(f"| {name} | {rules} | {uses or _BEFORE_FEATURES[release]} |")
+        rows.append(f"| {name} | {rules} | {_BEFORE_FEATURES.get(release, uses)} |")
     return "\n".join([*rows, ""])
