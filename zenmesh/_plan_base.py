@@ -47,7 +47,8 @@ class Bases:
         keep: bool | Callable[[str], bool],
     ) -> None:
         self._session, self._plan_file, self._last_run = session, plan_file, last_run
-        self._keep, self._decide = (False, keep) if callable(keep) else (keep, None)
+        self._keep = not callable(keep) and keep
+        self._decide = keep if callable(keep) else None
 
     def choose(self, repo: Path, origin: str, now: str, steps: Sequence[str]) -> dict[str, dict[str, str]]:
         """Return the fields `files` and `origin` for each step of a repository, whose files have the root `now`."""
@@ -116,7 +117,7 @@ class Bases:
                 if names := [name for name in chosen[0] if chosen[0][name] != chosen[1][name]]:
                     warn(f"you have changed {' and '.join(names)} for {repo}, so its steps run again")
                     return False  # files must never leave under rules that the user has replaced
-                decide = self._decide if self._decide and self._has_done_step(last) else None
+                decide = self._decide if self._decide is not None and self._has_done_step(last) else None
                 if (self._keep or decide) and (withdrawn := withdrawn_from(old, self._session.chunks())):
                     warn(f"your rules now keep {withdrawn} at home, so the steps of {repo} run again")
                     return False
