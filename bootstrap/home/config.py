@@ -72,7 +72,7 @@ _SHOWN = 80  # characters of a line that is wrong
 _VARIABLE = re.compile(r"(?!ZENMESH_)[A-Za-z_][A-Za-z0-9_]*")
 _PATH = re.compile(r"~?/[^\0]*")
 _EFFORT = re.compile(r"[a-z][a-z0-9_-]{0,15}")
-_INDEX = re.compile(r"\w+=https?://[\w.:\[\]-]+(/[\w./:%~+-]*)?", re.ASCII)
+_INDEX = re.compile(r"\w+=https?://[\w.:\[\]-]+(/[\w./:%~+@-]*)?", re.ASCII)
 _HEADER = re.compile(r"[A-Za-z0-9_-]{1,100}: *[!-~][ -~]{0,4000}")
 _MODEL_URL = re.compile(r"https?://(?P<host>[^/?@]+)(/[\w./:%~+-]*)?(\?api-version=[\w.-]+)?", re.ASCII)
 _OWN_HEADER = re.compile(r"(host|connection|content-\w+|\w+-encoding|upgrade|expect):", re.IGNORECASE)

@@ -180,7 +180,7 @@ class AgentContext:
         self.workspace = workspace or self.host.workspace(name, self.setup.keeps)
         self.view = self.setup.view(self.workspace)
         self.log = AgentLog(self.host.directory / f"{name}.log")
-        self.trust = trust_variables(self.pool.index_tokens, GATEWAY_DIR)  # for all its processes
+        self.trust = trust_variables(self.pool.index_tokens, GATEWAY_DIR, self.pool.indexes)
         self.changes = Notifier()  # notified by this context, its agent, its process and its run
         self.retired = False  # it takes no more runs
         self.is_loading = False  # its process starts while a run's files are written

@@ -36,6 +36,7 @@ from mesh.agents.gateway.messages import (
     UpstreamError,
     Waiting,
 )
+from mesh.agents.gateway.mirrors.names import mirrors_in
 from mesh.agents.gateway.omissions import Omissions
 from mesh.agents.gateway.private.tokens import IndexToken
 from mesh.agents.gateway.refused import RefusedHosts
@@ -232,6 +233,7 @@ class Gateway:
             prices=pool.prices,
             premium_tiers=pool.premium_tiers,
             indexes=indexes,
+            mirrors=mirrors_in(pool.indexes),
         )
 
     async def _serve_on_demand(self) -> None:

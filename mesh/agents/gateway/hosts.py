@@ -59,14 +59,32 @@ class Proxy:
         try:
             await serve_host(request, connection, self._allowed, self._on_reached)
         except NotAllowed as error:
-            if (
-                _ENTRY.fullmatch(error.lacks)
-                and error.lacks not in self._refused
-                and len(self._refused) < MAX_REFUSED
-            ):
-                self._refused.add(error.lacks)
-                self._on_refused(error.lacks)
+            self._report(error.lacks)
             raise
+
+    def allows(self, host: str, port: int) -> bool:
+        return host in names_for(port, self._allowed)
+
+    def demand(self, host: str, port: int) -> None:
+        """Report a host as refused and raise NotAllowed, unless it is allowed."""
+        if not self.allows(host, port):
+            self._report((error := _not_listed(host, port)).lacks)
+            raise error
+
+    def _report(self, entry: str) -> None:
+        if _ENTRY.fullmatch(entry) and entry not in self._refused and len(self._refused) < MAX_REFUSED:
+            self._refused.add(entry)
+            self._on_refused(entry)
+
+
+def names_for(port: int, allowed: Iterable[str]) -> set[str | None]:
+    """Return the hosts for which the entries of `allow_hosts` allow this port."""
+    entries = [urlsplit(f"//{entry}") for entry in allowed]
+    return {entry.hostname for entry in entries if port in ((entry.port,) if entry.port else WEB_PORTS)}
+
+
+def _not_listed(host: str, port: int) -> NotAllowed:
+    return NotAllowed(f"{host}:{port} is not in the lender's allow_hosts", host, port)
 
 
 async def _resolve(host: str) -> list[str]:
@@ -78,10 +96,8 @@ async def allowed_addresses(host: str, port: int, allowed: Iterable[str], resolv
 
     Names that are not allowed are not even resolved, because a DNS query can carry data out.
     """
-    entries = [urlsplit(f"//{entry}") for entry in allowed]
-    names = {entry.hostname for entry in entries if port in ((entry.port,) if entry.port else WEB_PORTS)}
-    if host not in names:
-        raise NotAllowed(f"{host}:{port} is not in the lender's allow_hosts", host, port)
+    if host not in (names := names_for(port, allowed)):
+        raise _not_listed(host, port)
     if host == "localhost":
         return ["127.0.0.1", "::1"]
     try:

@@ -41,7 +41,7 @@ class PrivateIndex(msgspec.Struct, frozen=True, kw_only=True):
     kind: str
     url: str
     user: str | None  # None: `secret` is a token of its own
-    secret: str
+    secret: str  # empty: it needs no login
 
 
 class Access(msgspec.Struct, frozen=True, kw_only=True):
@@ -59,6 +59,7 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
     prices: tuple[str, ...] = ()  # the lender's own prices, as `named_price` parses them
     premium_tiers: bool = False
     indexes: tuple[PrivateIndex, ...] = ()
+    mirrors: dict[str, str] = {}  # the address of each, by its kind
 
 
 class Learned(msgspec.Struct, frozen=True, kw_only=True):

@@ -124,15 +124,15 @@ def _report(report: Report) -> None:
 
 async def _serve_run(state: _Run, pace: OutputRate, key_header: KeyHeader) -> None:
     order, run, scope = state.order, state.order.run, state.scope
+    proxy = Proxy(order.access.hosts, state.refused, state.reached)
     try:
         client = client_for(order.access.url)
-        relay = _relay_for(state)
+        relay = _relay_for(state, proxy)
         listener = _listen(order.directory)
     except (OSError, ValueError) as error:
         LOGGER.error("the gateway cannot open: %s", error)
         _report(Opened(run=run, error="the lender's model gateway cannot open; the lender's log says why"))
         return
-    proxy = Proxy(order.access.hosts, state.refused, state.reached)
     model = state.model = Inference(
         order.access,
         state.budget,
@@ -155,12 +155,12 @@ async def _serve_run(state: _Run, pace: OutputRate, key_header: KeyHeader) -> No
     _report(Closed(run=run, trouble=model.trouble, accepted=model.progress.accepted, learned=learned))
 
 
-def _relay_for(state: _Run) -> Relay | None:
-    if not state.order.access.indexes:
+def _relay_for(state: _Run, proxy: Proxy) -> Relay | None:
+    if not (state.order.access.indexes or state.order.access.mirrors):
         return None
     from mesh.agents.gateway.private.relay import Relay  # few pools need it, and its libraries take memory
 
-    return Relay(state.order.access.indexes, state.order.directory, state.reached)
+    return Relay(state.order.access, state.order.directory, proxy, state.reached)
 
 
 def _listen(directory: bytes) -> trio.SocketListener:

@@ -11,6 +11,7 @@ import trio
 from mesh.agents.context import Host, PoolContext
 from mesh.agents.gateway.control import Gateway
 from mesh.agents.gateway.messages import SOCKET, Close, Failed, UpstreamError
+from mesh.agents.gateway.private.tokens import BUNDLE
 from mesh.agents.ray.channel import Channel
 from mesh.agents.ray.messages import GetKnows, OpenGateway, RemoteError
 from mesh.agents.ray.tunnel import Forwarder, listen
@@ -40,7 +41,8 @@ class GatewayProxy(Gateway):
         scope = trio.CancelScope()
         self._open[run] = scope, on_trouble
         try:
-            await self._channel.ask(OpenGateway(run))
+            if certificates := await self._channel.ask(OpenGateway(run)):
+                (directory / BUNDLE).write_bytes(certificates)
         except RemoteError as error:
             raise OSError(str(error)) from None
         listener = trio.SocketListener(trio.socket.from_stdlib_socket(listen(directory / SOCKET)))

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import msgspec
 import trio
 
 from mesh.agents.context import AgentContext
 from mesh.agents.gateway.messages import SOCKET, Close, Failed, UpstreamError
+from mesh.agents.gateway.private.tokens import BUNDLE
 from mesh.agents.ray.channel import Channel
 from mesh.agents.ray.messages import Connect, GetKnows, OpenGateway, Read, RemoteError, Write
 from mesh.agents.ray.tunnel import Connections
@@ -55,6 +58,8 @@ class RemoteRun(Run):
                 await self._open_gateway()
                 if self.outcome is not None:
                     raise RemoteError(self.outcome.error.removeprefix("it cannot begin: "))
+                with suppress(FileNotFoundError):  # only a gateway that answers for an index has certificates
+                    return (sockets / BUNDLE).read_bytes()
             case Close() if shared.gateway:
                 return await shared.gateway.close(self.order.run)
             case _:

@@ -114,6 +114,7 @@ def _environment(pool: Pool) -> dict[str, str]:
         proxy = {"http_proxy": "$url", "https_proxy": "$url", "no_proxy": "127.0.0.1,localhost,::1"}
         templates |= proxy | {name.upper(): value for name, value in proxy.items()}
         templates |= {"YARN_HTTP_PROXY": "$url", "YARN_HTTPS_PROXY": "$url"}  # Yarn 2 and later read only these
+        templates["NODE_USE_ENV_PROXY"] = "1"  # for the `fetch` of Node.js, which Corepack uses
     if pool.knows:
         templates["ZENMESH_KNOWS"] = KNOWS_DIR
     model = pool.models[0] if pool.models else ""

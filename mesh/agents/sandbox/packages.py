@@ -13,6 +13,7 @@ from pathlib import Path
 from string import Template
 from urllib.parse import urlsplit
 
+from mesh.agents.gateway.mirrors.names import NPM
 from zenmesh.files.trees.disk import names_in, opened, parent_of
 
 KEPT = (".local", ".cache")
@@ -101,14 +102,11 @@ def _below(home: Path, template: str) -> str:
 
 
 def index_variables(indexes: Iterable[str]) -> dict[str, str]:
-    """The variables for a pool's `indexes`, which are "KIND=URL"."""
-    variables: dict[str, str] = {}
-    for kind, _, url in (index.partition("=") for index in indexes):
-        variables |= dict.fromkeys(INDEXES[kind], url)
-        if kind == "pypi" and url.startswith("http:"):  # else pip ignores it
-            variables["PIP_TRUSTED_HOST"] = urlsplit(url).netloc
-        if kind == "npm" and url.startswith("http:"):  # else Yarn 2 and later refuse it
-            variables["YARN_UNSAFE_HTTP_WHITELIST"] = urlsplit(url).hostname or ""
+    """The variables for a pool's `indexes`, which are "KIND=URL". The gateway answers for PyPI and npm by itself."""
+    urls = dict(index.split("=", 1) for index in indexes)
+    variables = {"GOPROXY": urls["go"]} if "go" in urls else {}  # go.sum has no addresses
+    if "npm" in urls:  # else Corepack fetches Yarn from a host that has no mirrors
+        variables["COREPACK_NPM_REGISTRY"] = f"https://{NPM}"
     return variables
 
 

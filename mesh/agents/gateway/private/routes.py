@@ -1,7 +1,8 @@
 """Which addresses of an index get the token: the page of a package, and the files to which that page links.
 
 A forge has its source archives, its API and its tokens on the same host, and an index keeps its files at any path. So
-a file's name alone proves nothing. It only says which page must link to the file.
+a file's name alone proves nothing. It only says which page must link to the file. The exception is the place
+that npm's protocol fixes for a tarball, below the index's own address.
 
 A *target* is a path with its query, as it is sent.
 """
@@ -18,9 +19,15 @@ import msgspec
 
 MAX_NAMES = 3  # that are tried for one file
 
-_NAME = r"[A-Za-z0-9][\w.~-]{0,213}"  # npm's own routes begin with "-" or "_"
-_PYTHON_FILE = re.compile(rf"/({_NAME})-v?\d[^/]*\.(?:whl|zip|tar\.\w+|tgz)\Z", re.ASCII)
-_NPM_FILE = re.compile(rf"/((?:@{_NAME}/)?{_NAME})/-/|/download/(@{_NAME}/{_NAME})/", re.ASCII)  # or GitHub's
+NAME = r"[A-Za-z0-9][\w.~-]{0,213}"  # npm's own routes begin with "-" or "_"
+_SCOPE = rf"(?:(?:@|%40){NAME}(?:/|%2[fF]))?"
+_VERSION = r"\d+\.\d+\.\d[\w.+-]*"
+NPM_PAGE = re.compile(rf"(?P<name>{_SCOPE}{NAME})(?:/(?P<version>{_VERSION}|latest))?", re.ASCII)
+NPM_TARBALL = re.compile(  # Artifactory may repeat the scope
+    rf"(?P<name>{_SCOPE}(?P<short>{NAME}))/-/{_SCOPE}(?P=short)-(?P<version>{_VERSION})\.tgz", re.ASCII
+)
+_PYTHON_FILE = re.compile(rf"/({NAME})-v?\d[^/]*\.(?:whl|zip|tar\.\w+|tgz)\Z", re.ASCII)
+_NPM_FILE = re.compile(rf"/((?:@{NAME}/)?{NAME})/-/|/download/(@{NAME}/{NAME})/", re.ASCII)  # or GitHub's
 _HREF = re.compile(r"""\bhref\s*=\s*(?:"([^"]*)"|'([^']*)'|([^\s>]+))""", re.IGNORECASE)
 
 
@@ -43,6 +50,7 @@ class Kind(NamedTuple):
     accept: str  # the form of a page that `links` reads
     page_of: Callable[[str], Iterator[str]]  # the pages that may link to a file's path
     links: Callable[[bytes], Iterable[str]]
+    file: re.Pattern[str] | None = None  # the targets of files that need no link, after the index's own path
 
 
 def _python_pages(path: str) -> Iterator[str]:
@@ -71,12 +79,13 @@ def _npm_links(page: bytes) -> list[str]:
 
 
 KINDS = {
-    "pypi": Kind(re.compile(rf"{_NAME}/?", re.ASCII), "text/html", _python_pages, _python_links),
+    "pypi": Kind(re.compile(rf"{NAME}/?", re.ASCII), "text/html", _python_pages, _python_links),
     "npm": Kind(
-        re.compile(rf"(?:(?:@|%40){_NAME}(?:/|%2[fF]))?{_NAME}", re.ASCII),
+        NPM_PAGE,
         "application/vnd.npm.install-v1+json, application/json;q=0.8",
         _npm_pages,
         _npm_links,
+        NPM_TARBALL,
     ),
 }
 

@@ -11,12 +11,13 @@ from urllib.parse import urlsplit
 from mesh.agents.gateway.addresses import is_loopback
 from mesh.agents.gateway.keys import MAX_KEY_BYTES
 from mesh.agents.gateway.messages import PrivateIndex
+from mesh.agents.gateway.mirrors.names import mirrors_in
 from wire.text import saved_text
 
 BUNDLE = "certificates.pem"  # beside the socket of a run
 MIN_SECRET = 8  # characters. The gateway blanks the secret in all answers, and a shorter one may occur in a package
 
-_ENTRY = re.compile(r"(pypi|npm)=(https?://[\w.:\[\]-]+(?:/[\w./:%~+-]*)?),([/~][^\0]*)", re.ASCII)
+_ENTRY = re.compile(r"(pypi|npm)=(https?://[\w.:\[\]-]+(?:/[\w./:%~+@-]*)?),([/~][^\0]*)", re.ASCII)
 _LOGIN = re.compile(rf"(?:([!-9;-~]*):)?([!-~]{{{MIN_SECRET},}})")
 _TRUST = (
     "SSL_CERT_FILE",  # uv, and all that use OpenSSL
@@ -24,6 +25,7 @@ _TRUST = (
     "REQUESTS_CA_BUNDLE",  # Poetry
     "NODE_EXTRA_CA_CERTS",  # npm, pnpm, Yarn
     "CURL_CA_BUNDLE",
+    "DENO_CERT",
 )
 
 
@@ -74,7 +76,7 @@ def token_problem(entries: Iterable[str]) -> str:
     return ""
 
 
-def trust_variables(entries: Iterable[str], directory: str) -> dict[str, str]:
+def trust_variables(entries: Iterable[str], directory: str, indexes: Iterable[str] = ()) -> dict[str, str]:
     """Return the variables that make package managers trust the gateway, whose socket is in `directory`."""
-    has_tls = any(IndexToken.parse(entry).url.startswith("https:") for entry in entries)
+    has_tls = mirrors_in(indexes) or any(IndexToken.parse(entry).url.startswith("https:") for entry in entries)
     return dict.fromkeys(_TRUST, f"{directory}/{BUNDLE}") if has_tls else {}

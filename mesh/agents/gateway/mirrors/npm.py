@@ -1,0 +1,49 @@
+"""Answers for npm's public registry from a mirror. Only the addresses of the tarballs differ."""
+
+from __future__ import annotations
+
+import httpx
+import msgspec
+
+from mesh.agents.gateway.mirrors.names import NPM
+from mesh.agents.gateway.mirrors.pages import Answers, Source
+from mesh.agents.gateway.private.routes import KINDS, NPM_PAGE, NPM_TARBALL
+
+_Table = dict[str, msgspec.Raw]  # a page may have 100 MB, so only what changes is decoded
+
+
+async def answers(source: Source, url: httpx.URL, accept: str) -> Answers:
+    """Yield the answers to `url`. Raises msgspec.DecodeError."""
+    path = url.path[1:]
+    if asked := NPM_TARBALL.fullmatch(path):
+        yield source.url.join(path)
+        if page := await source.page(_page_of(source, asked["name"]), KINDS["npm"].accept):
+            version = _table(_table(page.body).get("versions")).get(asked["version"])
+            if tarball := _table(_table(version).get("dist")).get("tarball"):
+                yield page.url.join(msgspec.json.decode(tarball, type=str))
+    elif asked := NPM_PAGE.fullmatch(path):
+        if page := await source.page(_page_of(source, asked["name"]), accept):
+            listing = _table(page.body)
+            versions = {
+                number: _public(asked["name"], number, one) for number, one in _table(listing.get("versions")).items()
+            }
+            if (wanted := asked["version"]) is None:
+                yield page._replace(body=msgspec.json.encode({**listing, "versions": versions}))
+                return
+            if tagged := _table(listing.get("dist-tags")).get(wanted):
+                wanted = msgspec.json.decode(tagged, type=str)
+            if wanted in versions:  # not every mirror has a page for one version
+                yield page._replace(type="application/json", body=msgspec.json.encode(versions[wanted]))
+
+
+def _page_of(source: Source, name: str) -> httpx.URL:
+    return source.url.join(name.replace("/", "%2f"))
+
+
+def _table(text: bytes | msgspec.Raw | None) -> _Table:
+    return {} if text is None else msgspec.json.decode(text, type=_Table)
+
+
+def _public(name: str, number: str, text: msgspec.Raw) -> dict[str, object]:
+    version, tarball = _table(text), f"https://{NPM}/{name}/-/{name.rpartition('/')[2]}-{number}.tgz"
+    return {**version, "dist": {**_table(version.get("dist")), "tarball": tarball}}

@@ -1,0 +1,30 @@
+"""What the kinds of mirrors have in common."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable
+from typing import NamedTuple, Protocol
+
+import httpx
+
+
+class Page(NamedTuple):
+    """A page of an index, and the address where it was found."""
+
+    url: httpx.URL
+    type: str
+    body: bytes
+
+
+class Source(Protocol):
+    """The lender's index."""
+
+    url: httpx.URL
+
+    async def page(self, url: httpx.URL, accept: str) -> Page | None:
+        """Return a page, or None if the index lacks it. Raises Refused and httpx.HTTPError."""
+
+
+# The answers to a public address, the likeliest first: a page, or a place where the mirror may have the file.
+Answers = AsyncGenerator[Page | httpx.URL, None]
+Mirror = Callable[[Source, httpx.URL, str], Answers]  # it also gets the client's Accept

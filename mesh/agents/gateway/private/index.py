@@ -1,0 +1,143 @@
+"""The gateway's client for one index of the lender."""
+
+from __future__ import annotations
+
+import base64
+import logging
+import re
+from collections.abc import Callable, Sequence
+from contextlib import aclosing, suppress
+from itertools import product
+from urllib.parse import quote, unquote
+
+import httpx
+import trio
+
+from mesh.agents.gateway.client import client_for
+from mesh.agents.gateway.connection import Refused
+from mesh.agents.gateway.messages import PrivateIndex
+from mesh.agents.gateway.mirrors.pages import Page
+from mesh.agents.gateway.private.routes import KINDS, file_of
+
+LOGGER = logging.getLogger("zenmesh.gateway")
+
+MAX_PAGE = 128 << 20  # bytes of a page that the gateway reads; npm allows 100 MB
+MAX_FILES = 200_000  # that it remembers for one index and run
+MAX_REDIRECTS = 5
+PAGES_AT_ONCE = 4
+
+Headers = list[tuple[bytes, bytes]]
+
+
+class Index:
+    """One index, with the files that its pages have named during this run."""
+
+    def __init__(self, index: PrivateIndex, blank: Callable[[bytes], bytes]) -> None:
+        self.url = httpx.URL(index.url.rstrip("/") + "/")
+        self.address = address_of(self.url)
+        client_for(_server_of(self.url))  # wrong settings of TLS or of a proxy show when the run opens
+        user = "__token__" if index.user is None else index.user
+        basic = base64.b64encode(f"{user}:{index.secret}".encode())
+        is_bearer = index.kind == "npm" and index.user is None
+        login = b"Bearer " + index.secret.encode() if is_bearer else b"Basic " + basic
+        self.login: Headers = [(b"authorization", login)] if index.secret else []
+        self.secrets = (
+            {basic, index.secret.encode(), quote(index.secret, safe="").encode()} if index.secret else set()
+        )
+        self._kind, self._blank = KINDS[index.kind], blank
+        self._files: dict[str, str] = {}  # each target, by what a client sees of it. Clients quote in different ways
+        self._reading = trio.CapacityLimiter(PAGES_AT_ONCE)
+
+    def closeness(self, url: httpx.URL) -> int:
+        """Return the length of this index's path if `url` of this host lies below it, or else 0."""
+        return len(self.url.raw_path) * url.raw_path.startswith(self.url.raw_path)
+
+    def is_page(self, url: httpx.URL) -> bool:
+        """Return True if `url` of this host is the page of a package."""
+        return self._matches(self._kind.page, url)
+
+    def is_here(self, url: httpx.URL) -> bool:
+        """Return True if `url` is at this index's server."""
+        return address_of(url) == self.address and url.scheme == self.url.scheme
+
+    def _matches(self, pattern: re.Pattern[str] | None, url: httpx.URL) -> bool:
+        return bool(pattern and (base := self.closeness(url)) and pattern.fullmatch(url.raw_path.decode(), base))
+
+    async def allowed(self, url: httpx.URL, indexes: Sequence[Index]) -> httpx.URL | None:
+        """Return the address at which to ask with the token, or None if `url` is no page or file of a package.
+
+        Another of the lender's `indexes` may keep its files below this one's address.
+        """
+        if self.is_page(url) or self._matches(self._kind.file, url):
+            return url
+        name = unquote(file := file_of(target := url.raw_path.decode()))
+        others = [one for one in indexes if one._kind is self._kind and one.address != self.address]
+        sources = [self, *others] if self.closeness(url) else [self]
+        failure: Refused | None = None
+        for index, page in product(sources, self._kind.page_of(file.partition("?")[0])):
+            try:
+                if name not in self._files and (found := await index.page(index.url.join(page), self._kind.accept)):
+                    for link in self._kind.links(found.body):
+                        self.note(found.url, link)
+            except Refused as refused:  # a host that has only files may answer so
+                failure = failure or refused
+        if name not in self._files:
+            if failure:
+                raise failure
+            return None
+        path, mark, query = self._files[name].partition("?")
+        return self.url.copy_with(raw_path=(path + ".metadata" * (file != target) + mark + query).encode())
+
+    def note(self, page: httpx.URL, link: str) -> httpx.URL | None:
+        """Let the token go where a page has pointed, if that is this host. Return that address.
+
+        A page of another host may point only below this index's address.
+        """
+        with suppress(httpx.InvalidURL, ValueError):
+            if self.is_here(url := page.join(link)) and (address_of(page) == self.address or self.closeness(url)):
+                if len(self._files) >= MAX_FILES:
+                    self._files.clear()
+                file = file_of(url.raw_path.decode())
+                self._files[unquote(self._blank(file.encode()))] = file
+                return self.url.copy_with(raw_path=url.raw_path)
+        return None
+
+    async def page(self, url: httpx.URL, accept: str) -> Page | None:
+        """Return a page, or None if the index lacks it. Raises Refused and httpx.HTTPError."""
+        headers = [*self.login, (b"accept", accept.encode()), (b"accept-encoding", b"gzip")]
+        for _ in range(MAX_REDIRECTS):
+            body = bytearray()
+            async with self._reading, aclosing(await send("GET", url, headers)) as answer:
+                async for part in answer.aiter_bytes():
+                    body += part
+                    if len(body) > MAX_PAGE:
+                        raise Refused(f"the package's page has more than {MAX_PAGE >> 20} MiB", 502)
+            if answer.is_server_error or answer.status_code == httpx.codes.TOO_MANY_REQUESTS:
+                raise Refused(f"the index answers with status {answer.status_code}", 502)  # clients try again
+            if not (answer.has_redirect_location and (moved := self.note(url, answer.headers["location"]))):
+                break
+            url = moved
+        if answer.status_code == httpx.codes.UNAUTHORIZED:
+            raise Refused("the lender's index demands a token: she can add one with --index-token", 403)
+        return Page(url, answer.headers.get("content-type", ""), bytes(body)) if answer.is_success else None
+
+
+def address_of(url: httpx.URL) -> str:
+    """Return HOST:PORT, as a request for a tunnel names it."""
+    host = f"[{url.host}]" if ":" in url.host else url.host
+    return f"{host}:{url.port or (443 if url.scheme == 'https' else 80)}"
+
+
+async def send(method: str, url: httpx.URL, headers: Headers) -> httpx.Response:
+    """Send one request. It is built here, because the client would add the cookies of earlier answers."""
+    request = httpx.Request(method, url, headers={b"accept-encoding": b"identity", **dict(headers)})
+    response = await client_for(_server_of(url)).send(request, stream=True)
+    if response.status_code == httpx.codes.UNAUTHORIZED and "authorization" in request.headers:
+        await response.aclose()
+        LOGGER.warning("the index %s refuses your token", _server_of(url))
+        raise Refused("the index refuses the lender's token", 403)
+    return response
+
+
+def _server_of(url: httpx.URL) -> str:
+    return f"{url.scheme}://{url.netloc.decode()}"
