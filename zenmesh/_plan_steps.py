@@ -12,7 +12,7 @@ from zenmesh._checker import CHECKER
 from zenmesh._conversation_list import place_fields
 from zenmesh._plan_file import PlanFile, Step, suggestion
 from zenmesh._policy import allowed_text
-from zenmesh._project import project_fields
+from zenmesh._project import known_to_node, project_fields
 from zenmesh._session import Session
 from zenmesh._settings import SETTINGS, Derived, inherit, offered_by
 from zenmesh._submission import TaskOptions, file_fields, several, type_fields
@@ -180,7 +180,8 @@ def _send(session: Session, repo: Path, steps: Sequence[Step], bases: Bases | No
     files |= {"exclude": first.get("exclude", ()), "include": first.get("include", ())}
     own_checks = all("check" in step.fields or isinstance(step, Merge) for step in steps)
     agents = [(one, step.fields.get("swarm", ())) for step in steps for one in several(step.fields.get("type"))]
-    fields = with_image(session, project_fields(repo, session.warn, own_checks), repo, agents) | place_fields(repo)
+    fields = known_to_node(project_fields(repo, session.warn, own_checks), session.has)
+    fields = with_image(session, fields, repo, agents) | place_fields(repo)
     fields |= file_fields(session, files, None, session.chunks)
     chosen = bases.choose(repo, str(fields["origin"]), str(fields["files"]), names) if bases else {}
     return {name: {**fields, **chosen.get(name, {})} for name in names}

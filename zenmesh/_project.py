@@ -1,7 +1,7 @@
-"""Reads `.zenmesh.toml`: the set-up, the check and the services of a project.
+"""Reads `.zenmesh.toml`: the set-up, the check, the services and the needs of a project.
 
-An agent can edit this file, so it holds only what runs in a lender's sandbox. A slip in its name, place or contents
-is an error, because work would otherwise count as good without a check.
+An agent can edit this file, so it holds only what runs in a lender's sandbox, and opens nothing there. A slip
+in its name, place or contents is an error, because work would otherwise count as good without a check.
 """
 
 from __future__ import annotations
@@ -16,12 +16,14 @@ from pathlib import Path
 from typing import Any
 
 from zenmesh._command_text import BACKSLASH, check_commands
+from zenmesh._needs import HOST, MAX_NEEDS, TOOL, are_names, are_variables, entries_of
 from zenmesh._services import services_in
 from zenmesh.errors import UsageError
 from zenmesh.images.choosing import check_setting
 
 FILE = ".zenmesh.toml"
 MAX_BYTES = 64 * 1024
+NEEDS = "project-needs"  # the feature
 
 _MISNAMED = re.compile(r"[._]?zen[_-]?mesh(rc|( ?\(\d+\))?([ ._-]+(to?ml|ya?ml|json|ini|cfg|conf(ig)?|txt))+)\.?")
 _HINTS = {  # for errors that come from pasting out of a web page or a chat, and from paths of Windows
@@ -41,6 +43,12 @@ _SETTINGS: dict[str, tuple[str, Callable[[object], bool]]] = {
     "check_rounds": ("a number from 0 to 20", lambda value: type(value) is int and 0 <= value <= 20),
     "services": ("a table for each service, such as [services.db]", lambda value: isinstance(value, dict)),
     "image": ('a name in quotes, such as "ruby:3.3": zenmesh builds no images', lambda value: isinstance(value, str)),
+    "hosts": (f'up to {MAX_NEEDS} hosts in lower case, such as ["packages.example.org"]', lambda value: are_names(value, HOST)),
+    "tools": (f'up to {MAX_NEEDS} names of programs, such as ["uv"]', lambda value: are_names(value, TOOL)),
+    "env": (
+        f'up to {MAX_NEEDS} short texts, such as {{ TZ = "UTC" }}, and none for PATH, HOME, TMPDIR, LD_* or a proxy',
+        are_variables,
+    ),
 }
 
 
@@ -111,7 +119,21 @@ def settings_in(data: bytes, path: Path | str, warn: Callable[[str], None]) -> d
     check_setting(settings.get("image", ""), f"{path}: ")
     if "services" in settings:
         settings["services"] = services_in(settings["services"], f"{path}: ")
+    if "env" in settings:
+        if inner := next(_settings_below(settings["env"]), ""):
+            raise UsageError(f"{path}: {inner} is not read in the table 'env': move it to the top of the file")
+        settings["env"] = entries_of(settings["env"])
     return {name: value for name, value in settings.items() if name in _SETTINGS}
+
+
+def known_to_node(fields: dict[str, object], has: Callable[[str], bool]) -> dict[str, object]:
+    """Leave out the needs that an older node would refuse. `has` asks it for a feature. Raises UsageError."""
+    rest = {name: value for name, value in fields.items() if name not in ("hosts", "tools", "env")}
+    if rest == fields or has(NEEDS):
+        return fields
+    if fields.get("env"):
+        raise UsageError("your node is too old for `env`: restart it with this version of zenmesh")
+    return rest
 
 
 def _settings_below(table: object) -> Iterator[str]:

@@ -236,6 +236,8 @@ MODULES = {
 
 # By current module: each old name and its new name, qualified if it moved to another module.
 NAMES = {
+    "frontends.cli.lending.lend_program": {"ASK_S": "mesh.agents.sandbox.tool_search.ASK_S"},
+    "frontends.cli.lending.lend_tools": {"find_tools": "mesh.agents.sandbox.tool_search.find_tools"},
     "frontends.chat.commands": {"FILES": "frontends.chat.user.FILES", "MAX_PATCH": "frontends.chat.user.MAX_PATCH"},
     "frontends.cli.failures": {
         name: f"frontends.text.complaints.{name}"

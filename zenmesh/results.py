@@ -515,6 +515,13 @@ class RefusedHost(TypedDict):
     command: Annotated[str, _doc("the command that allows it")]
 
 
+class PoolRequest(TypedDict):
+    """The hosts and programs that a borrower's project needs, and that a pool lacks."""
+
+    needs: str
+    remedy: Annotated[str, _doc("the command that allows them, and what it opens")]
+
+
 class PoolImages(TypedDict):
     """The container images that the projects of a pool may use."""
 
@@ -534,6 +541,7 @@ class PoolStatus(TypedDict):
     refused_hosts: NotRequired[list[RefusedHost]]
     images: NotRequired[PoolImages]
     notes: NotRequired[Annotated[list[str], _doc("what its gateway has removed, or could not count")]]
+    requests: NotRequired[list[PoolRequest]]
 
 
 class Reloaded(TypedDict):

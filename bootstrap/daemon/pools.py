@@ -26,6 +26,7 @@ from mesh.agents.ray.agent import RayAgent
 from mesh.agents.ray.cluster import ray_secrets
 from mesh.agents.sandbox.images.pulling import INSTALL, missing_programs
 from mesh.agents.sandbox.images.store import Stored, limit_of
+from mesh.agents.sandbox.needs import remedy_for, request_text
 from mesh.agents.sandbox.processes import script_of
 from mesh.agents.sandbox.sandbox import Sandbox, find_sandbox, wants_closed
 from mesh.api import sockets
@@ -124,12 +125,16 @@ class Pools:
         """Return the warnings for `status`."""
         failures = [f"agents of type {type_}: {failure}" for type_, failure in self.agents.upstream_errors().items()]
         failures += self.agents.project_problems()
+        lent = (pool.type for pool in self.agents.pools if pool.type != CHECKER)
+        failures += (request_text(type_, lack) for type_ in lent for lack in self.agents.requests(type_))
         return [*_warnings(self.agents.pools, self.agents.sandbox), *_lost_tools(self.agents.pools), *failures]
 
     def _row(self, pool: Pool) -> PoolStatus:
         row = status_of(pool, self.agents.sandbox, self.agents.on_ray(pool.type))
         if refused := self.agents.refused_hosts(pool.type):
             row["refused_hosts"] = [{"host": host, "command": allow_command(pool, host)} for host in refused]
+        if lacks := self.agents.requests(pool.type):
+            row["requests"] = [{"needs": str(one), "remedy": remedy_for(pool.type, one)} for one in lacks]
         if notes := self.agents.gateway_notes(pool.type):
             row["notes"] = notes
         listed = next((one for one in self._config.agents if one.type == pool.type and one.images), pool)

@@ -33,6 +33,7 @@ from mesh.agents.log import AgentLog
 from mesh.agents.presets import PRESETS
 from mesh.agents.sandbox.images import store
 from mesh.agents.sandbox.launch import GATEWAY_DIR
+from mesh.agents.sandbox.needs import equipped, lack_in, request_text
 from mesh.agents.sandbox.processes import READ_BYTES, Launcher, Process
 from mesh.agents.sandbox.program import Setup, write_shared_files
 from mesh.agents.sandbox.sandbox import Sandbox
@@ -48,15 +49,17 @@ from mesh.agents.workspaces.trash import Trash
 from mesh.agents.workspaces.warm import WarmWorkspaces
 from mesh.agents.workspaces.works_on import OwnProject
 from mesh.agents.workspaces.workspace import Retention, Workspace
-from mesh.protocol.agent_io import Pool, RunEnded
+from mesh.protocol.agent_io import Lack, Pool, Project, RunEnded
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ZenmeshError
 from zenmesh import files
+from zenmesh._checker import CHECKER
 
 LOGGER = logging.getLogger("zenmesh.agents")
 
 MAX_VALUE = 1024 * 1024  # bytes of a result; what is larger belongs into files
 MAX_ERROR = 8000  # characters
+MAX_REQUESTS = 4  # that a pool shows to its lender
 STOP_S = 5.0  # between SIGTERM and SIGKILL
 QUIET_S = 0.02  # the pause for an agent that floods its output, so that the node can do other things
 SPARE_DISK = 256 * 1024 * 1024  # bytes that agents leave free
@@ -137,7 +140,8 @@ class PoolContext:
         self.directory = host.private / "pools" / os.urandom(4).hex()
         knows = self.directory / "knows"
         self.setup = Setup(pool=pool, sandbox=sandbox, directory=host.directory, shared=host.private, knows=knows)
-        self.gateway = Gateway(pool) if uses_gateway(pool) else None
+        self.gateway = Gateway(pool) if uses_gateway(pool) or pool.type == CHECKER else None
+        self.requests: list[Lack] = []  # the latest
         self.trees = KeptTrees(self.directory / "trees", host.trash, pool, host.cache, pool.closed and has_filter())
         self.own = OwnProject(pool, host.chunks, sandbox.hidden) if pool.works_on else None
         self._project = Path(os.path.expanduser(pool.knows))
@@ -149,6 +153,12 @@ class PoolContext:
         write_shared_files(self.host.private)
         if self.setup.pool.knows:
             self.setup.knows.mkdir(parents=True, exist_ok=True)
+
+    def note_request(self, lack: Lack) -> None:
+        """Tell the lender what a project needs."""
+        if lack not in self.requests:
+            self.requests = [*self.requests, lack][-MAX_REQUESTS:]
+            LOGGER.warning("%s", request_text(self.setup.pool.type, lack))
 
     async def update_knows(self) -> None:
         """Bring the copy of the lender's project up to date, if the pool has one. Raises ZenmeshError."""
@@ -180,18 +190,34 @@ class AgentContext:
         self.workspace = workspace or self.host.workspace(name, self.setup.keeps)
         self.view = self.setup.view(self.workspace)
         self.log = AgentLog(self.host.directory / f"{name}.log")
-        self.trust = trust_variables(self.pool.index_tokens, GATEWAY_DIR, self.pool.indexes)
         self.changes = Notifier()  # notified by this context, its agent, its process and its run
         self.retired = False  # it takes no more runs
         self.is_loading = False  # its process starts while a run's files are written
 
+    @property
+    def trust(self) -> dict[str, str]:
+        """The variables by which its processes trust the gateway's certificates."""
+        return trust_variables(self.pool.index_tokens, GATEWAY_DIR, self.setup.pool.indexes)
+
+    async def meet_needs(self, project: Project) -> Lack | None:
+        """Give all later processes what `project` needs, until `leave_image`, or return what the pool lacks."""
+        setup = self.shared.setup
+        if project.hosts or project.tools:
+            if self.pool.type == CHECKER:
+                setup = replace(setup, pool=await in_thread(equipped, self.pool, project))
+            if (lack := await in_thread(lack_in, setup, project)) is not None:
+                self.shared.note_request(lack)
+                return lack
+        self.setup = replace(setup, env=project.env) if project.env else setup
+        return None
+
     async def use_image(self, name: str, tell: Callable[[str], None]) -> None:
         """Start all later processes on this image, until `leave_image`. Raises ZenmeshError and OSError."""
         root = await self.host.images.hold(self.name, name, self.pool, self.setup.sandbox, tell)
-        self.setup = replace(self.shared.setup, image=root)
+        self.setup = replace(self.setup, image=root)
 
     def leave_image(self) -> None:
-        """Start all later processes on the lender's system."""
+        """Start all later processes on the lender's system, with nothing of a project."""
         self.host.images.release(self.name)
         self.setup = self.shared.setup
 

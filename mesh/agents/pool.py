@@ -68,6 +68,7 @@ from mesh.protocol.agent_io import (
     ExpectRun,
     FreezeRun,
     KeptDeleted,
+    Lack,
     LimitRun,
     Mode,
     Pool,
@@ -197,6 +198,10 @@ class Agents:
         """Return the hosts that the tasks of a pool were refused."""
         gateway = self._current[type_].shared.gateway if type_ in self._current else None
         return gateway.refused.hosts if gateway else []
+
+    def requests(self, type_: str) -> list[Lack]:
+        """Return what projects have needed in vain since the pool was last changed."""
+        return self._current[type_].shared.requests if type_ in self._current else []
 
     def gateway_notes(self, type_: str) -> list[str]:
         """Return what the gateway of a pool has removed, or could not count."""

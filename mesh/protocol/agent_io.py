@@ -19,6 +19,7 @@ from msgspec import Meta
 
 from mesh.protocol.spending import NO_LIMITS, Limits, Quota, Usage
 from mesh.protocol.task_events import Name
+from zenmesh._needs import HOST, MAX_NAME, MAX_NEEDS, MAX_VARIABLE, TOOL, VARIABLE
 from zenmesh._services import MAX_READY_S, MAX_SERVICES, SERVICE_NAME
 from zenmesh._shell import hiding_filter
 
@@ -39,6 +40,10 @@ Command = Annotated[str, Meta(max_length=4096, pattern=r"^[^\x00]*\Z")]
 Patterns = Annotated[tuple[Annotated[str, Meta(min_length=1, max_length=256)], ...], Meta(max_length=64)]
 # The name of a container image, with its digest. Empty: the lender's system.
 Image = Annotated[str, Meta(max_length=512, pattern=r"^(?:[a-z0-9][A-Za-z0-9_.:/-]*@sha256:[0-9a-f]{64})?\Z")]
+Hosts = Annotated[tuple[Annotated[str, Meta(max_length=MAX_NAME, pattern=HOST)], ...], Meta(max_length=MAX_NEEDS)]
+Tools = Annotated[tuple[Annotated[str, Meta(max_length=MAX_NAME, pattern=TOOL)], ...], Meta(max_length=MAX_NEEDS)]
+_Variable = Annotated[str, Meta(max_length=MAX_VARIABLE, pattern=VARIABLE)]
+Variables = Annotated[tuple[_Variable, ...], Meta(max_length=MAX_NEEDS)]
 Rounds = Annotated[int, Meta(ge=0, le=MAX_CHECK_ROUNDS)]
 
 
@@ -192,6 +197,20 @@ class Project(msgspec.Struct, frozen=True, array_like=True):
     check_rounds: Rounds = 2  # how often a failed check goes back to a coding agent
     services: Annotated[tuple[Service, ...], Meta(max_length=MAX_SERVICES)] = ()  # they start in this order
     image: Image = ""  # the root of the sandbox
+    hosts: Hosts = ()  # a pool that lacks one of these does not begin
+    tools: Tools = ()  # likewise
+    env: Variables = ()  # NAME=VALUE, for the commands and the agent
+    trial: bool = False  # only the commands run, and no agent
+
+
+class Lack(msgspec.Struct, frozen=True):
+    """The needs of a project that a pool does not meet."""
+
+    hosts: Hosts = ()
+    tools: Tools = ()
+
+    def __str__(self) -> str:
+        return ", ".join((*self.hosts, *self.tools))
 
 
 MAX_AFTER = 1000  # earlier tasks of one task
@@ -676,3 +695,4 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     packed: tuple[bytes, ...] = ()  # the roots of all changes and histories that the run has stored on its way
     changed: tuple[str, ...] = ()  # with a gateway: the first `MAX_RECORDED` paths that this run has changed
     changed_count: int = 0
+    lack: Lack | None = None  # why it has not begun

@@ -61,6 +61,7 @@ class Feature(StrEnum):
     ROOT_IMAGES = "root-images", "0.5", "images"
     TAKEOVERS = "takeovers", "0.5", "work that outlives a takeover"
     EXTRAS = "extras", "0.6", "the tasks of a queen who returns"
+    PROJECT_NEEDS = "project-needs", "0.6", "a project's `env`, and `project check` at a lender"
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # of this node

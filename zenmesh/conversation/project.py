@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from zenmesh._project import FILE, project_fields
+from zenmesh._project import FILE, known_to_node, project_fields
 from zenmesh._session import Session
 from zenmesh._settings import TaskOptions
 from zenmesh._submission import several
@@ -28,6 +28,9 @@ _UNSET: dict[str, object] = {
     "check_rounds": 2,
     "services": [],
     "image": "",
+    "hosts": [],
+    "tools": [],
+    "env": [],
 }
 
 
@@ -69,6 +72,7 @@ class Project:
             self._tell_of_check(str(today.get("check", "")), is_followed="check" not in (*note.named, *self._named))
         if "services" in fields and not session.has("services"):
             raise node_too_old("[services]")
+        fields = known_to_node(fields, session.has)
         agents = [(one, several(options.get("to"))) for one in types or several(parent["type"] if parent else None)]
         self.fields, note.project = with_image(session, fields, directory, agents, parent), today
 

@@ -6,8 +6,11 @@ import hashlib
 import re
 import shutil
 import subprocess
+import tempfile
+from pathlib import Path
 
 from zenmesh.errors import UsageError
+from zenmesh.images.logins import login_from_program, login_option
 from zenmesh.images.names import Reference
 
 ASK_S = 60
@@ -35,6 +38,8 @@ def reason_in(output: bytes) -> str:
 
 def has_login(registry: str) -> bool:
     """Return True if skopeo has a login for `registry`: its own, or one of Docker or Podman. This blocks."""
+    if login_from_program(registry.partition("/")[0]):
+        return True
     command = ["skopeo", "login", "--get-login", registry]
     try:
         return not subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=ASK_S).returncode
@@ -51,9 +56,10 @@ def pinned(image: Reference) -> Reference:
             f"the tag of {image} cannot be looked up without skopeo: install it (on Debian: apt install skopeo), "
             f"or name a digest, as in {image}@sha256:…"
         )
-    command = [skopeo, *inspect_arguments(image)]
     try:
-        asked = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=ASK_S)
+        with tempfile.TemporaryDirectory() as private:
+            command = [skopeo, *inspect_arguments(image), *login_option(image.registry, Path(private))]
+            asked = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=ASK_S)
     except subprocess.TimeoutExpired:
         raise UsageError(f"{image.registry} has not answered for {ASK_S} s: try again, or name a digest") from None
     except OSError as error:

@@ -24,7 +24,7 @@ PERSONAL = "personal"
 FORGES = "forges"
 
 _SETTINGS = {setting.name: setting for setting in (Setting("type", str, "", "", {}), *offered_by("user"))}
-_OF_PROJECT = ("setup", "setup_files", "check", "check_rounds", "image", "services")
+_OF_PROJECT = ("setup", "setup_files", "check", "check_rounds", "image", "services", "hosts", "tools", "env")
 _OF_TYPE = ("model", "effort")
 _EXPECTED = {str: "a name in quotes", bool: "true or false", list: "a name in quotes, or a list of them"}
 

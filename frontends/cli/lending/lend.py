@@ -122,6 +122,8 @@ def lend(
     images_mib: Annotated[Number, _option("--images-mib N", "Disk for all images. Default: 20480.")] = None,
     add: Annotated[Texts, _option("--add SWARM", "One more borrower. Repeatable.")] = None,
     remove: Annotated[Texts, _option("--remove SWARM", "One borrower less. Repeatable.")] = None,
+    add_host: Annotated[Texts, _option("--add-host HOST", "One more host. Repeatable.")] = None,
+    add_tool: Annotated[Texts, _option("--add-tool NAME", "One more program. Repeatable.")] = None,
 ) -> None:
     """Lend a coding agent or any other program.
 
@@ -129,6 +131,7 @@ def lend(
     exists, it changes only the options that you give. An empty value, such as --available "", removes a setting.
     """
     from frontends.cli.lending.lend_change import change_pool, remove_pool
+    from mesh.protocol.agent_io import Lack
 
     fields = {
         "preset": preset or None,
@@ -180,7 +183,7 @@ def lend(
     given = {name: value for name, value in fields.items() if value is not None}
     if to and (add or remove):
         raise UsageError("--to replaces all borrowers, so it goes with neither --add nor --remove")
-    if stop and (given or try_ or add or remove):
+    if stop and (given or try_ or add or remove or add_host or add_tool):
         raise UsageError("--stop removes all agents of the type, and takes no other options")
     if install:
         _install(home, preset)
@@ -189,7 +192,13 @@ def lend(
         hand_over(removed, as_json, _show_removed)
     else:
         pool, lent = change_pool(
-            home_of(home), type_, given, with_trial=bool(try_), add=add or (), remove=remove or ()
+            home_of(home),
+            type_,
+            given,
+            with_trial=bool(try_),
+            add=add or (),
+            remove=remove or (),
+            more=Lack(tuple(add_host or ()), tuple(add_tool or ())),
         )
         hand_over(lent, as_json, lambda result: _show_pool(pool, result))
         if try_ is None and not as_json and pool.model_api and _TRIED & given.keys():

@@ -19,7 +19,7 @@ from frontends.cli.lending.lend_indexes import index_hints, token_entry
 from frontends.cli.lending.lend_program import find_command, find_preset
 from frontends.cli.lending.lend_project import project_fields, project_warnings
 from frontends.cli.lending.lend_quota import cache_warnings, price_warnings, with_quota
-from frontends.cli.lending.lend_tools import find_tools, read_warnings, try_tools
+from frontends.cli.lending.lend_tools import read_warnings, try_tools
 from frontends.cli.lending.lend_trial import try_pool
 from frontends.cli.lending.model_trial import try_model
 from mesh.agents.gateway.apis import APIS
@@ -30,8 +30,9 @@ from mesh.agents.presets import PRESETS
 from mesh.agents.sandbox.images.pulling import INSTALL, missing_programs
 from mesh.agents.sandbox.launch import FIRST_FREE_PORT, GATEWAY_PORT, is_bridged
 from mesh.agents.sandbox.sandbox import Sandbox, wants_closed
+from mesh.agents.sandbox.tool_search import find_tools
 from mesh.agents.workspaces.knows import known_files
-from mesh.protocol.agent_io import Engine, Pool
+from mesh.protocol.agent_io import Engine, Lack, Pool
 from mesh.protocol.work.check_io import CHECKER
 from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
 from zenmesh._version import node_too_old
@@ -82,6 +83,7 @@ def change_pool(
     with_trial: bool = False,
     add: Sequence[str] = (),
     remove: Sequence[str] = (),
+    more: Lack | None = None,
 ) -> tuple[Pool, Lent]:
     """Add the pool, or change the `given` fields and borrowers of it. If this raises, config.toml is as it was."""
     if type_ == CHECKER and any(given.get("lend_to", add)):
@@ -97,6 +99,9 @@ def change_pool(
             new |= {"command": list(BUILT_IN.command), "runs_code": True, "max_duration_s": BUILT_IN.max_duration_s}
             new |= {"lend_to": []}
         before = file.pool(type_)
+        for name, added in {"allow_hosts": more.hosts, "tools": more.tools}.items() if more else ():
+            if added:
+                given = {**given, name: list(dict.fromkeys([*given.get(name, before.get(name, ())), *added]))}
         table = with_quota(_merged(before or new, given), before, given)
         if "tools" in given and "tools" in table:
             table["tools"] = find_tools(filter(None, given["tools"]))

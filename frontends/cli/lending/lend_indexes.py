@@ -4,20 +4,15 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
-from pathlib import Path
+from urllib.parse import urlsplit
 
-from mesh.agents.sandbox.packages import INDEXES
+from mesh.agents.gateway.mirrors.names import public_hosts
+from mesh.agents.sandbox.own_indexes import own_indexes
+from mesh.agents.sandbox.packages import index_host
 from mesh.protocol.agent_io import Pool
 from wire.errors import UsageError
-
-_SETTINGS = {  # the name of the setting, and the files that may have it
-    "pypi": ("index[-_]url", "~/.config/pip/pip.conf", "~/.pip/pip.conf", "/etc/pip.conf"),
-    "npm": ("registry", "~/.npmrc"),
-    "go": ("GOPROXY", "~/.config/go/env"),
-}
-_URL = re.compile(r"(https?://)(?:[^/\s]*@)?([^\s,|?#\"']+)")  # without its password
 
 
 def token_entry(given: str, indexes: Iterable[str]) -> str:
@@ -36,20 +31,14 @@ def token_entry(given: str, indexes: Iterable[str]) -> str:
 
 
 def index_hints(pool: Pool) -> Iterator[str]:
-    """Suggest `--index` for each index in the user's pip, npm or Go settings whose host the pool allows."""
+    """Suggest `--index` for each of the user's own indexes, if the pool allows its host or the public one."""
     named = {index.partition("=")[0] for index in pool.indexes}
-    for kind in (kind for kind in INDEXES if kind not in named):
-        found = _URL.match(next(_settings(kind), ""))
-        if found and found[2].partition("/")[0] in pool.allow_hosts:
-            url = found[1] + found[2]
-            yield f"your own {kind} index is {url}, but the sandbox does not know that: add --index {kind}={url}"
-
-
-def _settings(kind: str) -> Iterator[str]:
-    """Yield the user's index URLs for `kind`: first from the environment, then from configuration files."""
-    variables = (name for variable in INDEXES[kind] for name in (variable, variable.upper()))
-    yield from filter(None, map(os.environ.get, variables))
-    name, *files = _SETTINGS[kind]
-    for file in files:
-        with suppress(OSError, UnicodeDecodeError):
-            yield from re.findall(rf"^{name} *= *(\S+)", Path(file).expanduser().read_text(), re.MULTILINE)
+    chosen = set(pool.allow_hosts).difference(map(index_host, pool.indexes))
+    lacking = [
+        f"{kind}={url}"
+        for kind, url in own_indexes().items()
+        if kind not in named and chosen & {urlsplit(url).netloc, *public_hosts(kind)}
+    ]
+    if lacking:
+        options = (word for index in (*pool.indexes, *lacking) for word in ("--index", index))
+        yield f"the sandbox does not use your own index yet: `{shlex.join(['zenmesh', 'lend', pool.type, *options])}`"

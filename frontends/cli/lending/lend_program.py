@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import re
 import shutil
-import subprocess
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,10 +17,10 @@ from mesh.agents.presets import Preset
 from mesh.agents.sandbox.processes import obstacle, script_of
 from mesh.agents.sandbox.sandbox import is_below
 from mesh.agents.sandbox.system import SYSTEM
+from mesh.agents.sandbox.tool_search import ask_program
 from mesh.agents.sandbox.tools import interpreter_of
 from wire.errors import UsageError
 
-ASK_S = 30.0
 _PYTHON = re.compile(r"(python|pypy)[\d.]*")
 # Scripts that make an interpreter print its real paths, because the PATH may lead to a shim of pyenv, asdf or Volta.
 _ASK_PYTHON = """
@@ -122,16 +121,3 @@ def _installation(program: str) -> list[str]:
         link = os.path.normpath(os.path.join(os.path.dirname(link), os.readlink(link)))
         needs.append(link)
     return [program, str(real), *needs]
-
-
-def ask_program(*command: str) -> list[str]:
-    """Run a program, and return the lines that it prints. Raises UsageError."""
-    try:
-        ran = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=ASK_S)
-    except OSError as error:
-        raise UsageError(f"{command[0]} does not run: {error.strerror}") from None
-    except subprocess.TimeoutExpired:
-        raise UsageError(f"{command[0]} does not answer") from None
-    if ran.returncode or not ran.stdout.strip():
-        raise UsageError(f"{command[0]} does not run: {ran.stderr.decode(errors='replace').strip()[-300:]}")
-    return os.fsdecode(ran.stdout).splitlines()

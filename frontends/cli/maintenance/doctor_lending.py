@@ -31,6 +31,8 @@ def lending_findings(config: Config, status: Result) -> Iterator[Finding]:
             yield Finding(f"{pool.type}: no price is known for {', '.join(models)}", NAME_A_PRICE)
     for row in status.get("pools", ()):
         yield from (Finding(f"{row['type']}: {note}") for note in row.get("notes", ()))
+        for request in row.get("requests", ()):
+            yield Finding(f"{row['type']}: a project needs {request['needs']}", request["remedy"])
 
 
 def _table(directory: str) -> Finding:

@@ -2,36 +2,35 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
-from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
-from frontends.cli.asking import Result, hand_over, home_of, node_of, warn, write_new
+from frontends.cli.asking import Result, hand_over, node_of, warn, write_new
 from frontends.cli.console import say, show_text
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
-from frontends.cli.project.proposal import Proposal, propose
+from frontends.cli.project.proposal import propose
 from frontends.cli.work import task_options as shared
-from frontends.cli.work.checker import lacks_of
 from frontends.cli.work.task_changes import has_changes
 from frontends.cli.work.task_progress import Bar, follow
 from frontends.cli.work.tasks import SILENT_S
-from wire.errors import FailureKind, ZenmeshError
-from zenmesh import NotRunning, Task, UsageError
+from wire.errors import FailureKind
+from zenmesh import Client, NotRunning, Task, UsageError
 from zenmesh._checker import CHECKER
+from zenmesh._needs import lend_options
 from zenmesh._project import FILE, project_fields
 from zenmesh._session import given
-from zenmesh._target import is_home
-
-if TYPE_CHECKING:
-    from mesh.protocol.agent_io import Pool
+from zenmesh._settings import TaskOptions
+from zenmesh.conversation.trial import submit_trial
+from zenmesh.images.names import parse
 
 LOG_LINES = 30
-CANNOT_START = (125, 126, 127)  # the exit statuses for a service that fails, and for a program that is missing
+CANNOT_START = (126, 127)  # the exit statuses for a program that is missing
 
 DirectoryArgument = Annotated[str, typer.Argument(metavar="[DIR]", help="The project. Default: this directory.")]
 
@@ -40,12 +39,13 @@ def init(
     directory: DirectoryArgument = ".",
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only print the proposal.")] = False,
     as_json: JsonOption = False,
+    image: Annotated[bool, typer.Option("--image", help="Use the dev container's image and commands.")] = False,
 ) -> None:
     """Propose a .zenmesh.toml from the project's lock files.
 
     It also reads a devcontainer.json. It runs nothing, needs no node, and never replaces a file.
     """
-    proposal, file = propose(top := _directory(directory)), top / FILE
+    proposal, file = propose(top := _directory(directory), image), top / FILE
     exists = os.path.lexists(file)
     if is_written := not (dry_run or exists):
         write_new(file, proposal.text)
@@ -54,11 +54,12 @@ def init(
         return
     if not proposal.files:
         warn(f"{top} has no lock file or manifest that is known: write the commands yourself")
-    needs = [*(f"--tool {tool}" for tool in proposal.tools), *(f"--allow-host {one}" for one in proposal.hosts)]
-    if needs := needs + [f"--allow-image {shlex.quote(proposal.image)}"] * bool(proposal.image):
-        warn(f"a lender needs these options of `zenmesh lend`: {' '.join(needs)}")
+    needs = lend_options(proposal.hosts, proposal.tools)
+    if needs := f"{needs} --allow-image {parse(proposal.image).repository}".strip() if image else needs:
+        warn(f"a lender allows what it needs with `zenmesh lend TYPE {needs}`")
     if is_written:
-        warn(f"wrote {file}. Try it with `zenmesh project check`, and commit it")
+        trial = shlex.join(["zenmesh", "project", "check", *[str(top)] * (directory != ".")])
+        warn(f"wrote {file}. Try it with `{trial}`, and commit it. With --to SWARM, a lender tries it")
     elif exists:
         warn(f"{file} is there already, and stays as it is: this was only a proposal")
 
@@ -70,11 +71,15 @@ def check(
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
+    type_: Annotated[
+        str | None, typer.Option("--type", metavar="TYPE", help="Try it at a lender of this type of agent.")
+    ] = None,
+    to: Annotated[str | None, typer.Option("--to", metavar="SWARM", help="Try it at this lender.")] = None,
 ) -> int:
     """Try the project's set-up and check without a model.
 
-    They run on a copy of your files in your own closed sandbox, with the project's image and services. Exit 0 if
-    they pass, 6 if not.
+    They run on a copy of your files in your own closed sandbox or in a lender's, with the project's image and
+    services. Exit 0 if they pass, 6 if not.
     """
     top = _directory(directory)
     settings = project_fields(top, lambda _: None, command is not None) | given(setup=setup, check=command)
@@ -82,7 +87,9 @@ def check(
         raise UsageError(f"{top} has no set-up and no check: `zenmesh project init` proposes a {FILE}")
     with Bar() as bar:
         node = node_of(home, credentials, bar.transfer)
-        task = node.submit(CHECKER, text=f"check {top.resolve().name}", repo=top, setup=setup, check=command)
+        options: TaskOptions = {"repo": top, "setup": setup, "check": command, "to": to or ()}
+        type_ = type_ or (_type_at(node, to) if to else CHECKER)
+        task = submit_trial(node._session, type_, f"check {top.resolve().name}", options)
     try:
         follow(task, as_json, SILENT_S)
     except KeyboardInterrupt:
@@ -92,9 +99,12 @@ def check(
     hand_over(task.info, as_json, lambda _: _show_outcome(task, settings))
     if task.info["state"] == "DONE":
         return 0
+    proposal = propose(top)
+    unnamed = [name for name in ("hosts", "tools") if name not in settings and getattr(proposal, name)]
     check_ran = (outcome := task.info["check"]) and outcome["exit_status"] not in (None, *CANNOT_START)
-    if not (as_json or check_ran) and is_home(home) and (options := " ".join(_lacking(home, top, settings))):
-        warn(f"if your sandbox lacks a program or a host: zenmesh lend {CHECKER} {options}")
+    if unnamed and not (as_json or check_ran):
+        lines = " and ".join(f"{name} = {json.dumps(getattr(proposal, name))}" for name in unnamed)
+        warn(f"{FILE} does not say what the project needs. It may be {lines}")
     return int(FailureKind.REJECTED)
 
 
@@ -110,28 +120,26 @@ def _show_proposal(result: Result) -> None:
 
 def _show_outcome(task: Task, settings: Result) -> None:
     info, short = task.info, task.id[:8]
+    for warning in info.get("warnings", ()):
+        warn(warning)
     if info["state"] != "DONE":
-        show_text("\n".join(f"    {line}" for line in task.logs().splitlines()[-LOG_LINES:]))
-        warn(f"{info['error'] or 'it was cancelled'}; `zenmesh task logs {short}` shows more")
+        show_text(log := "\n".join(f"    {line}" for line in task.logs().splitlines()[-LOG_LINES:]))
+        warn((info["error"] or "it was cancelled") + f"; `zenmesh task logs {short}` shows more" * bool(log))
         return
+    where = "" if info["type"] == CHECKER else f" at {info['swarm']}"
     for what, name in (("set-up", "setup"), ("check", "check")):
-        say(f"the {what} has passed" if settings.get(name) else f"there is no {what}")
+        say(f"the {what} has passed{where}" if settings.get(name) else f"there is no {what}")
     if has_changes(task):
         warn(f"these commands change your files, and would do so in every task: `zenmesh task diff {short}`")
 
 
-def _lacking(home: str | None, top: Path, settings: Result) -> Iterator[str]:
-    """Yield the options of `lend` that may give the local sandbox what it lacks."""
-    pool: Pool | None = None
-    with suppress(ZenmeshError):
-        pool = next((pool for pool in home_of(home).config().agents if pool.type == CHECKER), None)
-    lacks = list(lacks_of(pool, settings.get("setup", ""), settings.get("check", ""), settings.get("services", ())))
-    if not settings.get("image"):
-        yield from (option for option in lacks if option.startswith("--tool"))
-    yield from _hosts(propose(top), pool) or (option for option in lacks if option.startswith("--allow-host"))
-
-
-def _hosts(proposal: Proposal, pool: Pool | None) -> list[str]:
-    allowed = pool.allow_hosts if pool else ()
-    hosts = dict.fromkeys((*allowed, *proposal.hosts))  # the option replaces the old list
-    return [f"--allow-host {shlex.quote(host)}" for host in hosts] if len(hosts) > len(allowed) else []
+def _type_at(node: Client, swarm: str) -> str:
+    """Return the type of a lender's only coding agent, or else of her only agent. Raises UsageError."""
+    listed = node.call("agents")
+    rows = [
+        row for row in (*listed["offers"], *listed["agents"]) if row["swarm"] == swarm and not row.get("works_on")
+    ]
+    types = {row["type"] for row in [row for row in rows if row.get("coding_agent")] or rows} - {CHECKER}
+    if len(types) != 1:
+        raise UsageError(f"{swarm} offers you {', '.join(sorted(types)) or 'no agent now'}: name one with --type")
+    return str(types.pop())

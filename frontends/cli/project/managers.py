@@ -19,6 +19,10 @@ WORD = re.compile(r"\w[\w.-]*", re.ASCII)
 
 _PYTEST = re.compile(r"\bpytest\b")
 _RSPEC = re.compile(r"(?<![\w-])rspec(-core|-rails)?(?![\w-])")  # its matchers or a linter's rules bring no runner
+_GRADLE = (  # the wrapper's download is redirected to GitHub
+    *("services.gradle.org", "github.com", "release-assets.githubusercontent.com"),
+    *("plugins.gradle.org", "plugins-artifacts.gradle.org"),
+)
 _REQUIREMENTS = ("", "-dev", "_dev", "-test", "_test", "-tests")  # after "requirements"
 
 
@@ -29,6 +33,7 @@ class Manager(NamedTuple):
     setup: str
     check: str
     tools: tuple[str, ...]  # the programs that it needs
+    hosts: tuple[str, ...] = ()  # from which it downloads, beside those that its lock file names
 
 
 class Directory:
@@ -70,7 +75,9 @@ def _python(here: Directory) -> Manager | None:
     def tests(python: str, *declared: str) -> str:
         if any(_PYTEST.search(here.text(name)) for name in declared):
             return f"{python} -m pytest -q"
-        return f"{python} manage.py test" if here.has("manage.py") else ""
+        if here.has("manage.py"):
+            return f"{python} manage.py test"
+        return f"{python} -m unittest" * (here.has("tests/__init__.py") or any(here.path.glob("test*.py")))
 
     if here.has("uv.lock"):
         more = " --all-packages" * bool(here.table("pyproject.toml", "tool", "uv", "workspace"))
@@ -113,9 +120,28 @@ def _node(here: Directory) -> Manager | None:
         ("package.json", "npm", "npm install --no-package-lock"),
     ):
         if here.has(file):
-            tools = {"npm": ("node",), "bun": ("bun",)}.get(tool, ("node", tool))  # node brings npm
-            return Manager(file, setup, f"{tool} run test" * has_tests, tools)
+            if package := _package_of(here, tool, is_classic):
+                setup = f"npm install -g {package} && {setup}"
+            hosts = ("registry.yarnpkg.com",) * (tool == "yarn")
+            return Manager(
+                file, setup, f"{tool} run test" * has_tests, ("bun",) if tool == "bun" else ("node", "npm"), hosts
+            )
     return None
+
+
+def _package_of(here: Directory, tool: str, is_classic: bool) -> str:
+    """Return the package with the project's version of pnpm or Yarn. Since version 25, Node.js has no Corepack."""
+    named = re.match(
+        rf"{tool}@(\d+\.\d+\.\d+)(\+|$)", str(here.table("package.json").get("packageManager")), re.ASCII
+    )
+    if tool == "pnpm":
+        form = re.search(r"lockfileVersion: '?(\d+)", here.text("pnpm-lock.yaml"))
+        return f"pnpm@{named[1] if named else {'5': 7, '6': 8}.get(form[1] if form else '', 10)}"
+    if tool != "yarn":
+        return ""
+    if is_classic or "yarnPath:" in here.text(".yarnrc.yml"):  # Yarn 1 starts the version in the repository
+        return "yarn@1"
+    return f"@yarnpkg/cli-dist@{named[1] if named else 4}"
 
 
 def _rust(here: Directory) -> Manager | None:
@@ -146,17 +172,28 @@ def _java(here: Directory) -> Manager | None:
         maven, tool = ("./mvnw", "java") if here.has("mvnw") else ("mvn", "mvn")
         return Manager("pom.xml", f"{maven} -B dependency:go-offline", f"{maven} -B test", (tool,))
     if here.has("gradlew"):
-        return Manager("gradlew", "./gradlew --no-daemon testClasses", "./gradlew --no-daemon test", ("java",))
+        return Manager(
+            "gradlew", "./gradlew --no-daemon testClasses", "./gradlew --no-daemon test", ("java",), _GRADLE
+        )
     return None
 
 
 _LANGUAGES: dict[str, Callable[[Directory], Manager | None]] = {
     "python": _python, "node": _node, "rust": _rust, "go": _go, "ruby": _ruby, "php": _php, "java": _java,
 }  # fmt: skip
+_REGISTRIES = {
+    "python": ("packages.example.org", "files.example.org"),
+    "node": ("npm.example.org",),
+    "rust": ("index.crates.io", "static.crates.io"),
+    "go": ("proxy.golang.org", "sum.golang.org"),
+    "ruby": ("rubygems.org", "index.rubygems.org"),
+    "php": ("repo.packagist.org", "api.github.com", "codeload.github.com"),
+    "java": ("repo.maven.apache.org",),
+}
 
 
 def managers_in(here: Directory) -> Iterator[tuple[str, Manager]]:
     """Yield each language of a directory, with its package manager."""
     for language, find in _LANGUAGES.items():
         if manager := find(here):
-            yield language, manager
+            yield language, manager._replace(hosts=(*_REGISTRIES[language], *manager.hosts))

@@ -8,16 +8,17 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from frontends.cli.project.containers import Container, container_in
 from frontends.cli.project.managers import WORD, Directory, Manager, managers_in
+from zenmesh._needs import HOST, MAX_NEEDS, are_names
 from zenmesh.errors import UsageError
-from zenmesh.images import devcontainer
 
 MAX_PARTS = 12  # package managers in one project
-MAX_HOSTS = 8
 
 _NO_PART = re.compile(r"(docs?|examples?|samples?|tests?|fixtures|bench(es|marks?)?|fuzz|vendor|node_modules|venv)")
 _DOWNLOAD = re.compile(  # the addresses of packages and indexes in lock files, but not those of sponsors
-    r"""(?:\b(?:registry|url) = |"resolved": |^  resolved |^  remote: )"?https?://([a-z0-9][a-z0-9.:-]*)/""",
+    r"""(?:\b(?:registry|url|git) ?= ?|"resolved": |^  resolved |^  remote: |tarball: |RegistryServer: |index-url |"""
+    r"""\bgit\+)"?https?://([a-z0-9][a-z0-9.:-]*)(?![^/"\s])""",
     re.MULTILINE,
 )
 _SERVICES = {  # by the clients that a lock file may name
@@ -41,8 +42,8 @@ class Proposal(NamedTuple):
     text: str
     files: list[str]  # from which it was made
     tools: list[str]  # empty with an image, which brings its own
-    hosts: list[str]  # as far as lock files name them
-    image: str  # that the dev container names, if it can be used
+    hosts: list[str]
+    image: str  # that the dev container names, or is built on
 
 
 class _Part(NamedTuple):
@@ -57,30 +58,37 @@ class _Part(NamedTuple):
         return command if self.directory == "." else f"(cd {self.directory} && {command})"
 
 
-def propose(top: Path) -> Proposal:
-    """Return a proposal for the project in `top`. Raises OSError."""
+def propose(top: Path, on_image: bool = False) -> Proposal:
+    """Return a proposal for the project in `top`, perhaps on its dev container. Raises OSError and UsageError."""
     here, parts = Directory(top), list(_parts(top))[:MAX_PARTS]
-    container = next(filter(here.has, devcontainer.PLACES), "")
-    setups = [part.there(part.manager.setup) for part in parts]
+    container = container_in(here)
+    if on_image and not container.image:
+        raise UsageError(f"--image: {'; '.join(container.missing) or f'{top} has no devcontainer.json'}")
+    setups = [*container.commands * on_image, *(part.there(part.manager.setup) for part in parts)]
     checks = [part.there(part.manager.check) for part in parts if part.manager.check]
-    if not checks and re.search(r"^test *:", here.text("Makefile"), re.MULTILINE):
-        checks = ["make test"]
-    locks = [here.text(part.file) for part in parts]
     tools = list(dict.fromkeys(tool for part in parts for tool in part.manager.tools))
-    name, image = _image(here, container, tools)
+    if not checks and re.search(r"^test *:", here.text("Makefile"), re.MULTILINE):
+        checks, tools = ["make test"], [*tools, "make"]
+    hosts = list(dict.fromkeys(host for part in parts for host in _hosts(here, part)))[:MAX_NEEDS]
+    env = {name: value for name, value in container.env.items() if on_image or "/" not in value}
+    if "uv" in tools and here.has(".python-version"):  # else uv downloads that version from GitHub
+        env = {"UV_PYTHON": "python3", **env}
     blocks = [
-        image,
-        _setting("setup", setups, "It installs the dependencies before the agent starts.", "make deps"),
+        _setting(
+            "setup", list(dict.fromkeys(setups)), "It installs the dependencies before the agent starts.", "make deps"
+        ),
         _setting("check", checks, "It must pass after the agent's answer.", "make test"),
-        *_services("\n".join(locks)),
+        _needs(hosts, [] if on_image else tools),
+        _variables(env),
+        _image(container, tools, on_image),
+        *_services("\n".join(here.text(part.file) for part in parts)),
     ]
-    hosts = [host for lock in locks for host in _DOWNLOAD.findall(lock)]
     return Proposal(
         text="\n\n".join(filter(None, blocks)) + "\n",
-        files=[*(part.file for part in parts), *filter(None, [container])],
-        tools=[] if name else tools,
-        hosts=list(dict.fromkeys(hosts))[:MAX_HOSTS],
-        image=name,
+        files=[*(part.file for part in parts), *filter(None, [container.file])],
+        tools=[] if on_image else tools,
+        hosts=hosts,
+        image=container.image,
     )
 
 
@@ -99,26 +107,51 @@ def _parts(top: Path) -> Iterator[_Part]:
             yield from (_Part(path.name, manager) for language, manager in found if language not in at_top)
 
 
-def _image(here: Directory, container: str, tools: list[str]) -> tuple[str, str]:
-    """Return the dev container's image if it can be used, and the lines about it."""
-    if not container:
-        return "", ""
-    data = here.text(container).encode()
-    try:
-        name = devcontainer.image_in(data, container)
-    except UsageError as error:
-        return "", _comment(f"The agent has its lender's tools, because {error}") + '\nimage = ""'
-    lines = f"# The image of the dev container, now {name}." + f" It must have {', '.join(tools)}." * bool(tools)
-    lines += f"\nimage = {json.dumps(container)}"
-    if command := devcontainer.settings_in(data, container).get("postCreateCommand"):
-        lines += "\n" + _comment(f"Its postCreateCommand does not run: {json.dumps(command)}")
-    return name, lines
+def _hosts(here: Directory, part: _Part) -> Iterator[str]:
+    yield from part.manager.hosts
+    for name in (part.manager.file, ".npmrc", ".yarnrc.yml"):
+        if name not in ("setup.py", "pyproject.toml"):  # there `url` is the project's own page
+            found = _DOWNLOAD.findall(here.text(f"{part.directory}/{name}"))
+            yield from (host for host in dict.fromkeys(found) if are_names([host], HOST))
+
+
+def _needs(hosts: list[str], tools: list[str]) -> str:
+    lines = [f"{name} = {json.dumps(names)}" for name, names in {"hosts": hosts, "tools": tools}.items() if names]
+    return "\n".join(["# A lender must allow these.", *lines]) if lines else ""
+
+
+def _variables(env: dict[str, str]) -> str:
+    lines = [f"env.{name} = {_quoted(value)}" for name, value in env.items()][:MAX_NEEDS]
+    return "\n".join(["# Variables for the commands and the agent. Lenders can read them.", *lines]) if lines else ""
+
+
+def _image(container: Container, tools: list[str], is_chosen: bool) -> str:
+    """Return the lines about the dev container. Unless it is chosen, the project runs without it."""
+    if not container.file:
+        return ""
+    if is_chosen:
+        lines = ["The image of the dev container." + f" It must have {', '.join(tools)}." * bool(tools)]
+    else:
+        lines = ["The agent has its lender's tools, and not those of the dev container."]
+        if container.image:
+            lines.append(f"`zenmesh project init --image` proposes its image, {container.image}.")
+            lines += (f"The set-up then begins with: {command}" for command in container.commands)
+    lines += (f"Missing: {what}" for what in container.missing)
+    return "\n".join([*map(_comment, lines), f"image = {_quoted(container.image * is_chosen)}"])
+
+
+def _quoted(text: str) -> str:
+    return json.dumps(text, ensure_ascii=False)  # TOML has the same escapes, but no pairs of surrogates
 
 
 def _setting(name: str, commands: list[str], meaning: str, example: str) -> str:
     if not commands:
         return f'# {meaning} None was found.\n# {name} = "{example}"'
-    value = json.dumps(commands[0]) if len(commands) == 1 else "\n".join(['"""', *commands, '"""'])
+    value = (
+        _quoted(commands[0])
+        if len(commands) == 1
+        else "\n".join(['"""', *(_quoted(one)[1:-1] for one in commands), '"""'])
+    )
     return f"# {meaning}\n{name} = {value}"
 
 

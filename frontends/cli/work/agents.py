@@ -110,6 +110,8 @@ def _show_agents(result: Result) -> None:
         for pool in pools:
             for refused in pool.get("refused_hosts", ()):
                 say(f"{pool['type']}: a task was refused {refused['host']}. To allow it: {refused['command']}")
+            for request in pool.get("requests", ()):
+                say(f"{pool['type']}: a project needs {request['needs']}. To allow it: {request['remedy']}")
             for note in pool.get("notes", ()):
                 say(f"{pool['type']}: {note}")
         if result.get("draining"):

@@ -47,7 +47,8 @@ def warn_of_checker(home: str | None, tasks: Sequence[tuple[Path, Result]]) -> N
             if check := commands.get("check"):
                 on_image = bool(commands.get("image"))
                 found = lacks_of(pool, str(commands.get("setup", "")), str(check), commands.get("services", ()))
-                lacks += [one for one in found if not (on_image and one.startswith("--tool"))]
+                named = {"--tool": on_image or commands.get("tools"), "--allow-host": commands.get("hosts")}
+                lacks += [one for one in found if not named[one.split()[0]]]
                 has_image |= on_image
         if has_image:
             _warn_of_programs()

@@ -103,7 +103,7 @@ class Gateway:
         self._pool = pool
         self._runs: dict[str, _Run] = {}
         self._expected: set[str] = set()  # runs that are not open yet
-        self._needed_until = -math.inf if pool.coding_agent else math.inf
+        self._needed_until = -math.inf if pool.coding_agent or not uses_gateway(pool) else math.inf
         self._need_changed = trio.Event()
         self._learned = Learned()
         self._orders, self._unsent = trio.open_memory_channel[Order](float("inf"))
@@ -130,7 +130,7 @@ class Gateway:
 
     def expect(self, run: str, *, comes: bool = True) -> None:
         """Have the process ready for `run`, until that is closed or no longer `comes`."""
-        (self._expected.add if comes else self._expected.discard)(run)
+        (self._expected.add if comes and uses_gateway(self._pool) else self._expected.discard)(run)
         self._need_changed.set()
 
     async def open(
@@ -149,17 +149,19 @@ class Gateway:
         on_wait: Callable[[Wait], object] = lambda _: None,
         model: str = "",
         allowed: Limits = NO_LIMITS,
+        pool: Pool | None = None,
     ) -> None:
         """Put a socket for `run` into `directory`. The key is read anew, so the lender can replace it at any time.
 
         After each request, `on_spent` gets all that the run has used, and `on_usage` its input and output tokens.
         `on_trouble` is called when the run cannot go on. Raises OSError with a message that the borrower may read.
         `model` is the borrower's choice among those that are lent. It takes the place of the default.
+        `pool` has the rights of this run, if they are not the usual ones.
         """
         order = Open(
             run=run,
             directory=os.fsencode(directory),
-            access=self._access(model),
+            access=self._access(pool or self._pool, model),
             max_tokens=max_tokens,
             spent=spent,
             max_micro_usd=max_micro_usd,
@@ -207,8 +209,7 @@ class Gateway:
         self._needed_until = max(self._needed_until, trio.current_time() + max(self._pool.warm_s, LINGER_S))
         self.expect(run, comes=False)
 
-    def _access(self, chosen: str) -> Access:
-        pool = self._pool
+    def _access(self, pool: Pool, chosen: str) -> Access:
         models = sorted(pool.models, key=lambda name: name != chosen)
         try:
             key = read_key(pool)

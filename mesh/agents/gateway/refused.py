@@ -39,6 +39,5 @@ def with_refused(warning: str, hosts: Sequence[str]) -> str:
 
 
 def allow_command(pool: Pool, host: str) -> str:
-    """The command that adds `host`. It repeats the others, because --allow-host replaces the list."""
-    options = (word for entry in (*pool.allow_hosts, host) for word in ("--allow-host", entry))
-    return shlex.join(["zenmesh", "lend", pool.type, *options])
+    """The command that adds `host`."""
+    return shlex.join(["zenmesh", "lend", pool.type, "--add-host", host])

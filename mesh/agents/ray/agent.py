@@ -303,6 +303,8 @@ class RayAgent:
                     if not await self._fetch(report.files, report.output_files, report.state):
                         report = RunEnded(run=report.run, error=NOT_COPIED, lost=True, log=report.log)
                     if self.run is not None:  # add the refused hosts, which only the node's gateway knows
+                        if report.lack is not None:
+                            self.context.shared.note_request(report.lack)
                         warning = with_refused(report.warning, self.run.refused)
                         report = msgspec.structs.replace(report, warning=warning)
                     await self._forget(report.run)

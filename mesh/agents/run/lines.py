@@ -10,6 +10,7 @@ A coding agent *rests* from `warm_s` after its last run: it is free, but has no 
 rests only after a process has said that it is ready, so an agent that cannot start is still reported.
 
 A process that waits for any borrower is never on an image. It gives way to a new one when a run needs an image.
+The same holds for a project's variables.
 It also gives way when a run has services, since these need the run's files: the new process starts behind them. Only
 the adapter of coding agents starts services itself.
 """
@@ -27,7 +28,6 @@ from mesh.agents.context import LOGGER, MAX_ERROR, AgentContext, Backoff, is_jso
 from mesh.agents.run.dialogue import Dialogue
 from mesh.agents.run.run import Run
 from mesh.agents.run.standby import Standbys
-from mesh.agents.sandbox.images.root import Root
 from mesh.agents.sandbox.processes import Process
 from mesh.agents.sandbox.program import keeps_process
 from mesh.agents.services import script
@@ -201,12 +201,12 @@ class LinesAgent:
     async def _run_process(self, held_input: bytes | None) -> str:
         """Start a process and serve it until it exits. Return the reason for an unexpected exit, or ""."""
         context, run = self.context, self.run
-        image = context.setup.image
+        chosen = context.setup.of_project
         try:
             if run is None or held_input is None:
                 context.log.begin()
                 process, heard = await self._next_process()
-                serve = partial(self._serve, image=image)
+                serve = partial(self._serve, chosen=chosen)
             else:
                 process, heard = await context.start(run.services, ZENMESH_EPOCH="1"), b""
                 serve = partial(self._serve_behind_services, run=run, value=held_input)
@@ -237,7 +237,7 @@ class LinesAgent:
         """Return a standby process with its output so far, or else start a new one."""
         context = self.context
         has_files = bool(context.pool.coding_agent) and self.run is not None and self.run.has_files
-        standbys, image = self._standbys, context.setup.image
+        standbys, image = None if context.setup.env else self._standbys, context.setup.image
         if standbys and (standby := await standbys.take(context.workspace, image, loaded=has_files)):
             return standby.process, standby.heard
         if has_files or not (self._proof or self.run):  # a process that only proves the agent needs no preloading
@@ -253,13 +253,13 @@ class LinesAgent:
             return 'it ended before it said {"op": "ready"}: a plain program needs mode = "once"'
         return (self.run.reason if self.run else "") or (f"{ended}: {last}" if last else str(ended))
 
-    async def _serve(self, dialogue: Dialogue, image: Root | None) -> None:
-        """Give the process on `image` one run after another. Return when it has ended, or is to be killed."""
+    async def _serve(self, dialogue: Dialogue, chosen: object | None) -> None:
+        """Give the process runs whose project has `chosen` the same. Return when it has ended, or is to be killed."""
         context, space = self.context, self.context.workspace
-        await (self._load_beside_files if context.pool.coding_agent and image is None else self._load)(dialogue)
-        if dialogue.ready is None or (image is None and dialogue.process.is_paused):
+        await (self._load_beside_files if context.pool.coding_agent and chosen is None else self._load)(dialogue)
+        if dialogue.ready is None or (chosen is None and dialogue.process.is_paused):
             return
-        if image is not None and not await dialogue.process.pause():  # no code of the image runs while files come
+        if chosen is not None and not await dialogue.process.pause():  # no code of a project runs while files come
             return
         self._uses_state = dialogue.uses_state
         if context.pool.coding_agent:
@@ -268,7 +268,7 @@ class LinesAgent:
             self._proof = dialogue.ready
         dialogue.say("start", resume=self.run is not None, agent=context.name)
         while (run := await self._next_run(dialogue)) is not None and not run.is_arriving:
-            if await run.enter_image() and context.setup.image != image:
+            if await run.enter_image() and context.setup.of_project != chosen:
                 self._gives_way = True
                 return
             if self._last is not None and (run.outcome or not await run.take_over(self._last)):
@@ -348,8 +348,8 @@ class LinesAgent:
             self.ready = None
             context.report(AgentGone(agent=context.name, reason=reason))
             await self._until(is_over)
-        elif context.setup.image is not None:  # the image's code may run, and nothing watches its disk yet
-            run.stop(f"its agent has not started on the image within {LOAD_S:.0f} s")
+        elif context.setup.of_project is not None:  # the project's code may run, and nothing watches its disk yet
+            run.stop(f"its agent has not started with the project's image and env within {LOAD_S:.0f} s")
         elif not await self._within(run.deadline - trio.current_time(), is_over):
             run.time_out()
 

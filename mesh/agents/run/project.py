@@ -2,6 +2,7 @@
 
 The result of a set-up is every file that it creates, in the repository and in the home. It is saved before an agent
 starts. The same borrower's later tasks from the same directory get a copy. These files never count as changes.
+A result is found by its declared inputs (`setup_files.py`), and holds while all that it has read is the same.
 
 "Passed" must be true of a fresh checkout of what goes back. So the check gets the set-up of the present files, runs
 again if it has edited them, and records what else the agent has left there (`local_files.py`).
@@ -15,24 +16,28 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+import trio
 from msgspec.structs import replace
 
-from mesh.agents.context import AgentContext
+from mesh.agents.context import AgentContext, first_error
 from mesh.agents.log import plain
-from mesh.agents.run import setup_files
+from mesh.agents.run import setup_files, setup_git, setup_shims
 from mesh.agents.run.live import LiveOutput
 from mesh.agents.run.local_files import LocalFiles
 from mesh.agents.run.run_files import RunFiles
+from mesh.agents.run.setup_reads import Reads, state_of
 from mesh.agents.run.steps import Show
+from mesh.agents.sandbox.images.installed import link_command
 from mesh.agents.sandbox.processes import Ended
 from mesh.agents.sandbox.sandbox import Isolation
 from mesh.agents.services import script
 from mesh.agents.threads import in_thread
-from mesh.agents.workspaces.kept_workspaces import Key
+from mesh.agents.workspaces.kept_workspaces import EntryInfo, Key
 from mesh.agents.workspaces.workspace import Tell
 from mesh.protocol.agent_io import MAX_CHECK_OUTPUT, MAX_NAMED, Check, CheckedTree, Project, RunTask
 from wire.manifest import read_root
-from zenmesh._manifest import shown
+from zenmesh._checker import CHECKER
+from zenmesh._manifest import Kind, shown
 from zenmesh._shell import strict
 from zenmesh.files.git.returned import differing, tree_id
 from zenmesh.files.lender.left_behind import whole_directories
@@ -60,6 +65,7 @@ class _Inputs(NamedTuple):
 
     key: str
     files: dict[bytes, bytes]  # the hash of each
+    changes: bytes | None  # of the sent files, at that time
 
 
 class ProjectSteps:
@@ -79,6 +85,7 @@ class ProjectSteps:
     ) -> None:
         self.commands = order.project or Project()
         self.told: list[str] = []  # the sentences for the borrower since the last check began
+        self.doubt = ""  # why a set-up that has succeeded may be incomplete
         self._order, self._context, self._files, self._live, self._step = order, context, files, live, step
         self._note, self._local = note, LocalFiles(context, files)
 
@@ -110,6 +117,19 @@ class ProjectSteps:
 
     async def set_up(self) -> Check | None:
         """Run the set-up before the agent, unless its result is here or saved. Return its outcome if it fails."""
+        if self._files.about.is_doubtful:
+            self._files.about.setup = ""
+        failed = await self._provide_result()
+        if settings := self._files.about.git:
+            await in_thread(setup_git.restore, self._context.workspace.task, settings)
+        await self._link_image()
+        return failed
+
+    async def _link_image(self) -> None:
+        if (image := self._context.setup.image) and (command := link_command(image, self._context.view.state)):
+            await self._step(command, self._context.log.write)
+
+    async def _provide_result(self) -> Check | None:
         files, order = self._files, self._order
         if (inputs := await self._new_inputs(order.changes)) is None:
             return None
@@ -118,15 +138,17 @@ class ProjectSteps:
         ):
             self._tell(f"setup_files names {some(unmatched)}, which matches no file that was sent")
         key = files.key("setup", inputs.key)
-        if not files.is_warm and await self._reuse(key):
+        judges = self._context.pool.type == CHECKER and order.changes  # a verdict rests on no earlier run
+        if not (files.is_warm or judges) and await self._reuse(key):
             same = "commit" if order.works_on else "rules for what is sent"
-            names = f"the same {_kinds(inputs.files)}" if inputs.files else "it depends on no file (see setup_files)"
+            used = {*inputs.files, *files.about.reads}
+            names = f"the same {_kinds(used)}" if used else "it depends on no file (see setup_files)"
             self._tell(f"the set-up's result is reused from a task with the same {same}, and {names}")
             return None
         if failed := await self._set_up_afresh(inputs):
             return failed
         is_untouched = not (files.is_warm or files.goes_on or order.changes or self._has_unapplied_work())
-        if is_untouched and (why := await self._save(key)):
+        if is_untouched and not self.doubt and (why := await self._save(key)):
             self._tell(f"the set-up will run again for the next task: {why}")
         return None
 
@@ -168,7 +190,20 @@ class ProjectSteps:
         contents = setup_files.inputs(space.task, self.commands, {*space.baseline.stamps, *new})
         parts = self.commands.setup, *self._source(), sorted(contents.items()), self._system()
         services = [(one.name, one.command) for one in self.commands.services if not one.after_setup]
-        return _Inputs(self._files.key(*parts, *services).name, contents)
+        return _Inputs(self._files.key(*parts, *services, *self.commands.env).name, contents, changes)
+
+    def _readable(self, changes: bytes | None) -> set[bytes]:
+        """Return the files that a fresh checkout has, and git's refs. This blocks."""
+        space, store = self._context.workspace, self._context.host.chunks
+        new = () if changes is None else entries_of(changes, store)
+        paths = {*space.baseline.stamps, *(entry.path for entry in new if entry.kind is not Kind.DIRECTORY)}
+        return paths.difference(map(os.path.dirname, paths)) | setup_git.refs_in(space.task)
+
+    def _changed_reads(self, about: EntryInfo, changes: bytes | None) -> set[bytes]:
+        """Return what a set-up has read, and what is different now. This blocks."""
+        paths = self._readable(changes) if any(path.endswith(b"/") for path in about.reads) else ()
+        now = state_of(self._context.workspace.task, about.reads, paths)
+        return {path for path, _ in now.items() - about.reads.items()}
 
     def _source(self) -> list[object]:
         """Describe where the files come from, and what chose them. A run that has moved here does not know that."""
@@ -180,9 +215,10 @@ class ProjectSteps:
 
     def _system(self) -> list[object]:
         """Describe what a set-up gets from its lender: the image or the system with its tools, indexes, variables."""
-        pool, image = self._context.pool, self._context.setup.image
+        pool, image = self._context.setup.pool, self._context.setup.image
         variables = [os.environb.get(os.fsencode(name)) for name in pool.environment]
         parts: list[object] = [image.name if image else pool.tools, pool.readable, pool.indexes, variables]
+        parts += pool.allow_hosts  # it may have left out what it could not fetch
         for path in () if image else ("/etc/os-release", *pool.tools):
             with suppress(OSError):
                 parts.append(os.stat(path).st_mtime_ns)
@@ -192,12 +228,15 @@ class ProjectSteps:
         """Return the inputs of the set-up, or None if the workspace has its result for them."""
         about = self._files.about
         if not self.commands.setup:
-            about.setup, about.result = "", {}  # a fresh checkout lacks what the set-up of an earlier turn made
+            about.setup, about.result, about.git = "", {}, {}  # a fresh checkout lacks what an earlier set-up made
             return None
         inputs = await in_thread(self._inputs, changes)
-        if about.setup and inputs.key in (about.setup, about.setup_after):
+        if not about.setup:
+            return inputs
+        changed = await in_thread(self._changed_reads, about, changes) if about.reads else set()
+        if not changed and inputs.key in (about.setup, about.setup_after):
             return None
-        if about.setup and (changed := {path for path, _ in about.inputs.items() ^ inputs.files.items()}):
+        if changed := changed | {path for path, _ in about.inputs.items() ^ inputs.files.items()}:
             self._tell(f"the set-up runs again, because of changes in {_some(changed)}")
         return inputs
 
@@ -206,11 +245,14 @@ class ProjectSteps:
         return None if inputs is None else await self._set_up_afresh(inputs)
 
     async def _reuse(self, key: Key) -> bool:
-        """Put a saved result in place, unless it would hide the files of an earlier step."""
+        """Put a saved result in place, unless it is outdated or would hide the files of an earlier step."""
         space = self._context.workspace
         if (about := await self._context.host.workspaces.take_copy(key, space.kept)) is None:
             return False
         if await in_thread(lambda: any(os.path.lexists(space.task / os.fsdecode(path)) for path in about.made)):
+            return False
+        if changed := await in_thread(self._changed_reads, about, self._order.changes):
+            self._tell(f"the set-up runs again, because of changes in {_some(changed)}")
             return False
         await in_thread(self._files.add_result, about)
         return True
@@ -223,7 +265,8 @@ class ProjectSteps:
         before = set(await in_thread(paths_in, space.task, space.baseline))
         about.setup = ""
         with self._live.waiting("setup", self.commands.setup):
-            outcome = await self._run(self.commands.setup, self.with_services(is_setup=True))
+            await self._link_image()
+            outcome, read = await self._run_observed(inputs)
         await in_thread(self._ignore_new_files, before)
         after = await in_thread(self._inputs, await in_thread(files.changes))
         result = await in_thread(local.now)
@@ -235,7 +278,33 @@ class ProjectSteps:
             self._tell(f"the set-up has replaced {_some(replaced)}, with any changes of the agent there")
         about.setup, about.setup_after, about.inputs = inputs.key, after.key, after.files
         about.result, about.of_check = result, {}
+        paths = await in_thread(self._readable, after.changes)
+        about.reads = await in_thread(state_of, space.task, read - after.files.keys(), paths)
+        download = setup_shims.failed_download(outcome.output)
+        self.doubt = download and f"`{download}` failed in the set-up, which may be incomplete and is not saved"
+        about.is_doubtful = bool(download)
         return None
+
+    async def _run_observed(self, inputs: _Inputs) -> tuple[Check, set[bytes]]:
+        """Run the set-up, and note its settings of git. Also return what it has read, and the refs that it wrote."""
+        task, about = self._context.workspace.task, self._files.about
+        refs, settings = await in_thread(lambda: (setup_git.hashed_refs(task), setup_git.settings_in(task)))
+        paths = refs.keys() if self.commands.setup_files else await in_thread(self._readable, inputs.changes)
+        prefix = *self.with_services(is_setup=True), *setup_shims.PREFIX * self._is_closed
+        reads = await trio.to_thread.run_sync(Reads, task, paths)
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(reads.follow)
+                outcome = await self._run(self.commands.setup, prefix)
+                nursery.cancel_scope.cancel()
+        except ExceptionGroup as group:
+            raise first_error(group) from None
+        finally:
+            read = reads.end()
+        written = await in_thread(setup_git.settings_in, task)
+        about.git = {path: one for path, one in written.items() if path in about.git or one != settings.get(path)}
+        moved = refs.items() ^ (await in_thread(setup_git.hashed_refs, task)).items()
+        return outcome, read | {path for path, _ in moved}
 
     def _has_unapplied_work(self) -> bool:
         return bool(read_root(self._context.host.chunks.get(self._order.files or b"")).local.entries)

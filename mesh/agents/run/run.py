@@ -20,10 +20,11 @@ from msgspec.structs import replace
 
 from mesh.agents.calls import TaskSocket
 from mesh.agents.context import LOGGER, MAX_ERROR, MAX_VALUE, STOP_S, AgentContext, first_error
-from mesh.agents.gateway.control import UpstreamError
+from mesh.agents.gateway.control import UpstreamError, uses_gateway
 from mesh.agents.gateway.messages import NOT_ASKED
 from mesh.agents.gateway.refused import with_refused
 from mesh.agents.run import earlier, steps
+from mesh.agents.run.causes import cause_of
 from mesh.agents.run.git_steps import ONE_COMMIT, GitSteps
 from mesh.agents.run.image import enter_image
 from mesh.agents.run.live import LiveOutput
@@ -32,7 +33,9 @@ from mesh.agents.run.project import ProjectSteps, failure
 from mesh.agents.run.run_files import RunFiles, keep_workspace
 from mesh.agents.run.states import NEXT, RunState, Start
 from mesh.agents.run.talk import Talk
+from mesh.agents.sandbox.images.lender import mismatch_in
 from mesh.agents.sandbox.images.manifests import BadImage
+from mesh.agents.sandbox.needs import explained
 from mesh.agents.sandbox.processes import Ended, Process
 from mesh.agents.sandbox.program import TASK_SOCKET
 from mesh.agents.threads import in_thread
@@ -215,11 +218,15 @@ class Run:
             self.cannot_begin(error)
 
     async def enter_image(self) -> bool:
-        """Put the agent's later processes on the project's image, if it has one. On False, the outcome is set."""
-        if self.outcome is None and self._context.setup.image is None:
+        """Give the agent's later processes the project's needs and its image. On False, the outcome is set."""
+        context = self._context
+        if self.outcome is None and context.setup is context.shared.setup:
             try:
                 project = (await self._complete_order()).project
-                if project is not None and project.image:
+                if project is not None and (lack := await context.meet_needs(project)) is not None:
+                    error = explained(context.pool.type, lack)[:MAX_ERROR]
+                    self.end(RunEnded(run=self.order.run, error=error, lack=lack))
+                elif project is not None and project.image:
                     await self._until_stopped(
                         partial(enter_image, self._context, self.order, project.image, self._say)
                     )
@@ -271,7 +278,8 @@ class Run:
     async def fill_early(self) -> None:
         """Fill the directories while the agent's process loads, unless the run needs another one, or more steps."""
         order = self.order
-        needs_more = order.works_on or order.checkpoint or (order.project and order.project.image)
+        project = self._project.commands
+        needs_more = order.works_on or order.checkpoint or project.image or project.env
         if order.repo and order.files and not (needs_more or self.has_files or self.outcome or self.talk.refusal):
             self._context.workspace.owner = order.owner
             try:
@@ -320,6 +328,8 @@ class Run:
             self.cannot_begin(error)
         if self.reason:
             self.fail(self.reason)
+        elif self._project.commands.trial:
+            self.end(RunEnded(run=order.run, value=b"null"))
         return self.outcome is None
 
     @asynccontextmanager
@@ -357,7 +367,8 @@ class Run:
         gateway = self._context.shared.gateway
         if gateway is not None and (failure := await gateway.close(self.order.run)):
             if failure.of_task:
-                self._unanswered = "" if self.is_command and failure == NOT_ASKED else failure.reason
+                needs_no_model = self.is_command or self._project.commands.trial
+                self._unanswered = "" if needs_no_model and failure == NOT_ASKED else failure.reason
             else:
                 self._on_upstream_error(failure)
         self.live.flush()
@@ -384,7 +395,9 @@ class Run:
         elif self.attempt:
             self._context.workspace.end_attempt()
         ended = replace(ended, packed=tuple(dict.fromkeys(self._files.packed)))
-        warning = with_refused(ended.warning, self.refused)
+        if ended.error and self._context.setup.image:
+            ended = replace(ended, error=(ended.error + mismatch_in(self._context.log.tail()))[:MAX_ERROR])
+        warning = with_refused("; ".join(filter(None, (self._project.doubt, ended.warning))), self.refused)
         self._enter(RunState.ENDED)
         self._context.leave_image()
         self._context.report(
@@ -487,10 +500,13 @@ class Run:
         if self.reason:
             return
         if failed is not None and not (self._files.goes_on and self._context.pool.mode is Mode.ACP):
-            self.fail(f"its set-up `{commands.setup}` failed with exit status {failed.exit_status}{_last(failed)}")
+            cause = cause_of(failed.output, self.refused)
+            self.fail(f"its set-up `{commands.setup}` failed with exit status {failed.exit_status}{cause}")
         elif failed is not None:
             self.note([f"the set-up failed with exit status {failed.exit_status}, and the agent is told so"])
             self.tell_agent(failure("set-up", commands.setup, failed))
+        elif self._project.doubt:
+            self.tell_agent(f"Note: {self._project.doubt}.")
         elif commands.setup and not was_warm:
             self.tell_agent(f"The project's set-up has run: `{commands.setup}`.")
         if commands.services and not was_warm:
@@ -521,7 +537,7 @@ class Run:
             self.fail(self.reason)
         elif not check.exit_status:
             self.outcome = replace(ended, check=check)
-        elif self._context.pool.mode is Mode.ACP and self._rounds < commands.check_rounds:
+        elif self._context.pool.mode is Mode.ACP and self._rounds < commands.check_rounds and not commands.trial:
             self._rounds += 1
             rounds = f"{self._rounds} of {commands.check_rounds}"
             self.note([f"the {what} failed, and goes back to the agent ({rounds}){_last(check)}"])
@@ -542,7 +558,7 @@ class Run:
 
     async def _open_gateway(self) -> None:
         gateway, granted = self._context.shared.gateway, self._limits
-        if gateway is None:
+        if gateway is None or not uses_gateway(self._context.setup.pool):
             return
         self._unanswered = ""
         try:
@@ -559,6 +575,7 @@ class Run:
                 on_wait=self.live.emit,
                 model=self.order.model,
                 on_refused=self.refused.append,
+                pool=self._context.setup.pool,
             )
         except OSError as error:
             self.end(RunEnded(run=self.order.run, error=f"it cannot begin: {error}", lost=True, trouble=True))

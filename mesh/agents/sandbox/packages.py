@@ -52,7 +52,7 @@ _LOCATIONS = {
 }
 _PROGRAMS = ("$local/bin", "$share/go/bin", "$share/gem/bin")
 _INSTALLS = (b"conda/envs", b"gem", b"go/bin", b"pipx/venvs", b"pnpm/global", b"uv/tools")  # the rest are downloads
-_SHARED = {"uv", "pipx", "pnpm", "mise", "virtualenv", "man", "doc"} | {
+_SHARED = {"uv", "pipx", "pnpm", "mise", "rustup", "virtualenv", "man", "doc"} | {
     path.split("/")[1] for path in _LOCATIONS.values() if path.startswith("$share/")
 }
 

@@ -27,7 +27,7 @@ from typing import Any
 import zenmesh
 from mesh.agents.presets import PRESETS
 from mesh.agents.sandbox.accounts import account_files
-from mesh.agents.sandbox.images import lender
+from mesh.agents.sandbox.images import installed, lender
 from mesh.agents.sandbox.images.root import PATH, Root
 from mesh.agents.sandbox.launch import GATEWAY_DIR, KNOWS_DIR, Launch, launch_of, proxy_options
 from mesh.agents.sandbox.packages import index_variables, install_variables, installed_programs
@@ -103,6 +103,12 @@ class Setup:
     shared: Path  # see `write_shared_files`
     knows: Path  # the copy of the lender's project
     image: Root | None = None  # in place of the lender's system
+    env: tuple[str, ...] = ()  # the project's variables, as NAME=VALUE
+
+    @property
+    def of_project(self) -> object | None:
+        """What a borrower has chosen for the processes, if anything. With it, his code may run when one starts."""
+        return (self.image, self.env) if self.image or self.env else None
 
     @property
     def _closed(self) -> bool:
@@ -149,16 +155,21 @@ class Setup:
         pool, view, launch = self.pool, self.view(space), self.launch()
         real, seen = (space.task, view.task) if pool.mode is Mode.ONCE else (space.work, view.work)
         mounts, environment = self._mounts(space, view), {**self._environment(space, view), **variables}
+        chosen = self._chosen(environment)
         if self.image is None:
-            around = self.sandbox.around(pool, [*read_only(self._readable), *mounts], seen)
+            around = self.sandbox.around(pool, [*read_only(self._readable), *mounts], seen, variables=chosen)
         else:
             mounts += lender.mounts(self._readable)
-            of_image = self._of_image(self.image, environment, view)
+            of_image = self._of_image(self.image, environment, view) | chosen
+            if pool.mode is Mode.ACP and (lacking := lender.lacking_in(self.image, pool.command)):
+                mounts += lacking
+                libraries = of_image.get("LD_LIBRARY_PATH"), lender.LIBRARY_DIR
+                of_image["LD_LIBRARY_PATH"] = os.pathsep.join(filter(None, libraries))
             around = self.sandbox.around(pool, mounts, seen, self.image.mounts(mounts), of_image)
         return Program(
             command=(*around, *(command or launch.command)),
             directory=real,
-            environment=environment,
+            environment=environment if around else environment | chosen,
             memory=pool.memory_mib << 20,
             processes=pool.max_processes,
             disk=pool.disk_mib << 20,
@@ -169,7 +180,7 @@ class Setup:
     def missing(self, dependencies: Iterable[str]) -> tuple[str, ...]:
         """Return those of "program:NAME" and "variable:NAME" that an agent of this pool would not find."""
         variables = {*self._inherited(), *launch_of(self.pool).environment}
-        shown = (*SYSTEM, *self._readable) if self._closed else ("/",)
+        shown = (*SYSTEM, *self._readable, *self._links) if self._closed else ("/",)
 
         def is_here(kind: str, name: str) -> bool:
             # a peer must not probe for arbitrary paths
@@ -258,11 +269,19 @@ class Setup:
             environment |= {"HOME": str(home), "TMPDIR": "/tmp"}
         return environment | launch_of(self.pool).environment
 
+    def _chosen(self, own: Mapping[str, str]) -> dict[str, str]:
+        """Return the project's variables. Those that lead an agent to its model stay the sandbox's."""
+        chosen = dict(entry.split("=", 1) for entry in self.env)
+        if "PYTHONPATH" in chosen:
+            chosen["PYTHONPATH"] += os.pathsep + own["PYTHONPATH"]
+        return chosen and chosen | launch_of(self.pool).environment
+
     def _of_image(self, image: Root, own: Mapping[str, str], view: View) -> dict[str, str]:
         """Return the variables that an image adds to the sandbox's `own`, or that differ from the lender's there."""
         of_lender = {name: "" for name in own if name in ("LANGUAGE", "TZ") or name.startswith("LC_")}
         of_lender |= {"LANG": "C.UTF-8", "SHELL": image.shell}  # the image may lack her locale and her shell
         added = {name: value for name, value in image.variables.items() if name not in own.keys() - of_lender}
+        added |= installed.variables(image, view.state, own)
         search = [*installed_programs(view.state), image.variables.get("PATH") or PATH]
         modules = filter(None, (image.variables.get("PYTHONPATH"), own["PYTHONPATH"]))
         return of_lender | added | {"PATH": os.pathsep.join(search), "PYTHONPATH": os.pathsep.join(modules)}

@@ -70,6 +70,9 @@ class EntryInfo(msgspec.Struct):
     owner: str = ""  # of the run that left it (`RunTask.owner`). Earlier versions noted none
     times: dict[bytes, int] = {}  # when each file last got other contents here, in ns
     changes: bytes | None = None  # the root of the last turn's changes
+    reads: dict[bytes, bytes] = {}  # the hashes of what the set-up has opened beside its `inputs`
+    git: dict[bytes, tuple[int, bytes]] = {}  # the settings and hooks that it has written (`run/setup_git.py`)
+    is_doubtful: bool = False  # one of its downloads has failed, so the next turn runs it again
 
 
 class _Workspace(Entry):
@@ -119,6 +122,8 @@ class KeptWorkspaces:
         """Copy a directory into the cache, and return True if it fits. No process may change it meanwhile."""
         size = await in_thread(size_of, directory)
         if (copy := await self._copy(key, directory, size)) is not None:
+            if (outdated := self._cache.get(self._path(key.spare))) is not None:
+                self._cache.drop(outdated)
             self.keep(key, copy, about, size)
             self._cache.later(partial(self._make_spare_ahead, key))
         return copy is not None

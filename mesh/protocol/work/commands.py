@@ -9,7 +9,7 @@ from typing import Annotated
 from msgspec import Meta, Raw, Struct, field, structs
 
 from consensus.governance.actions import Priority
-from mesh.protocol.agent_io import MAX_AFTER, Command, Image, Patterns, Rounds, Service
+from mesh.protocol.agent_io import MAX_AFTER, Command, Hosts, Image, Patterns, Rounds, Service, Tools, Variables
 from mesh.protocol.commands import ServiceOperation, at_most, operation, rule
 from mesh.protocol.task_events import MAX_FIELDS, MAX_OPTIONS
 from mesh.protocol.work.messages import MAX_ATTACHMENTS, MAX_VALUE, Choice, Presence
@@ -98,6 +98,10 @@ class TaskOptions(ServiceOperation):
     personal: Root | None = None  # instructions, skills, sub-agents and commands. Only coding agents get them
     services: Annotated[tuple[ServiceSetting, ...], Meta(max_length=MAX_SERVICES)] | None = None  # kept like `setup`
     image: Image | None = None  # NAME@sha256:DIGEST, the root of the sandbox. Kept like `setup`
+    hosts: Hosts | None = None  # that the pool must allow. Kept like `setup`
+    tools: Tools | None = None  # programs that it must have. Kept like `setup`
+    env: Variables | None = None  # NAME=VALUE. Kept like `setup`
+    trial: bool = False  # run only the set-up and the check, and no agent
 
 
 class AgentHistory(Struct, frozen=True, forbid_unknown_fields=True):

@@ -79,6 +79,8 @@ class Comparison(Struct, array_like=True, kw_only=True):
 
     @property
     def progress(self) -> str:
+        if not self.candidates:
+            return "your own sandbox tries the set-up first"
         verdicts = [one.verdict for one in self.candidates]
         working, checking = verdicts.count(Verdict.WORKING), verdicts.count(Verdict.CHECKING)
         counts = {"at work": working, "in the check": checking, "judged": len(verdicts) - working - checking}

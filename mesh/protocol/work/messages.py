@@ -402,6 +402,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
             Feature.PERSONAL: self.personal is not None,
             Feature.SERVICES: bool(self.project and self.project.services),
             Feature.ROOT_IMAGES: bool(self.image),
+            Feature.PROJECT_NEEDS: bool(self.project and (self.project.env or self.project.trial)),
         }
         return [feature for feature, needed in used.items() if needed]
 
@@ -457,6 +458,7 @@ class TaskResult(Struct, frozen=True, array_like=True):
     heard: Annotated[tuple[RemarkId, ...], Meta(max_length=MAX_REMARKS)] = ()  # the remarks that the model has got
     proposal: Proposal | None = None
     uncounted: bool = False  # the run may have spent more than `usage`: its lender has crashed, or forgotten it
+    unfit: bool = False  # with `error`: the pool lacks what the project needs, so nothing has run
 
     EARLIER_FIELDS = 16
 

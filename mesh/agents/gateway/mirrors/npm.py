@@ -21,19 +21,15 @@ async def answers(source: Source, url: httpx.URL, accept: str) -> Answers:
             version = _table(_table(page.body).get("versions")).get(asked["version"])
             if tarball := _table(_table(version).get("dist")).get("tarball"):
                 yield page.url.join(msgspec.json.decode(tarball, type=str))
-    elif asked := NPM_PAGE.fullmatch(path):
-        if page := await source.page(_page_of(source, asked["name"]), accept):
-            listing = _table(page.body)
-            versions = {
-                number: _public(asked["name"], number, one) for number, one in _table(listing.get("versions")).items()
-            }
-            if (wanted := asked["version"]) is None:
-                yield page._replace(body=msgspec.json.encode({**listing, "versions": versions}))
-                return
-            if tagged := _table(listing.get("dist-tags")).get(wanted):
-                wanted = msgspec.json.decode(tagged, type=str)
-            if wanted in versions:  # not every mirror has a page for one version
-                yield page._replace(type="application/json", body=msgspec.json.encode(versions[wanted]))
+    elif (asked := NPM_PAGE.fullmatch(path)) and (page := await source.page(_page_of(source, asked["name"]), accept)):
+        listing, name, wanted = _table(page.body), asked["name"], asked["version"]
+        versions = {number: _public(name, number, one) for number, one in _table(listing.get("versions")).items()}
+        if tagged := _table(listing.get("dist-tags")).get(wanted):
+            wanted = msgspec.json.decode(tagged, type=str)
+        if not wanted:
+            yield page._replace(body=msgspec.json.encode({**listing, "versions": versions}))
+        elif wanted in versions:  # not every mirror has a page for one version
+            yield page._replace(type="application/json", body=msgspec.json.encode(versions[wanted]))
 
 
 def _page_of(source: Source, name: str) -> httpx.URL:

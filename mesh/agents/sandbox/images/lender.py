@@ -2,24 +2,35 @@
 
 The image takes the place of her system, so her system is shown below `SYSTEM_DIR`, and is not on the PATH. Python
 starts through her own loader and libraries, and needs nothing of the image. A coding agent starts copies of itself,
-which a loader in front would break. So it uses the image's C library.
+which a loader in front would break. So it uses the image's C library, and gets those of her libraries that the
+image lacks.
 """
 
 from __future__ import annotations
 
 import os
+import platform
 import re
 import shutil
+import subprocess
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
+from mesh.agents.sandbox.images.root import Root
 from mesh.agents.sandbox.sandbox import Mount, is_below
 from mesh.agents.sandbox.system import PROGRAMS
 from mesh.agents.sandbox.tools import interpreter_of
 
 SYSTEM_DIR = "/run/lender"
+LIBRARY_DIR = "/run/lender-libraries"
+
+_LINKED = re.compile(r"(\S+) => (/(?:usr/(?:local/)?)?lib\S+) \(0x")  # a library of the system, as ldd prints it
+_PLACES = ("/usr/lib", "/usr/lib64", "/usr/local/lib", "/lib", "/lib64")
+_OF_NODE = "/usr/share/nodejs"  # Debian's libnode reads built-in modules there
+_TOO_OLD = re.compile(r"version `(?:GLIBC|CXXABI)\S+' not found|error while loading shared libraries: [^:]+")
 
 
 def inside(path: str) -> str:
@@ -57,3 +68,29 @@ def agent(command: Sequence[str]) -> tuple[str, ...]:
     is_ours = os.path.realpath(program) == os.path.realpath(sys.executable)
     arguments = [inside(word) if os.path.isabs(word) and os.path.isfile(word) else word for word in arguments]
     return (*(python() if is_ours else [inside(program)]), *arguments)
+
+
+def lacking_in(image: Root, command: Sequence[str]) -> list[Mount]:
+    """Return the mounts of what a coding agent's program needs of the lender's system, unless the image has it."""
+    program = agent(command)[0].removeprefix(SYSTEM_DIR)
+    needed = _libraries(program, os.stat(program).st_mtime_ns)
+    places = [place + below for place in _PLACES for below in (f"/{platform.machine()}-linux-gnu", "")]
+    names = [name for name in needed if not any(image.has(f"{place}/{name}") for place in places)]
+    found = [Mount(Path(needed[name]), Path(LIBRARY_DIR, name)) for name in names]
+    if any(name.startswith("libnode.") for name in names) and not image.has(_OF_NODE):
+        found.append(Mount(Path(_OF_NODE), Path(_OF_NODE)))
+    return found
+
+
+@cache
+def _libraries(program: str, changed_ns: int) -> dict[str, str]:
+    with suppress(OSError, subprocess.TimeoutExpired):
+        listed = subprocess.run(["ldd", program], stdin=subprocess.DEVNULL, capture_output=True, timeout=10).stdout
+        return dict(_LINKED.findall(os.fsdecode(listed)))
+    return {}
+
+
+def mismatch_in(log: str) -> str:
+    """Return a sentence to add to an error, if `log` shows that a program does not fit the image's libraries."""
+    found = _TOO_OLD.search(log)
+    return f". A program does not fit the image's libraries ({found[0][:200]}): name a newer image" if found else ""

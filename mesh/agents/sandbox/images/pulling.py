@@ -25,6 +25,7 @@ from mesh.agents.threads import in_thread
 from mesh.protocol.agent_io import Pool
 from wire.errors import ZenmeshError
 from zenmesh import files
+from zenmesh.images import logins
 from zenmesh.images.names import Reference
 from zenmesh.images.registry import inspect_arguments, reason_in, tls_option
 
@@ -70,18 +71,20 @@ class Pull:
 
     async def run(self, image: Reference) -> tuple[Root, int]:
         """Return the prepared image, and its bytes on disk. Raises NotHere, BadImage, and OSError."""
-        manifest = manifests.read(await self._skopeo(*inspect_arguments(image)), Manifest)
+        login = await in_thread(logins.login_option, image.registry, self._directory)
+        manifest = manifests.read(await self._skopeo(*inspect_arguments(image), *login), Manifest)
         source = image
         if manifest.manifests:
             source = image._replace(digest=manifest.for_this_machine())
-            manifest = manifests.read(await self._skopeo(*inspect_arguments(source)), Manifest)
+            manifest = manifests.read(await self._skopeo(*inspect_arguments(source), *login), Manifest)
         self._make_room(size := manifest.download())
         await self._skopeo(
-            *("copy", "--quiet", "--retry-times=2", "--remove-signatures", *tls_option(image, "src-")),
+            *("copy", "--quiet", "--retry-times=2", "--remove-signatures", *tls_option(image, "src-"), *login),
             "--dest-compress-format=gzip",  # an older umoci reads no zstd
             *(f"docker://{source.exact}", f"oci:{_LAYOUT}:image"),
             progress=lambda used: f"downloading, {min(100, 100 * used // max(1, size))}% of {_mib(size)}",
         )
+        (self._directory / logins.FILE).unlink(missing_ok=True)
         configuration = self._configuration()
         manifests.check_platform([configuration])
         await self._unpack(lambda used: f"unpacking, {_mib(max(0, used - size))} so far")

@@ -44,6 +44,9 @@ class Root:
         """The shell for a coding agent's commands."""
         return "/bin/bash" if _followed(self.directory, "/bin/bash") else "/bin/sh"
 
+    def has(self, path: str) -> bool:
+        return _followed(self.directory, path) is not None
+
     def mounts(self, others: Iterable[Mount]) -> list[Mount]:
         """Return the mounts that show the image around the sandbox's `others`. Raises OSError."""
         taken = dict.fromkeys(map(Path, _OF_SANDBOX)) | {mount.target: mount.source for mount in others}

@@ -264,7 +264,7 @@ class Submission(Service):
         if draft.repo and draft.files is None:
             raise Refused(FailureKind.USAGE, "a task with 'repo' needs the field 'files'")
         draft.comparison = _comparison(draft, options)
-        draft.batch |= _tries_project(draft)  # it begins no conversation, so `--continue last` never finds it
+        draft.batch |= options.trial or _tries_project(draft)  # no conversation, so `--continue last` never finds it
         if isinstance(options, TaskSubmit) and (history := options.handover) is not None:
             if not draft.repo or draft.continues or draft.after or draft.comparison or parent is not None:
                 raise Refused(FailureKind.USAGE, "'handover' is for a single new task with a repository")
@@ -422,7 +422,8 @@ def _project(draft: Task, options: TaskOptions) -> Project | None:
             raise Refused(FailureKind.USAGE, "two services have the same name")
         given["services"] = tuple(one.packed() for one in options.services)
     project = replace(draft.project or Project(), **given)
-    if not (project.setup or project.check or project.services or project.image):
+    needs = project.hosts or project.tools or project.env
+    if not (project.setup or project.check or project.services or project.image or project.trial or needs):
         return None
     if not draft.repo:
         raise Refused(FailureKind.USAGE, "a set-up or a check needs a repository: add --repo DIR")

@@ -61,6 +61,7 @@ class Attempt(Struct, array_like=True, kw_only=True):
     answered: bool = False  # its result has been processed
     failed: bool = False  # the agent reported an error, or died
     checkpoint: Natural = 0  # the number of this attempt's last checkpoint; LAST once its result is here
+    unfit: bool = False  # its pool lacks what the project needs
 
 
 class Line(Struct, frozen=True, array_like=True):

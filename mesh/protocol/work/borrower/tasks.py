@@ -600,12 +600,12 @@ class Tasks(Service):
             if self.queue.group_of(task) is not None:  # it may need another lender now
                 self._enqueue(task, now)
             return  # this lost attempt was already counted
-        stay.answered, stay.failed = True, not good and not result.trouble
+        stay.answered, stay.failed, stay.unfit = True, not good and not result.trouble, result.unfit and not good
         if good:
             self._offers.succeeded(PeerId(stay.lender), task.type)
         elif not current:
             return
-        elif not result.trouble:
+        elif not (result.trouble or stay.unfit):
             self._offers.attempt_failed(task, PeerId(stay.lender), now)
         borrowed, run = self._lease_of(task), task.run
         task.log = result.log or (task.log if result.lost else "")
@@ -619,6 +619,8 @@ class Tasks(Service):
             # lenders.
             delay = self._backoff(task, 0 if result.trouble else result.retry_after_s)
             self._again(task, result.error, delay, now, out)
+        elif stay.unfit and self._has_other_lender(task):
+            self._again(task, result.error, 0, now, out)
         elif result.error and task.retries > 0 and not task.used_up:
             task.retries, task.lost = task.retries - 1, 0
             self._again(task, result.error, self._backoff(task, result.retry_after_s), now, out)
@@ -633,6 +635,11 @@ class Tasks(Service):
             self._free(borrowed, run, result if current else None, now, out)
         if borrowed is None or not borrowed.ahead or not task.ended:  # else no agent is free, and no other task waits
             self.may_begin(now, out)
+
+    def _has_other_lender(self, task: Task) -> bool:
+        """Return True if a lender could take the task who has not said that she lacks what it needs."""
+        want = requirements_of(task)
+        return task.lease is None and bool(self._offers.candidates(want).keys() - set(want.failed))
 
     def _overtake(self, task: Task, winner: Attempt, now: Instant, out: Outbox) -> None:
         """Cancel the current attempt, because an earlier attempt has delivered its result first."""

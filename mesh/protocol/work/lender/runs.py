@@ -661,6 +661,7 @@ class Runs(Service):
             output=ended.output,
             output_files=ended.output_files,
             check=ended.check,
+            unfit=ended.lack is not None,
             heard=_heard(ended),
             room=self._backlogs.room_after(run, now),
         )

@@ -5,6 +5,7 @@
 Such a task needs no agent, and is QUEUED until it ends. To a plan and to `--after` it is a task like any other. Its
 comparison is stored in its record, so it continues after a restart.
 
+Attempts cost money, so the set-up must first pass in this node's sandbox.
 An attempt that changes tests is checked twice: with those changes, and without them.
 """
 
@@ -137,6 +138,19 @@ class BestOf(Service):
 
     # the attempts
 
+    def _can_check(self, task: Task, now: Instant, out: Outbox) -> bool:
+        """Return True once the set-up has passed in this node's sandbox. If it fails there, so does the task."""
+        project = task.project or Project()
+        if not (project.setup or project.image or project.hosts or project.tools):
+            return True
+        trial = self._checks.of(task, "the set-up", task, changes_of(task.given), now, out, only_setup=True)
+        if not trial.ended:
+            self._waiting.setdefault(trial.id, {})[task.id] = task
+        elif trial.state is not TaskState.DONE and not trial.error.startswith(NO_SANDBOX):
+            why = f"no attempt was started, since your own sandbox could not check it: {trial.error or 'cancelled'}"
+            self._tasks.terminate(task, TaskState.FAILED, why, now, out)
+        return trial.ended and not task.ended
+
     def _make_attempts(self, task: Task, comparison: Comparison, now: Instant, out: Outbox) -> None:
         """Create the attempts.
 
@@ -175,9 +189,11 @@ class BestOf(Service):
         """Advance a comparison as far as possible now. It is safe to call this at any time."""
         if (comparison := task.comparison) is None or task.ended:
             return
-        if not comparison.candidates:
-            self._make_attempts(task, comparison, now, out)
         try:
+            if not comparison.candidates:
+                if not self._can_check(task, now, out):
+                    return
+                self._make_attempts(task, comparison, now, out)
             for candidate in comparison.open:
                 self._look_at(task, comparison, candidate, now, out)
             if not comparison.open:

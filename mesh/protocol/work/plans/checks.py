@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from mesh.protocol.agent_io import After
 from mesh.protocol.core.context import Context
@@ -49,7 +50,17 @@ class Checks(Service):
             if task.type == CHECKER:
                 self._need_pool(task, out)
 
-    def of(self, parent: Task, what: str, source: Task, changes: bytes, now: Instant, out: Outbox) -> Task:
+    def of(
+        self,
+        parent: Task,
+        what: str,
+        source: Task,
+        changes: bytes | None,
+        now: Instant,
+        out: Outbox,
+        *,
+        only_setup: bool = False,
+    ) -> Task:
         """Return the check of `changes` to the files of `source`. The first call with this `what` queues it."""
         key = f"{parent.id}/{what}"
         if (known := self._store.with_key(key)) is not None:
@@ -72,6 +83,8 @@ class Checks(Service):
             given=After(changes=changes),
         )
         derive(Derived.CHECK_RUN, check, parent)
+        if only_setup and check.project:
+            check.project, check.after = replace(check.project, check=""), ()
         check.describe()
         parent.subtasks += 1
         self._tasks.add(check, now, out)

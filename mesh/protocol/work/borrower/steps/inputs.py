@@ -33,6 +33,7 @@ def changed_inputs(old: Task, new: Task) -> list[str]:
         "set-up": (was.setup, was.setup_files) != (now.setup, now.setup_files),
         "check": was.check != now.check,
         "services": was.services != now.services,
+        "env": was.env != now.env,
         "image": was.image.partition("@")[0] != now.image.partition("@")[0],  # a tag that moves repeats no step
         "before_acceptance": old.before_acceptance != new.before_acceptance,
         "memory_prefix": old.memory_prefix != new.memory_prefix,

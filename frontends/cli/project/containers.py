@@ -1,0 +1,125 @@
+"""Reads what can be had of a dev container without building it: its base image, its commands and its variables."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from frontends.cli.project.managers import Directory
+from zenmesh._needs import are_variables
+from zenmesh._text import counted
+from zenmesh.errors import UsageError
+from zenmesh.images import devcontainer
+from zenmesh.images.names import parse
+
+_LIFECYCLE = ("onCreateCommand", "updateContentCommand", "postCreateCommand")  # in the order in which they run
+_VARIABLE = re.compile(r"\$\{(\w+)(?::?-([^}]*))?\}|\$(\w+)")
+_CANNOT_RUN = re.compile(r"\b(sudo|apt|apt-get|docker)\b|\$\{(local|container)")
+
+
+@dataclass(slots=True)
+class Container:
+    """A project's dev container. `file` is empty if it has none."""
+
+    file: str = ""
+    image: str = ""
+    commands: list[str] = field(default_factory=list)
+    env: dict[str, str] = field(default_factory=dict)
+    missing: list[str] = field(default_factory=list)  # what the real one has beyond these
+
+
+def container_in(here: Directory) -> Container:
+    """Return the project's dev container, or the first of several."""
+    others = sorted(str(path.relative_to(here.path)) for path in here.path.glob(".devcontainer/*/devcontainer.json"))
+    if not (file := next(filter(here.has, (*devcontainer.PLACES, *others)), "")):
+        return Container()
+    try:
+        settings = devcontainer.settings_in(
+            here.text(file).replace("${containerWorkspaceFolder}", "/task").encode(), file
+        )
+    except UsageError as error:
+        return Container(file, missing=[str(error)])
+    found = Container(file)
+    name = _base_image(Directory((here.path / file).parent), settings, found.missing).strip()
+    with suppress(ValueError):
+        parse(name)
+        found.image = name
+    if not found.image:
+        found.missing.append(f"an image, since {file} leads to no plain name of one")
+    if features := _table(settings, "features"):
+        found.missing.append(f"the features {', '.join(one.rpartition('/')[2] for one in features)}")
+    for command in (one for step in _LIFECYCLE for one in _commands(settings.get(step))):
+        if _CANNOT_RUN.search(command) or not command.replace("\n", "").isprintable():
+            found.missing.append(f"a command that a sandbox cannot run: {command}")
+        else:
+            found.commands.append(f"({command})" if re.search(r"\bcd ", command) else command)
+    for variable, value in (_table(settings, "containerEnv") | _table(settings, "remoteEnv")).items():
+        if are_variables({variable: value}) and "${" not in value and value.isprintable():
+            found.env[variable] = value
+        else:
+            found.missing.append(f"the variable {variable}")
+    return found
+
+
+def _table(settings: dict[str, Any], key: str) -> dict[str, Any]:
+    return value if isinstance(value := settings.get(key), dict) else {}
+
+
+def _commands(value: object) -> Iterator[str]:
+    """Yield the commands of a step, which is a line for the shell, a list of words, or a table of both."""
+    for one in value.values() if isinstance(value, dict) else [value]:
+        if one and isinstance(one, str | list):
+            yield one if isinstance(one, str) else shlex.join(map(str, one))
+
+
+def _base_image(beside: Directory, settings: dict[str, Any], missing: list[str]) -> str:
+    build = _table(settings, "build")
+    dockerfile = build.get("dockerfile") or settings.get("dockerFile")
+    if files := settings.get("dockerComposeFile"):
+        missing.append("the other services of Docker Compose, which can become [services]")
+        for file in map(str, reversed(files) if isinstance(files, list) else [files]):
+            build = _service(beside.text(file), str(settings.get("service")))
+            if "build" in build:
+                context = build["build"] or build.get("context", "")
+                dockerfile = os.path.join(os.path.dirname(file), context, build.get("dockerfile", "Dockerfile"))
+                build = {**build, "args": build}
+                break
+            if "image" in build:
+                return _expanded(build["image"], {})
+    if not dockerfile:
+        return str(settings.get("image") or "")
+    image, steps = _stage(beside.text(str(dockerfile)), _table(build, "args"), str(build.get("target")))
+    if steps:
+        missing.append(f"{counted(steps, 'step')} of its Dockerfile, since zenmesh builds no images")
+    return image
+
+
+def _service(compose: str, name: str) -> dict[str, Any]:
+    """Return the plain `key: value` lines of a service, at any depth. That is enough of YAML for a proposal."""
+    blocks = re.findall(rf"(?m)^( +){re.escape(name)}:.*\n((?:\1 .*\n|[ \r]*(?:#.*)?\n)*)", compose + "\n")
+    _, block = min(blocks, default=("", ""))  # the least indented: `depends_on` may name it too
+    return dict(re.findall(r"""(?m)^ +(\w+): *["']?([^\s"'#]*)""", block))
+
+
+def _stage(dockerfile: str, given: dict[str, Any], target: str) -> tuple[str, int]:
+    """Return the base image of the stage `target`, or of the last one, and the number of steps on top of it."""
+    stages, name, arguments = {"": ("", 0)}, "", dict(given)
+    for verb, rest in re.findall(r"(?im)^ *(ARG|FROM|RUN|COPY|ADD|ENV) +(\S.*)", re.sub(r"\\\r?\n", " ", dockerfile)):
+        words = [word for word in _expanded(rest, arguments).split() if not word.startswith("--")] or [""]
+        if verb.upper() == "ARG":
+            argument, _, default = words[0].partition("=")
+            arguments.setdefault(argument, default.strip("\"'"))
+        elif verb.upper() == "FROM":
+            stages[name := words[-1]] = stages.get(words[0], (words[0].replace('"', ""), 0))
+        else:
+            stages[name] = stages[name][0], stages[name][1] + 1
+    return stages.get(target, stages[name])
+
+
+def _expanded(text: str, values: dict[str, Any]) -> str:
+    return _VARIABLE.sub(lambda found: str(values.get(found[1] or found[3]) or found[2] or ""), text)

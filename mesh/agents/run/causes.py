@@ -1,0 +1,32 @@
+"""Finds the cause of a failed set-up in its output. The last line often names only a log file in the sandbox."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from zenmesh._text import shortened
+
+FIRST_ERRORS, LAST_LINES, MAX_LINE = 4, 3, 240
+
+_ERROR = re.compile(r"(?i)error\b|\b(err|fatal|failed|cannot|not found|denied|caused by)\b|ERR_|^E: |^curl: \(")
+_NOISE = re.compile(
+    r"(?i)complete log of this run|^(npm )?(warn|notice)|^\[notice]|^info Visit|^at |^Node\.js v|^(npm \w+)?\W*$"
+)
+_SYSTEM = re.compile(r"/var/(lib|cache)/(apt|dpkg|dnf)|/etc/apt/|\b(sudo|apt-get|apt|dnf|yum|apk): |packaging system")
+_NO_NETWORK = re.compile(r"(?i)name resolution|not resolve host|EAI_AGAIN|ENOTFOUND|dns error|network is unreachable")
+
+
+def cause_of(output: str, refused: Sequence[str]) -> str:
+    """Return the lines with the cause, and a remedy if one is known, to follow the sentence about the failure."""
+    lines = [line for line in map(str.strip, output.splitlines()) if not _NOISE.search(line)]
+    errors = [line for line in lines[:-LAST_LINES] if _ERROR.search(line)]
+    chosen = dict.fromkeys(shortened(line, MAX_LINE) for line in (*errors[:FIRST_ERRORS], *lines[-LAST_LINES:]))
+    text = f": {' | '.join(chosen)}" if chosen else ""
+    if _SYSTEM.search(output):
+        return f"{text}. A set-up cannot install system packages: in .zenmesh.toml, name an `image` that has them"
+    if refused:
+        return f"{text}. It was refused {', '.join(refused)}: if it needs that, add it to `hosts` in .zenmesh.toml"
+    if _NO_NETWORK.search(output):
+        return f"{text}. The sandbox reaches only allowed hosts, by its proxy: name them as `hosts` in .zenmesh.toml"
+    return text

@@ -1,0 +1,47 @@
+"""Small scripts that stand before three programs during a set-up, also for the scripts that it starts.
+
+- curl and wget note a failure. `curl … | sh` and `sh -c "$(curl …)"` hide it, and dash has no `pipefail`. It does not
+  fail the set-up, which may have a fallback. A later success of the same command takes the note back.
+- `corepack enable` writes into the home, and not beside the read-only Node.js.
+"""
+
+from __future__ import annotations
+
+import re
+
+_SHIM = r"""#!/bin/sh
+here=${0%/*} name=${0##*/}
+IFS= read -r real < "$0.real"
+case $name:$1:$* in
+corepack:*--install-directory*) exec "$real" "$@" ;;
+corepack:enable:* | corepack:disable:*)
+    mkdir -p "$XDG_BIN_HOME" && exec "$real" "$@" --install-directory "$XDG_BIN_HOME" ;;
+corepack:*) exec "$real" "$@" ;;
+esac
+"$real" "$@"
+status=$?
+case $status in
+0) [ ! -s "$here/failed" ] || [ "$(cat "$here/failed")" != "$name $*" ] || : > "$here/failed" ;;
+23 | 141) ;;  # the reader of the pipe had enough
+*) [ -s "$here/failed" ] || printf %s "$name $*" > "$here/failed" ;;
+esac
+exit $status
+"""
+_AROUND = r"""
+shims=/tmp/.zenmesh-shims
+mkdir $shims 2>/dev/null && for name in curl wget corepack; do
+    command -v $name > $shims/$name.real && printf %s "$1" > $shims/$name && chmod +x $shims/$name
+done
+shift
+PATH=${PATH%%:*}:$shims:${PATH#*:} "$@"  # what the set-up installs stays first
+status=$?
+[ ! -s $shims/failed ] || printf '\n[zenmesh] this download has failed: %.300s\n' "$(cat $shims/failed)"
+exit $status
+"""
+
+PREFIX = ("sh", "-c", _AROUND, "sh", _SHIM)  # for a command in a closed sandbox
+
+
+def failed_download(output: str) -> str:
+    """Return the command of a download that has failed behind `PREFIX`, or ""."""
+    return found[1] if (found := re.search(r"(?m)^\[zenmesh\] this download has failed: (.*)", output)) else ""

@@ -1,0 +1,71 @@
+"""Keeps the packages that an image has built in, although a task installs into its own home.
+
+A manager with a search path gets the image's directory at its end. A manager with one directory gets a writable one
+in the home, with links to what the image has.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import NamedTuple
+
+from mesh.agents.sandbox.images.root import Root
+
+
+class _Store(NamedTuple):
+    usual: str  # below the home of the image's builder, if no variable names it
+    own: str  # below the task's home
+    depth: int  # the directories at this depth are whole packages, and become links
+
+
+_STORES = {
+    "RUSTUP_HOME": _Store(".rustup", ".local/share/rustup", 2),
+    "CARGO_HOME": _Store(".cargo", ".local/share/cargo", 4),
+    "BUNDLE_APP_CONFIG": _Store("", ".local/share/bundle/app", 1),
+    "COREPACK_HOME": _Store(".cache/node/corepack", ".cache/node/corepack", 3),
+    "PLAYWRIGHT_BROWSERS_PATH": _Store(".cache/ms-playwright", ".cache/ms-playwright", 1),
+}
+# It runs in the sandbox, where no link of the image leads out. The files at the top are settings, and are copied.
+_LINK = """
+link() (
+    mkdir -p "$2"
+    for old in "$1"/* "$1"/.cache; do
+        new=$2/${old##*/}
+        if [ ! -e "$old" ] || [ -L "$new" ] || [ -f "$new" ]; then :
+        elif [ -d "$old" ] && [ "$3" -gt 1 ]; then link "$old" "$new" $(($3 - 1))
+        elif [ -f "$old" ] && [ "$4" ]; then cat "$old" > "$new"
+        elif [ ! -e "$new" ]; then ln -s "$old" "$new"
+        fi
+    done
+)
+while [ "$1" ]; do link "$1" "$2" "$3" top; shift 3; done
+"""
+
+
+def variables(image: Root, home: Path, own: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables by which package managers find the image's packages. `own` are the sandbox's."""
+    given, found = image.variables, {name: str(home / _STORES[name].own) for name, _ in _stores(image)}
+    if gems := given.get("GEM_HOME"):
+        found["GEM_PATH"] = f"{gems}:{given.get('GEM_PATH', '')}"  # a colon at the end adds Ruby's own places
+    modules = f"{given.get('GOMODCACHE') or given.get('GOPATH', '/root/go') + '/pkg/mod'}/cache/download"
+    if image.has(modules):
+        further = own.get("GOPROXY") or given.get("GOPROXY") or "https://proxy.golang.org,direct"
+        found |= {"GOPROXY": f"file://{modules},{further}", "GOMODCACHE": ""}
+    if image.has(maven := "/root/.m2/repository"):
+        found["MAVEN_OPTS"] = f"{own.get('MAVEN_OPTS', '')} -Dmaven.repo.local.tail={maven}"
+    return found
+
+
+def link_command(image: Root, home: Path) -> tuple[str, ...]:
+    """Return the command that adds the missing links to `home`. Empty if the image needs none."""
+    rows = ((place, home / _STORES[name].own, _STORES[name].depth) for name, place in _stores(image))
+    words = [str(word) for row in rows for word in row]
+    return ("sh", "-c", _LINK, "sh", *words) if words else ()
+
+
+def _stores(image: Root) -> Iterator[tuple[str, str]]:
+    for name, store in _STORES.items():
+        usual = f"{image.variables.get('HOME', '/root')}/{store.usual}"
+        if (place := image.variables.get(name) or usual * bool(store.usual and image.has(usual))).startswith("/"):
+            yield name, place

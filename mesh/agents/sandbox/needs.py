@@ -1,0 +1,68 @@
+"""Compares what a project needs with what a pool has. Only the pool for a user's own checks gets it unasked."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+from urllib.parse import urlsplit
+
+from mesh.agents.gateway.hosts import names_for
+from mesh.agents.gateway.mirrors.names import public_hosts, replaced_by
+from mesh.agents.sandbox.own_indexes import own_indexes
+from mesh.agents.sandbox.packages import index_host
+from mesh.agents.sandbox.program import Setup
+from mesh.agents.sandbox.tool_search import find_tools
+from mesh.protocol.agent_io import Lack, Pool, Project
+from wire.errors import UsageError
+from zenmesh._checker import CHECKER
+from zenmesh._needs import effect_of, lend_options
+
+
+def lack_in(setup: Setup, project: Project) -> Lack | None:
+    """Return what the sandbox lacks for `project`, if anything. An image brings its own tools. This blocks."""
+    tools = () if project.image else tuple(tool for tool in project.tools if setup.missing([f"program:{tool}"]))
+    hosts = _closed_hosts(setup.pool, project)
+    return Lack(hosts, tools) if hosts or tools else None
+
+
+def _closed_hosts(pool: Pool, project: Project) -> tuple[str, ...]:
+    allowed = *pool.allow_hosts, *replaced_by(pool.indexes)
+    asked = (urlsplit(f"//{host}") for host in project.hosts)
+    return tuple(one.netloc for one in asked if one.hostname not in names_for(one.port or 443, allowed))
+
+
+def remedy_for(type_: str, lack: Lack) -> str:
+    """Return the command that gives a pool what it lacks, and say what that opens."""
+    return f"`zenmesh lend {type_} {lend_options(lack.hosts, lack.tools)}`. {effect_of(lack.hosts, lack.tools)}"
+
+
+def request_text(type_: str, lack: Lack) -> str:
+    """Return the sentence for the lender."""
+    return f"agents of type {type_}: a project needs {lack}. To allow it: {remedy_for(type_, lack)}"
+
+
+def explained(type_: str, lack: Lack) -> str:
+    """Return the error for the borrower."""
+    whose, who = ("your own sandbox", "You") if type_ == CHECKER else ("its lender's sandbox", "The lender")
+    return f"the project needs {lack}, which {whose} lacks. {who} can run {remedy_for(type_, lack)}"
+
+
+def equipped(pool: Pool, project: Project) -> Pool:
+    """Return the checker's pool with the project's tools and hosts, and the user's own mirrors. This blocks.
+
+    A cloned project must not reach her machine or her network. So addresses are left out, and the gateway refuses a
+    name that leads there.
+    """
+    tools, wanted = list(pool.tools), set(_closed_hosts(pool, project))
+    for name in () if project.image else project.tools:
+        with suppress(UsageError):  # `lack_in` names it
+            tools += find_tools([name])
+    mirrors = [f"{kind}={url}" for kind, url in own_indexes().items() if wanted.intersection(public_hosts(kind))]
+    pool = replace(pool, tools=tuple(dict.fromkeys(tools)), indexes=(*pool.indexes, *mirrors))
+    hosts = *map(index_host, mirrors), *filter(_is_domain, _closed_hosts(pool, project))
+    return replace(pool, allow_hosts=(*pool.allow_hosts, *hosts))
+
+
+def _is_domain(host: str) -> bool:
+    _, dot, last = host.partition(":")[0].rpartition(".")
+    return bool(dot) and last[:1].isalpha()

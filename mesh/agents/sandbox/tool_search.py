@@ -1,0 +1,72 @@
+"""Finds the program that a name starts in the person's shell.
+
+A version manager's shim needs the manager's settings and writes to its directory. So the manager is asked once, and
+the pool gets the program that it chose.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from collections.abc import Iterable
+from pathlib import Path
+
+from mesh.agents.sandbox.sandbox import is_below
+from mesh.agents.sandbox.system import SYSTEM
+from mesh.agents.sandbox.tools import interpreter_of
+from wire.errors import UsageError
+
+ASK_S = 30.0
+
+
+def find_tools(names: Iterable[str]) -> list[str]:
+    """Return the paths of these programs, and of the interpreters that their `#!` lines name. Raises UsageError."""
+    found: list[str] = []
+    for name in names:
+        found.append(program := _find(name))
+        for word in interpreter_of(program)[:1]:
+            if "/" not in word and shutil.which(word) and not is_below(Path(other := _find(word)), SYSTEM):
+                found.append(other)
+    return list(dict.fromkeys(found))
+
+
+def _find(name: str) -> str:
+    found = shutil.which(os.path.expanduser(name))
+    if found is None:
+        raise UsageError(f"--tool {name}: there is no such program on your PATH. Name its path, or install it")
+    program = Path(found).absolute()
+    if manager := _manager(program):
+        program = Path(ask_program(manager, "which", program.name)[0])
+        if not program.is_absolute() or not program.is_file():
+            raise UsageError(f"--tool {name}: {manager} does not say where it is. Name its path")
+    return str(program.parent.resolve() / program.name)  # fnm's directory link lasts only as long as the shell
+
+
+def _manager(program: Path) -> str:
+    """Return the version manager if `program` is its shim, else "". All these managers support `which NAME`."""
+    real, rustup = program.resolve(), program.with_name("rustup")
+    if program != rustup and rustup.exists() and real.samefile(rustup):
+        return str(rustup)
+    if real.name == "volta-shim":
+        return str(real.with_name("volta"))
+    if program.parent.name != "shims":
+        return ""
+    if real.name == "mise":
+        return str(real)
+    top = program.parent.parent  # ~/.pyenv, ~/.rbenv, ~/.asdf and their like
+    name = top.name.lstrip(".")
+    return shutil.which(name, path=f"{top / 'bin'}{os.pathsep}{os.environ.get('PATH', '')}") or ""
+
+
+def ask_program(*command: str) -> list[str]:
+    """Run a program, and return the lines that it prints. Raises UsageError."""
+    try:
+        ran = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=ASK_S)
+    except OSError as error:
+        raise UsageError(f"{command[0]} does not run: {error.strerror}") from None
+    except subprocess.TimeoutExpired:
+        raise UsageError(f"{command[0]} does not answer") from None
+    if ran.returncode or not ran.stdout.strip():
+        raise UsageError(f"{command[0]} does not run: {ran.stderr.decode(errors='replace').strip()[-300:]}")
+    return os.fsdecode(ran.stdout).splitlines()

@@ -1,0 +1,50 @@
+"""What a project needs of a sandbox: `hosts`, `tools` and `env` of its `.zenmesh.toml`.
+
+A borrower chooses these names, and a lender pastes them into her shell. So their patterns admit only plain words.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+MAX_NEEDS = 24  # of each kind
+MAX_NAME = 100  # characters of a host or a tool
+MAX_VARIABLE = 512  # characters of NAME=VALUE
+
+_PORT = r"(?:[1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2})"
+HOST = rf"^[a-z0-9][a-z0-9.-]*(?::{_PORT})?\Z"
+TOOL = r"^[A-Za-z0-9][A-Za-z0-9_.+-]*\Z"
+_OF_SANDBOX = r"(?:PATH|HOME|TMPDIR|(?:LD|ZENMESH)_\w*|(?:HTTPS?|NO)_PROXY|(?:https?|no)_proxy)="
+VARIABLE = rf"^(?!{_OF_SANDBOX})[A-Za-z_][A-Za-z0-9_]*=[^\x00]*\Z"
+
+
+def are_names(value: object, pattern: str, longest: int = MAX_NAME) -> bool:
+    """Return True if `value` is a short list of texts that match `pattern`."""
+    if not isinstance(value, list) or len(value) > MAX_NEEDS:
+        return False
+    return all(isinstance(one, str) and len(one) <= longest and re.match(pattern, one) for one in value)
+
+
+def are_variables(value: object) -> bool:
+    """Return True if `value` is a table of variables that a project may set."""
+    if not isinstance(value, dict) or not all(isinstance(one, str) and "=" not in key for key, one in value.items()):
+        return False
+    return are_names(entries_of(value), VARIABLE, MAX_VARIABLE)
+
+
+def entries_of(variables: dict[str, str]) -> list[str]:
+    """Return each variable as NAME=VALUE."""
+    return [f"{name}={value}" for name, value in sorted(variables.items())]
+
+
+def lend_options(hosts: Sequence[str], tools: Sequence[str] = ()) -> str:
+    """Return the options of `zenmesh lend` that allow these, and take nothing away."""
+    return " ".join([*(f"--add-host {host}" for host in hosts), *(f"--add-tool {tool}" for tool in tools)])
+
+
+def effect_of(hosts: Sequence[str], tools: Sequence[str]) -> str:
+    """Say what `lend_options` opens."""
+    opened = {"exchange any data with": hosts, "read and run the installed": tools}
+    rights = (f"{right} {', '.join(names)}" for right, names in opened.items() if names)
+    return f"Then all tasks of that pool can {', and '.join(rights)}"
