@@ -142,7 +142,7 @@ class TestConversations:
         env = [f"PATH={TOOLS}/bin:/usr/bin", "PGHOST=/tmp", "PGUSER=shop", "PGDATABASE=postgres", "EDITION=first"]
         image = registry.push("shop:2", system(), (CACHE / "image-tools.tar.gz").read_bytes(), env=env)
         shop = repository(tmp_path / "shop", SHOP | {".devcontainer.json": DEV_CONTAINER % f"{registry.host}/shop:2"})
-        assert 'image = ".devcontainer.json"' in propose(shop).text
+        assert f'image = "{registry.host}/shop:2"' in propose(shop, on_image=True).text
         failed = typed(swarms[0], "project", "check", shop, check=False)
         assert (failed.code, "the total is wrong" in failed.out) == (6, True), failed
         (shop / "cart.lua").write_text(SHOP["cart.lua"].replace("max", "sum"))
@@ -200,6 +200,20 @@ class TestSandbox:
             assert any("downloading" in note for note in notes)
             assert "is for linux/s390x" in (await run(other)).error
             assert (await run("", "test -d /usr/share")).value is not None
+
+    async def test_a_set_up_adds_to_the_packages_of_the_image(self, registry, tmp_path):
+        built = {
+            "root/.rustup/toolchains/old/rustc": b"built",
+            "root/.rustup/settings.toml": b"old",
+            "gems/a": b"gem",
+        }
+        image = registry.push("packages:1", system(), layer(built), env=["GEM_HOME=/gems"])
+        setup = "cd $RUSTUP_HOME; mkdir toolchains/new; echo new > settings.toml"
+        script = "cd $RUSTUP_HOME; echo toolchains/* $(cat settings.toml toolchains/old/rustc) $(cat ${GEM_PATH%:}/a)"
+        async with lender(tmp_path, registry) as run:
+            for conversation in ("one", "one", "two"):
+                ended = await run(image, script, conversation, setup=setup)
+                assert ended.value == b'"toolchains/new toolchains/old new built gem"', ended
 
     async def test_a_setup_is_saved_for_one_digest(self, registry, tmp_path):
         first, second = (registry.push("setup:1", system(), env=[f"EDITION={name}"]) for name in ("a", "b"))

@@ -33,6 +33,12 @@ INSTALLS = {
     "npm": ("npm install --silent wave && node -p 'require(\"wave\")'", "wave 1.0.0"),
     "yarn": (f"{YARN} >/dev/null && yarn wave", "wave 1.0.0"),
 }
+PROJECT = r"""printf '[project]\nname = "shop"\nversion = "1"\ndependencies = ["greet"]\n' > pyproject.toml"""
+LOCKS = {
+    "uv": (f"{PROJECT} && uv lock && uv sync --locked --no-cache", 'registry = "https://packages.example.org/simple"'),
+    "npm": ("npm install wave && npm ci --cache /tmp/new", "https://npm.example.org/wave/-/wave-1.0.0.tgz"),
+    "yarn": (f"{YARN} && yarn cache clean --all && yarn install --immutable", 'resolution: "wave@npm:1.0.0"'),
+}
 
 
 @pytest.fixture(scope="module")
@@ -67,6 +73,14 @@ def test_a_package_is_installed_below_the_kept_directories(swarms, index, how):
     task = submit(swarms[1], f"{{ {command}; }} 2>&1; {strays}", "--type", "shell", "--wait")
     assert task["result"] == printed, task
     assert index.downloads.total() > before
+
+
+@pytest.mark.parametrize("manager", LOCKS)
+def test_a_lock_file_has_the_public_address_and_installs_frozen(swarms, manager):
+    command, public = LOCKS[manager]
+    task = submit(swarms[1], f"{{ {command}; }} >&2 && cat *lock*; echo .", "--type", "shell", "--wait")
+    assert public in task["result"], task
+    assert "127.0.0.1" not in task["result"]
 
 
 def test_yarn_asks_the_gateway_for_other_hosts(swarms):

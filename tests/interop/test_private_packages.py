@@ -90,8 +90,8 @@ def test_a_package_manager_installs_and_the_token_is_nowhere(swarms, index, toke
     task = submit(swarms[1], script, "--type", "shell", "--to", "alice", "--wait")
     output, _, seen = task["result"].partition("\n---\n")
     assert output.startswith(printed), output
-    assert manager == "pip" or f'"{index.url}/' in output  # the lock file has the real address
-    assert "PIP_INDEX_URL=" in seen
+    assert index.host not in output  # the lock file has the public address
+    assert "PIP_CERT=" in seen
     logs = [file.read_text(errors="replace") for file in named(swarms[0].directory.parent, "*.log")]
     assert logs
     for secret in (TOKEN, LOGINS[0].split()[1]):
@@ -108,7 +108,7 @@ def test_the_sandbox_gets_certificates_and_no_key(swarms):
 def test_npm_can_neither_publish_nor_list_tokens(swarms, index):
     login = f"env 'npm_config_//{index.host}/npm/:_authToken=own'"
     package = """echo '{"name": "@shop/wave", "version": "2.0.0"}' > package.json"""
-    script = f"{package}; for verb in publish 'token list'; do {login} npm $verb; done 2>&1"
+    script = f"{package}; for verb in publish 'token list'; do {login} npm $verb --registry {index.npm}; done 2>&1"
     task = submit(swarms[1], f"{script} | grep -c 'code E403'", "--type", "shell", "--to", "alice", "--wait")
     assert task["result"] == 2, task
     assert not [

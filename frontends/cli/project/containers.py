@@ -115,7 +115,8 @@ def _stage(dockerfile: str, given: dict[str, Any], target: str) -> tuple[str, in
             argument, _, default = words[0].partition("=")
             arguments.setdefault(argument, default.strip("\"'"))
         elif verb.upper() == "FROM":
-            stages[name := words[-1]] = stages.get(words[0], (words[0].replace('"', ""), 0))
+            name = words[-1] if words[1:] else ""
+            stages[name] = stages.get(words[0], (words[0].replace('"', ""), 0))
         else:
             stages[name] = stages[name][0], stages[name][1] + 1
     return stages.get(target, stages[name])

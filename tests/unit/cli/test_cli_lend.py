@@ -280,7 +280,7 @@ def test_the_lenders_own_index_is_suggested_without_its_password(home, monkeypat
     monkeypatch.setenv("PIP_INDEX_URL", "https://ada:made-up@packages.test/simple")
     [hint] = lend("x", "--allow-host", "packages.test", "--", "cat")["warnings"]
     assert "made-up" not in hint
-    assert lend("x", "--allow-host", "", *hint.partition(": add ")[2].split())["warnings"] == []
+    assert lend(*hint.split("`")[1].split()[2:], "--allow-host", "")["warnings"] == []
     assert home.config().agents[0].allow_hosts == ("packages.test",)
 
 

@@ -11,6 +11,7 @@ import pytest
 from frontends.cli.project.proposal import propose
 from tests.support.commands import command, conforms
 from zenmesh._project import FILE, settings_in
+from zenmesh.errors import UsageError
 
 TESTS = '{"scripts": {"test": "vitest run"}}'
 VENV = "python3 -m venv .venv && .venv/bin/pip install"
@@ -46,7 +47,7 @@ def settings_of(text):
         ({"pyproject.toml": '[project]\nname = "a"\n[tool.pytest]'}, f"{VENV} -e . pytest", PYTEST),
         (
             {"yarn.lock": "# yarn lockfile v1", "package.json": TESTS},
-            "yarn install --frozen-lockfile",
+            "npm install -g yarn@1 && yarn install --frozen-lockfile",
             "yarn run test",
         ),
         (
@@ -70,7 +71,7 @@ def settings_of(text):
                 "web/pnpm-lock.yaml": "",
                 "docs/Gemfile": "",
             },
-            "go mod download\n(cd web && pnpm install --frozen-lockfile)\n",
+            "go mod download\n(cd web && npm install -g pnpm@10 && pnpm install --frozen-lockfile)\n",
             "go test ./...\n(cd web && pnpm run test)\n",
         ),
         ({"Makefile": "test:\n", "a; b/go.mod": ""}, None, "make test"),
@@ -83,21 +84,65 @@ def test_the_commands_follow_from_the_files(tmp_path, files, setup, check):
     assert (settings.get("setup"), settings.get("check")) == (setup, check)
 
 
-def test_a_dev_container_gives_its_image_and_its_text_stays_a_comment(tmp_path):
-    container = {"image": "ruby:3.3", "postCreateCommand": 'a\ncheck = "b"'}
-    proposal = proposed(tmp_path, {".devcontainer.json": json.dumps(container), "Gemfile": ""})
-    assert settings_of(proposal.text) == {"image": ".devcontainer.json", "setup": "bundle install"}
-    assert (proposal.tools, proposal.image) == ([], "ruby:3.3")
-    proposal = proposed(tmp_path, {".devcontainer.json": '{"build": {"dockerfile": "Dockerfile"}}'})
-    assert (settings_of(proposal.text)["image"], proposal.tools) == ("", ["bundle"])
-    assert "builds no images" in proposal.text
+def test_a_dev_container_is_used_only_when_asked_and_its_text_sets_nothing(tmp_path):
+    commands = {"a": 'a """\ncheck = "b"', "b": ["echo", "c d"], "c": "sudo apt-get install lua"}
+    container = {"image": "ruby:3.3", "postCreateCommand": commands, "containerEnv": {"A": "b", "PATH": "/x"}}
+    offer = proposed(tmp_path, {".devcontainer.json": json.dumps(container), "Gemfile": ""}).text
+    needs = {"hosts": ["rubygems.org", "index.rubygems.org"], "env": ["A=b"]}
+    assert settings_of(offer) == {"image": "", "setup": "bundle install", "tools": ["bundle"], **needs}
+    assert re.findall("Missing: (.*)", offer) == [
+        f"a command that a sandbox cannot run: {commands['c']}",
+        "the variable PATH",
+    ]
+    setup = f"{commands['a']}\necho 'c d'\nbundle install\n"
+    assert settings_of(propose(tmp_path, on_image=True).text) == {"image": "ruby:3.3", "setup": setup, **needs}
+
+
+@pytest.mark.parametrize(
+    ("container", "image", "missing"),
+    [
+        ({"image": "debian", "features": {"ghcr.io/acme/go:1": {}}}, "debian", "the features go:1"),
+        ({"build": {"dockerfile": "Dockerfile"}}, "node:20", "2 steps of its Dockerfile"),
+        ({"build": {"dockerfile": "Dockerfile", "args": {"V": "22"}, "target": "base"}}, "node:22", "1 step of"),
+        ({"dockerComposeFile": "compose.yml", "service": "app"}, "node:20", "the other services"),
+        ({"dockerComposeFile": ["compose.yml"], "service": "db"}, "postgres:17", "the other services"),
+        ({"build": {"dockerfile": 7, "args": 1}, "features": 1}, "", "an image"),
+    ],
+    ids=range(6),
+)
+def test_a_container_that_needs_a_build_offers_its_base(tmp_path, container, image, missing):
+    files = {
+        "devcontainer.json": json.dumps(container),
+        "Dockerfile": 'ARG V="20"\nFROM --platform=linux node:${V} AS base\nRUN a \\\n b\nFROM base\nCOPY a b\n',
+        "compose.yml": "services:\n  app:\n    build:\n      context: .\n\n  db:\n    image: postgres:17",
+    }
+    proposal = proposed(tmp_path, {f".devcontainer/{name}": text for name, text in files.items()})
+    assert (proposal.image, settings_of(proposal.text)) == (image, {"image": ""})
+    assert f"Missing: {missing}" in proposal.text
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        'hosts = ["a; b"]',
+        'hosts = ["a:99999"]',
+        'tools = ["/bin/a"]',
+        'tools = ["-a"]',
+        'env.PATH = "/"',
+        "env.A = 1",
+        '[env]\ncheck = "a"',
+    ],
+)
+def test_needs_are_plain_words(line):
+    with pytest.raises(UsageError, match=r"must be|move it"):
+        settings_of(line)
 
 
 def test_a_lock_file_names_hosts_and_services_and_no_password(tmp_path):
     lock = '"node_modules/pg": {"resolved": "https://npm.test/pg.tgz", "funding": {"url": "https://coins.test/"}},\n'
     lock += '"node_modules/redis": {"resolved": "https://bob:secret@other.test/redis.tgz"}'
     proposal = proposed(tmp_path, {"package-lock.json": lock})
-    assert (proposal.hosts, "services" in settings_of(proposal.text)) == (["npm.test"], False)
+    assert (proposal.hosts, "services" in settings_of(proposal.text)) == (["npm.example.org", "npm.test"], False)
     uncommented = re.sub(r"(?m)^# (?![A-Z])", "", proposal.text)
     assert [one["name"] for one in settings_of(uncommented)["services"]] == ["db", "cache"]
 

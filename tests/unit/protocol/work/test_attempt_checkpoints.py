@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from chaos.coding import Lines, host_of
 from chaos.workers import Run
-from mesh.protocol.agent_io import HISTORY_SHARE, Mode, Pool, PoolsChanged, Project, RunEnded, RunUsage, Service
+from mesh.protocol.agent_io import HISTORY_SHARE, Lack, Mode, Pool, PoolsChanged, Project, RunEnded, RunUsage, Service
 from mesh.protocol.features import Feature
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.commands import (
@@ -456,6 +456,19 @@ def test_services_go_only_to_nodes_that_know_them() -> None:
     assert "needs zenmesh 0.5 or newer at beta" in refused(sim, "alpha", only_beta).message
     assert "same name" in refused(sim, "alpha", TaskSubmit(type="indexer", services=services * 2, **REPO)).message
     assert submit(sim, check="make test", **REPO)["swarm"] == "beta"
+
+
+def test_a_task_asks_each_lender_once_for_what_its_project_needs() -> None:
+    sim, agents = lenders(beta=coder(), gamma=coder(cost_milli=1000))
+    unfit = {"value": None, "error": "it lacks uv", "lack": Lack(tools=("uv",))}
+    agents.ends = lambda run: unfit if run.host == "beta" else {}
+    assert ended(sim, submit(sim, tools=("uv",), **REPO))["state"] == "DONE"
+    agents.ends = lambda run: unfit
+    assert "it lacks uv" in ended(sim, submit(sim, tools=("uv",), **REPO))["error"]
+    assert sorted(run.host for run in agents.runs) == ["beta", "beta", "gamma", "gamma"]
+    forget_feature(sim, "beta", Feature.PROJECT_NEEDS)
+    for new in ({"trial": True}, {"env": ("A=b",)}):
+        assert "0.6" in refused(sim, "alpha", TaskSubmit(type="indexer", swarm="beta", **new, **REPO)).message
 
 
 def test_an_image_goes_only_to_lenders_that_allow_it() -> None:

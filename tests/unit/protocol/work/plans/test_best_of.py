@@ -182,3 +182,13 @@ def test_a_turn_after_a_check_runs_only_where_its_winner_may(world):
     submit(world.sim, swarm="gamma"), submit(world.sim, swarm="gamma")  # so the others have more free agents
     turn = wait(world.sim, submit(world.sim, continues=checked["id"], **plain))
     assert (checked["swarm"], turn["swarm"]) == ("gamma", "gamma")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("error", "state", "paid"), [("", "DONE", 3), ("its set-up failed", "FAILED", 0)])
+def test_attempts_start_only_after_the_set_up_has_passed_here(world, error, state, paid):
+    world.agents.ends = lambda run: world.ends(run) if run.order.project.check else {"error": error}
+    task = submit(world.sim, setup="install", **SENT)
+    restart(world.sim, "alpha")
+    world.sim.world.run(120 * SECOND)
+    assert (show(world.sim, task["id"])["state"], len(world.attempts)) == (state, paid)

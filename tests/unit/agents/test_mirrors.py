@@ -1,0 +1,100 @@
+"""The gateway answers for the public registries from a mirror, and no answer names the mirror."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import socket
+import ssl
+from pathlib import Path
+
+import httpx
+import pytest
+
+from mesh.agents.gateway.private.tokens import BUNDLE, IndexToken
+from tests.support.gateways import gateway
+from tests.support.indexes import Index
+
+pytestmark = pytest.mark.long
+
+TOKEN = "made-up-token"
+JSON = "application/vnd.pypi.simple.v1+json"
+FILES, NPM = "https://files.example.org/packages", "https://npm.example.org"
+BY_HASH, WHEEL = f"ab/cd/{'e' * 60}", "greet-1.0-py3-none-any.whl"
+
+
+@pytest.fixture(scope="module")
+def index():
+    with Index([None, f"Bearer {TOKEN}"]) as index:
+        index.add_wheel("greet")
+        index.add_npm("@shop/wave")
+        yield index
+
+
+@pytest.fixture(scope="module")
+def run(index, tmp_path_factory):
+    (file := tmp_path_factory.mktemp("mirror") / "token").write_text(TOKEN)
+    indexes = f"pypi={index.pypi}", f"npm={index.npm}"
+    with gateway(allow_hosts=(index.host,), indexes=indexes, index_tokens=(f"npm={index.npm},{file}",)) as open_run:
+        yield open_run()
+
+
+def get(run, address, **headers):
+    url, tls = httpx.URL(address), ssl.create_default_context(cafile=Path(run.socket).with_name(BUNDLE))
+    client = http.client.HTTPConnection(url.host)
+    with socket.socket(socket.AF_UNIX) as plain:
+        plain.connect(run.socket)
+        plain.sendall(f"CONNECT {url.host}:443 HTTP/1.1\r\nhost: {url.host}\r\n\r\n".encode())
+        assert plain.recv(100).startswith(b"HTTP/1.1 200")
+        with tls.wrap_socket(plain, server_hostname=url.host) as client.sock:
+            client.request("GET", url.raw_path.decode(), headers=headers)
+            with client.getresponse() as answer:
+                return httpx.Response(answer.status, headers=answer.getheaders(), content=answer.read())
+
+
+def test_all_pages_of_pypi_name_a_public_file_that_can_be_fetched(run):
+    public = f"{FILES}/py3/g/greet/{WHEEL}"
+    assert f'href="{public}#sha256=' in get(run, "https://packages.example.org/simple/Greet/").text
+    assert get(run, "https://packages.example.org/simple/greet/", accept=JSON).json()["files"][0]["url"] == public
+    assert get(run, "https://packages.example.org/pypi/greet/1.0.0/json").json()["urls"][0]["url"] == public
+    assert get(run, public).content[:2] == get(run, f"{FILES}/{BY_HASH}/{WHEEL}").content[:2] == b"PK"
+    assert get(run, "https://packages.example.org/pypi/greet/2/json").status_code == 404
+
+
+def test_a_path_with_the_hash_of_pypi_is_kept_with_what_the_link_says(run, index):
+    link = f'<a href="../../cache/{BY_HASH}/old-1.tar.gz#sha256=00" data-yanked data-requires-python="&gt;=3">'
+    index.add_page("/simple/old/", link.encode())
+    (file,) = get(run, "https://packages.example.org/simple/old/", accept=JSON).json()["files"]
+    assert (file["url"], file["yanked"], file["requires-python"]) == (f"{FILES}/{BY_HASH}/old-1.tar.gz", True, ">=3")
+
+
+def test_a_link_of_the_mirror_opens_no_other_host(run, index):
+    index.add_page("/simple/far/", b'<a href="https://storage.test/far-1.zip">')
+    assert get(run, f"{FILES}/{BY_HASH}/far-1.zip").headers["location"] == "https://storage.test/far-1.zip"
+
+
+def test_npm_gets_public_tarballs_and_a_lock_file_needs_no_page(run, index):
+    path = "/@shop/wave/-/wave-1.0.0.tgz"
+    version = get(run, f"{NPM}/@shop%2fwave").json()["versions"]["1.0.0"]
+    assert version["dist"]["tarball"] == NPM + path
+    assert get(run, f"{NPM}/@shop/wave/1.0.0").json() == get(run, f"{NPM}/@shop/wave/latest").json() == version
+    index.authorized.clear()
+    assert get(run, f"https://registry.yarnpkg.com{path}").status_code == 200
+    for other in ("/-/npm/v1/tokens", "/%2e%2e/admin", "//admin"):
+        assert get(run, NPM + other).status_code == 404
+    assert index.authorized == [f"GET /npm{path}"]
+
+
+def test_a_tarball_at_another_path_is_found_and_a_broken_page_is_an_error(run, index):
+    index.add_page("/npm/odd", json.dumps({"versions": {"1.0.0": {"dist": {"tarball": "/moved"}}}}).encode())
+    index.redirects["/moved"] = "/blobs/7"
+    index.add_page("/blobs/7", b"odd")
+    assert get(run, f"{NPM}/odd/-/odd-1.0.0.tgz").text == "odd"
+    index.add_page("/npm/broken", b"<html>")
+    assert get(run, f"{NPM}/broken").status_code == 502
+
+
+def test_the_address_of_an_index_may_name_a_view_but_no_password():
+    assert IndexToken.parse("npm=https://feeds.test/shop@Local/npm/,/token").host == "feeds.test"
+    with pytest.raises(ValueError, match="npm=URL"):
+        IndexToken.parse("npm=https://ada:secret@feeds.test/npm/,/token")

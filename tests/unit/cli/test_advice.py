@@ -1,0 +1,67 @@
+"""Each command that `project`, `lend` and `doctor` advise is accepted as it is printed."""
+
+from __future__ import annotations
+
+import ast
+import json
+import re
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.docs.test_commands_in_docs import all_commands
+from tests.support.commands import command, machine
+from tests.support.documents import ROOT
+
+pytestmark = pytest.mark.long
+
+SOURCES = (
+    *("frontends/cli/project/*.py", "frontends/cli/lending/lend*.py", "frontends/cli/maintenance/doctor*.py"),
+    *("mesh/agents/sandbox/**/*.py", "mesh/agents/gateway/*.py", "zenmesh/images/*.py", "bootstrap/daemon/pools.py"),
+)
+ADVICE = re.compile(r"`zenmesh ([^`]+)`")
+
+
+def texts_in(node: ast.AST) -> Iterator[str]:
+    """Yield the strings of a module without its docstrings. Each value that is filled in becomes 1."""
+    match node:
+        case ast.Constant(str(text)):
+            yield text
+        case ast.JoinedStr(parts):
+            yield "".join(str(part.value) if isinstance(part, ast.Constant) else "1" for part in parts)
+        case ast.Expr(ast.Constant()):
+            pass
+        case _:
+            for child in ast.iter_child_nodes(node):
+                yield from texts_in(child)
+
+
+def test_each_command_in_their_messages_is_parsed():
+    modules = [ast.parse(file.read_text()) for pattern in SOURCES for file in ROOT.glob(pattern)]
+    lines = {line for module in modules for text in texts_in(module) for line in ADVICE.findall(text)}
+    assert len(lines) > 20
+    for line in lines:
+        words, parser = shlex.split(re.sub(r"\bN\b", "1", line)), all_commands()
+        while words and words[0] in getattr(parser, "commands", ()):
+            parser = parser.commands[words.pop(0)]
+        assert not words or not hasattr(parser, "commands"), line
+        if words:  # else the message only names the command
+            parser.make_context(line, words)
+
+
+@pytest.mark.sandbox
+def test_lend_takes_what_init_advises_and_keeps_what_it_had(tmp_path, monkeypatch):
+    home = machine(tmp_path, "alice").home
+    monkeypatch.setenv("ZENMESH_HOME", str(home.path))
+    monkeypatch.setattr("frontends.cli.lending.lend_change.missing_programs", str)
+    monkeypatch.chdir(tmp_path)
+    Path("requirements.txt").touch()
+    Path(".devcontainer.json").write_text(json.dumps({"image": "localhost:5000/dev/python:3"}))
+    assert command("lend", "x", "--allow-host", "old.test", "--", "sh").code == 0
+    (line,) = ADVICE.findall(command("project", "init", "--image", "--dry-run").err)
+    assert command(*shlex.split(line.replace("TYPE", "x"))).code == 0
+    (pool,) = home.config().agents
+    assert pool.allow_hosts == ("old.test", "packages.example.org", "files.example.org")
+    assert pool.images == ("localhost:5000/dev/python",)
