@@ -180,7 +180,7 @@ def _send(session: Session, repo: Path, steps: Sequence[Step], bases: Bases | No
     files |= {"exclude": first.get("exclude", ()), "include": first.get("include", ())}
     own_checks = all("check" in step.fields or isinstance(step, Merge) for step in steps)
     agents = [(one, step.fields.get("swarm", ())) for step in steps for one in several(step.fields.get("type"))]
-    fields = known_to_node(project_fields(repo, session.warn, own_checks), session.has)
+    fields = known_to_node(project_fields(repo, session.warn, own_checks), session)
     fields = with_image(session, fields, repo, agents) | place_fields(repo)
     fields |= file_fields(session, files, None, session.chunks)
     chosen = bases.choose(repo, str(fields["origin"]), str(fields["files"]), names) if bases else {}

@@ -13,13 +13,16 @@ import tomllib
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from zenmesh._command_text import BACKSLASH, check_commands
 from zenmesh._needs import HOST, MAX_NEEDS, TOOL, are_names, are_variables, entries_of
 from zenmesh._services import services_in
 from zenmesh.errors import UsageError
 from zenmesh.images.choosing import check_setting
+
+if TYPE_CHECKING:
+    from zenmesh._session import Session
 
 FILE = ".zenmesh.toml"
 MAX_BYTES = 64 * 1024
@@ -126,10 +129,10 @@ def settings_in(data: bytes, path: Path | str, warn: Callable[[str], None]) -> d
     return {name: value for name, value in settings.items() if name in _SETTINGS}
 
 
-def known_to_node(fields: dict[str, object], has: Callable[[str], bool]) -> dict[str, object]:
-    """Leave out the needs that an older node would refuse. `has` asks it for a feature. Raises UsageError."""
+def known_to_node(fields: dict[str, object], session: Session) -> dict[str, object]:
+    """Leave out the needs that an older node would refuse. Raises UsageError."""
     rest = {name: value for name, value in fields.items() if name not in ("hosts", "tools", "env")}
-    if rest == fields or has(NEEDS):
+    if rest == fields or session.has(NEEDS):
         return fields
     if fields.get("env"):
         raise UsageError("your node is too old for `env`: restart it with this version of zenmesh")

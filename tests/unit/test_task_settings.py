@@ -125,6 +125,10 @@ def test_the_api_has_all_settings_with_their_bounds():
         "settings_of",
         "charge_to",
         "made_from",
+        "hosts",
+        "tools",
+        "env",
+        "trial",
     }
     spelled = {setting.spelling("api") for setting in SETTINGS.values()}
     assert {field.name for field in fields(TaskSubmit)} - of_request - of_client == spelled

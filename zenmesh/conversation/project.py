@@ -72,7 +72,7 @@ class Project:
             self._tell_of_check(str(today.get("check", "")), is_followed="check" not in (*note.named, *self._named))
         if "services" in fields and not session.has("services"):
             raise node_too_old("[services]")
-        fields = known_to_node(fields, session.has)
+        fields = known_to_node(fields, session)
         agents = [(one, several(options.get("to"))) for one in types or several(parent["type"] if parent else None)]
         self.fields, note.project = with_image(session, fields, directory, agents, parent), today
 

@@ -141,7 +141,7 @@ class ProjectSteps:
         judges = self._context.pool.type == CHECKER and order.changes  # a verdict rests on no earlier run
         if not (files.is_warm or judges) and await self._reuse(key):
             same = "commit" if order.works_on else "rules for what is sent"
-            used = {*inputs.files, *files.about.reads}
+            used = {*inputs.files, *(path for path in files.about.reads if not path.endswith(b"/"))}
             names = f"the same {_kinds(used)}" if used else "it depends on no file (see setup_files)"
             self._tell(f"the set-up's result is reused from a task with the same {same}, and {names}")
             return None

@@ -281,6 +281,8 @@ class Run:
         project = self._project.commands
         needs_more = order.works_on or order.checkpoint or project.image or project.env
         if order.repo and order.files and not (needs_more or self.has_files or self.outcome or self.talk.refusal):
+            if not await self.enter_image():  # a pool that lacks something must not begin the conversation
+                return
             self._context.workspace.owner = order.owner
             try:
                 self._filled(await self._receive())

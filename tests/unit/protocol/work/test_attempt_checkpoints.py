@@ -459,7 +459,8 @@ def test_services_go_only_to_nodes_that_know_them() -> None:
 
 
 def test_a_task_asks_each_lender_once_for_what_its_project_needs() -> None:
-    sim, agents = lenders(beta=coder(), gamma=coder(cost_milli=1000))
+    shell = {"runs_code": True, "lend_to": ("alpha",)}
+    sim, agents = lenders(beta=pool(**shell), gamma=pool(**shell, cost_milli=1000))
     unfit = {"value": None, "error": "it lacks uv", "lack": Lack(tools=("uv",))}
     agents.ends = lambda run: unfit if run.host == "beta" else {}
     assert ended(sim, submit(sim, tools=("uv",), **REPO))["state"] == "DONE"

@@ -191,4 +191,4 @@ def test_attempts_start_only_after_the_set_up_has_passed_here(world, error, stat
     task = submit(world.sim, setup="install", **SENT)
     restart(world.sim, "alpha")
     world.sim.world.run(120 * SECOND)
-    assert (show(world.sim, task["id"])["state"], len(world.attempts)) == (state, paid)
+    assert (show(world.sim, task)["state"], len(world.attempts)) == (state, paid)
