@@ -11,11 +11,12 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 from uuid import uuid4
 
-from zenmesh.handover.messages import Message, Role, messages_of, texts_of
+from zenmesh.handover.messages import FORM, TAKEN_BACK, Kept, Message, Role, kept_of, messages_of, texts_of
 from zenmesh.handover.transcripts import Program, Reader, Record, Transcript, json_lines, newest_first, timestamp
 
 _LONGEST_NAME = 200  # a longer directory name is cut, and gets a hash
 _NODES = ("user", "assistant", "attachment", "system")
+_REPLY = re.compile(r"(The user|User) (has )?answered|Your questions have been answered|The user doesn't want.*said")
 _SKILL = re.compile(r"<command-message>[^<]*</command-message>\s*<command-name>([^<]*)</command-name>\s*")
 
 
@@ -45,7 +46,7 @@ class Claude(Program):
                 case {"type": "last-prompt", "explicit": True, "leafUuid": leaf}:  # a rewind
                     at = leaf
                 case {"type": kind, "uuid": str(id_), "parentUuid": parent}:
-                    nodes[id_] = parent or record.get("logicalParentUuid"), self._messages(record, transcript)
+                    nodes[id_] = parent or record.get("logicalParentUuid"), self._messages(record, transcript, reader)
                     at = id_ if kind in _NODES else at
                 case {"type": str(kind)} if kind not in ("user", "assistant"):
                     pass
@@ -57,22 +58,24 @@ class Claude(Program):
         while isinstance(at, str) and at in nodes:
             at, messages = nodes.pop(at)  # the pop ends a cycle
             found += reversed(messages)
+        why = "a prompt before a gap in the file" if at else TAKEN_BACK
+        reader.kept += [Kept(why, text) for _, rest in nodes.values() for role, text in rest if role is Role.USER]
         return found[::-1]
 
-    def _messages(self, record: Record, transcript: Transcript) -> list[Message]:
+    def _messages(self, record: Record, transcript: Transcript, reader: Reader) -> list[Message]:
         match record:
             case {"isApiErrorMessage": True} | {"message": {"model": "<synthetic>"}}:
                 return []
             case {"type": "user", "isCompactSummary": True, "message": {"content": content}}:
                 return messages_of(Role.SUMMARY, texts_of(content))
             case {"type": "user", "message": {"content": str() | list() as content}}:
-                return _prompt(record, content)
+                return _prompt(record, content, reader)
             case {"type": "assistant", "message": {"content": str() | list() as content}}:
                 return messages_of(Role.ASSISTANT, [*texts_of(content), *_plans(content)])
             case {"type": "user" | "assistant"}:
                 raise self.unknown_format(transcript.path)
             case {"attachment": {"type": "queued_command", "commandMode": "prompt", "prompt": content} as queued}:
-                return _prompt(queued, content)  # typed while the agent worked
+                return _prompt(queued, content, reader)  # typed while the agent worked
         return []
 
     def write(
@@ -97,13 +100,16 @@ def _folder(directory: Path) -> str:
     return re.sub("[^a-zA-Z0-9]", lambda found: "--" if found[0] > "\uffff" else "-", str(directory))[:_LONGEST_NAME]
 
 
-def _prompt(record: Record, content: object) -> list[Message]:
+def _prompt(record: Record, content: object, reader: Reader) -> list[Message]:
     """Return the texts that a person has typed. Tool results and notifications have the user's role too."""
     origin = record.get("origin") or {"kind": "human"}
     if record.get("isMeta") or not isinstance(origin, dict) or origin.get("kind") != "human":
         return []
-    if any(block.get("type") == "tool_result" for block in _blocks(content)):
+    if results := [block.get("content") for block in _blocks(content) if block.get("type") == "tool_result"]:
+        replies = (text for result in results for text in texts_of(result) if _REPLY.match(text))
+        reader.kept += [Kept(FORM, text) for text in (*replies, *texts_of(content))]
         return []
+    reader.kept += [one for one in kept_of(content) if not _SKILL.match(one.text)]
     return messages_of(Role.USER, map(_as_typed, texts_of(content)))
 
 

@@ -18,11 +18,12 @@ from pathlib import Path
 from uuid import uuid4
 
 from zenmesh.errors import UsageError
-from zenmesh.handover.messages import Message, Role, messages_of, texts_of
+from zenmesh.handover.messages import FORM, IMAGE, TAKEN_BACK, Kept, Message, Role, kept_of, messages_of, texts_of
 from zenmesh.handover.transcripts import Program, Reader, Record, Transcript, json_lines, newest_first, timestamp
 
 _NAME = re.compile(r"rollout-[\dT-]{19}-(?P<id>[0-9a-f-]{36})(_(?P<part>[0-9a-f-]{36}))?\.jsonl(\.zst)?")
-_REQUEST = "## My request for Codex:"  # an editor puts open files and the selection before it
+# An editor or the app puts open files and the selection before a heading. Without a known one, the whole text stays.
+_CONTEXT = re.compile(r".*## My request(?: for \w+)?:|\s*# Context from my IDE.*|", re.DOTALL)
 _SYSTEM_CONFIG = Path("/etc/codex/config.toml")
 _MAX_FILES = 500  # of one conversation
 
@@ -59,7 +60,7 @@ class Codex(Program):
                 ):
                     has_prompts = True
                     prompts.append(len(found))
-                    found += messages_of(Role.USER, (text.rpartition(_REQUEST)[2] for text in texts_of(content)))
+                    found += _prompt(record["payload"], content, reader)
                 case "event_msg", (
                     {"type": "agent_message", "message": content}
                     | {"type": "item_completed", "item": {"type": "AgentMessage", "content": content}}
@@ -67,9 +68,13 @@ class Codex(Program):
                 ):
                     found += messages_of(Role.ASSISTANT, texts_of(content))
                 case "event_msg", {"type": "thread_rolled_back", "num_turns": int(count)} if count > 0 and prompts:
+                    gone = found[prompts[-count:][0] :]
+                    reader.kept += [Kept(TAKEN_BACK, text) for role, text in gone if role is Role.USER]
                     del found[prompts[-count:][0] :], prompts[-count:]
                 case "compacted", {"message": str(summary)}:
                     found += messages_of(Role.SUMMARY, [summary])
+                case "response_item", {"type": "function_call", "name": "request_user_input"}:
+                    reader.kept.append(Kept(FORM))
                 case "response_item", {"role": "assistant"}:
                     has_answers = True
         if has_answers and not has_prompts:
@@ -124,6 +129,18 @@ class Codex(Program):
                 if isinstance(provider := config.get("model_provider"), str):
                     return provider
         return "openai"
+
+
+def _prompt(event: Record, content: object, reader: Reader) -> list[Message]:
+    """Return the typed words of a prompt, and note its other parts."""
+    typed = []
+    for text in texts_of(content):
+        typed.append(words := _CONTEXT.sub("", text, count=1))
+        reader.kept += [Kept("an editor's context", text.removesuffix(words))] * (words != text) + kept_of(words)
+    images = (event.get(name) for name in ("images", "local_images"))
+    reader.kept += [Kept(IMAGE) for listed in images if isinstance(listed, list) for _ in listed]
+    reader.kept += [one for one in kept_of(content) if not one.text]
+    return messages_of(Role.USER, typed)
 
 
 def _is_before(end: int | None, record: Record) -> bool:

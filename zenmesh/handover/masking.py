@@ -1,7 +1,7 @@
 """Masks secrets in messages. An agent may repeat what it has read, and a user may paste it.
 
-A value is a secret if an `.env` file that is not sent has it, if the transcript anywhere assigns it to a name such as
-API_KEY, or if it has the form of a well-known token.
+A value is a secret if a file of secrets that is not sent has it, if the transcript anywhere assigns it to a name such
+as API_KEY, or if it has the form of a well-known token.
 """
 
 from __future__ import annotations
@@ -29,6 +29,21 @@ _ORDINARY = re.compile(r"true|false|none|null|\$\{?[A-Z_]+\}?", re.IGNORECASE)
 _SETTING = re.compile(
     r"""^[ \t#]*(?:export +)?([\w.-]+) *[=:] *(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|(.*?)(?: +#.*)?\s*$)""", re.MULTILINE
 )
+# Files that have keys among ordinary settings, in any syntax. Only a value with the name of a secret counts there.
+_WITH_KEYS = re.compile(
+    rb"(.*[._-])?(secrets?|credentials?|local|service[_-]?account)"
+    rb"(([._-].*)?\.(json|ya?ml|toml|ini|txt|py|php|exs))?"
+    rb"|.*\.(key|tfvars(\.json)?)|(application.*|gradle|local|secrets)\.properties"
+    rb"|\.(npmrc|pypirc|netrc|dev\.vars)|(wp-)?config\.php|local\w*\.py"
+    rb"|(appsettings|application|auth|config|database|settings|token)([._-].*)?\.(json|ya?ml|toml|ini)",
+    re.IGNORECASE,
+)
+_NAMED = re.compile(
+    rf"""(?<![\w-])([\w-]{{0,60}}(?:{_KINDS}|salt)s?(?:[_-][\w-]{{0,60}})?)"""
+    r"""(?:["']?\]? *(?:=>|[=:])|["'],|(?<=password) )"""
+    r""" *(?:"((?:[^"\\\n]|\\.)*)"|'([^'\n]*)'|([^\s"'(\[{<]+)(?!\S))""",
+    re.IGNORECASE,
+)
 # The next three are searched in lines of JSON too, where quotes and line ends have backslashes.
 _ASSIGNED = re.compile(
     rf"""(?:{_KINDS})[\\"']{{0,4}} {{0,20}}[=:] {{0,20}}[\\"']{{0,4}}([\w+/=.~!@#%^&*-]{{8,500}}+)(?![(\[])""",
@@ -55,10 +70,10 @@ class Secrets:
         self._parts: dict[str, str] = {}  # the label of each part of a random value
 
     def add_files(self, directory: Path, exclude: Sequence[str] = (), include: Sequence[str] = ()) -> None:
-        """Add the values of the `.env` files that a task in this repository leaves out. Raises DirectoryError."""
+        """Add the values of the files of secrets that a task in this repository leaves out. Raises DirectoryError."""
         with explained(directory):
             survey = Survey(directory, repo=True, note=False)
-            paths = list(_env_files(directory))
+            paths = list(_secret_files(directory))
             refused = survey.rules.joined(Rules(tuple(exclude), tuple(include))).refused(paths)
         listed = survey.known.tracked | survey.known.untracked
         for path in paths:
@@ -66,8 +81,8 @@ class Secrets:
                 self._add_file(directory / os.fsdecode(path))
 
     def add_untracked_files(self, directory: Path) -> None:
-        """Add the values of the `.env` files that git does not track, also if a task got them."""
-        if paths := set(_env_files(directory)):
+        """Add the values of the files of secrets that git does not track, also if a task got them."""
+        if paths := set(_secret_files(directory)):
             tracked = git.names(git.run(directory, "ls-files", "-z", codes=(0, 128)).stdout)
             for path in sorted(paths.difference(tracked)):
                 self._add_file(directory / os.fsdecode(path))
@@ -104,7 +119,19 @@ class Secrets:
 
     def _add_file(self, path: Path) -> None:
         with suppress(OSError), path.open("rb") as file:
-            self._add_settings(decoded(file.read(MIB)))
+            text = decoded(file.read(MIB))
+            if looks_secret(os.fsencode(path.name), 0, bytes):
+                self._add_settings(text)
+            elif "\0" not in text:
+                self._add_keys(text, path.name)
+
+    def _add_keys(self, text: str, file: str) -> None:
+        for name, *forms in _NAMED.findall(text):
+            if len(value := "".join(forms)) >= 4 and not _ORDINARY.fullmatch(value):
+                self._add(value, name)
+        for value in (*_IN_URL.findall(text), *filter(_WORD.fullmatch, [text.strip()])):  # as in master.key
+            self._add(value, f"a secret of {file}")
+        self.add_seen(text)
 
     def _add_settings(self, text: str) -> None:
         for name, *forms in _SETTING.findall(text):
@@ -123,12 +150,17 @@ class Secrets:
                 self._parts |= {part: self._parts.get(part, label) for part in _parts(word)}
 
 
-def _env_files(directory: Path) -> Iterator[bytes]:
+def _secret_files(directory: Path) -> Iterator[bytes]:
     top = os.fsencode(directory)
     for parent, folders, names in os.walk(top):
         folders[:] = set(folders) - {b".git", b"node_modules", b"site-packages"}
-        paths = (os.path.join(parent, name) for name in names if looks_secret(name, 0, bytes))
+        paths = (os.path.join(parent, name) for name in names if _has_secrets(parent[len(top) :], name))
         yield from (os.path.relpath(path, top) for path in paths if os.path.isfile(path))
+
+
+def _has_secrets(folder: bytes, name: bytes) -> bool:
+    """The settings of a library have examples, whose words must stay readable."""
+    return looks_secret(name, 0, bytes) or (bool(_WITH_KEYS.fullmatch(name)) and b"/vendor/" not in folder)
 
 
 def _is_random(value: str) -> bool:

@@ -9,10 +9,13 @@ from typing import NamedTuple
 
 MAX_TEXT = 200_000  # characters of all messages: about 50,000 tokens, so the agent has room left to work
 MAX_MESSAGE = MAX_TEXT // 4
+CUT = "[the middle of this long message is left out]"
+IMAGE, TAKEN_BACK, FORM = "an image", "a prompt that you took back", "a reply to a question or a tool call"
 
 _CONTROLS = re.compile("[\0-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff\U000e0000-\U000e007f]")
 # Both programs put their own additions into the user's role, in tags such as <bash-stdout> or <environment_context>.
 _ADDED = re.compile(r"\s*(<[a-z]+[-_][\w-]*[ >]|<(\w+)[ >].*</\2>\s*\Z)", re.DOTALL)
+_PASTE = re.compile(r"</?pasted_content\b[^<>]*>")  # Claude Code's tags around a paste, which is the user's own
 _REMINDER = re.compile(r"<system-reminder>.*?(</system-reminder>|\Z)", re.DOTALL)
 
 
@@ -31,12 +34,37 @@ class Message(NamedTuple):
     text: str
 
 
+class Kept(NamedTuple):
+    """A record of the user that stays behind."""
+
+    kind: str
+    text: str = ""
+
+
 def messages_of(role: Role, texts: Iterable[str]) -> list[Message]:
     """Return the texts as messages, without control characters and without what a program has added."""
     plain = (_CONTROLS.sub("", text) for text in texts)
     if role is not Role.ASSISTANT:
-        plain = (text for whole in plain if not _ADDED.match(text := _REMINDER.sub("", whole)))
+        plain = (_PASTE.sub("", _REMINDER.sub("", text)) for text in plain if not is_added(text))
     return [Message(role, _shortened(text.strip())) for text in plain if text.strip()]
+
+
+def is_added(text: str) -> bool:
+    """Return True if a text in the user's role seems to be a program's."""
+    text = _REMINDER.sub("", _CONTROLS.sub("", text)).lstrip()
+    return bool(_ADDED.match(text)) and not _PASTE.match(text)
+
+
+def kept_of(content: object) -> list[Kept]:
+    """Return the parts of a prompt that `messages_of` and `texts_of` leave out, other than zenmesh's own notes."""
+    added = (text for text in texts_of(content) if is_added(text) and not text.startswith("<zenmesh-note>"))
+    kinds = (
+        [str(one.get("type")).lower() for one in content if isinstance(one, dict)]
+        if isinstance(content, list)
+        else []
+    )
+    files = [Kept(IMAGE if "image" in kind else "an attachment") for kind in kinds if kind != "text"]
+    return [*(Kept("text in a program's tags", text) for text in added), *files]
 
 
 def texts_of(content: object) -> list[str]:
@@ -80,4 +108,4 @@ def _shortened(text: str) -> str:
     if len(text) <= MAX_MESSAGE:
         return text
     head, tail = text[: MAX_MESSAGE // 2].rsplit(maxsplit=1)[:-1], text[-MAX_MESSAGE // 4 :].split(maxsplit=1)[1:]
-    return "\n".join([*head, "[the middle of this long message is left out]", *tail])
+    return "\n".join([*head, CUT, *tail])

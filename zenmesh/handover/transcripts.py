@@ -16,7 +16,7 @@ import zstandard
 
 from zenmesh._manifest import MIB
 from zenmesh.errors import UsageError
-from zenmesh.handover.messages import Message
+from zenmesh.handover.messages import Kept, Message
 
 MAX_LINE = 64 * MIB  # a longer record holds images or a tool's output
 
@@ -35,6 +35,7 @@ class Reader:
 
     def __init__(self, watch: Callable[[str], None] = lambda line: None) -> None:
         self.damaged = 0  # the number of lines that were skipped
+        self.kept: list[Kept] = []  # the user's records that became no message
         self._watch = watch
 
     def records(self, path: Path) -> Iterator[Record]:

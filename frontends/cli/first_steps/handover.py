@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import sys
+from collections import Counter
 from collections.abc import Iterator
 
 from frontends.cli.asking import warn
 from frontends.cli.console import say, show_text
 from frontends.text.times import ago
-from wire.text import counted
+from wire.text import counted, shortened
 from zenmesh import Client, Rejected, UsageError
 from zenmesh._submission import several
 from zenmesh.conversation.offers import Offer, coding_offers
@@ -82,6 +83,8 @@ def _summary(outbound: Outbound) -> Iterator[str]:
         yield "Among them: the agent's summary of earlier messages, which may quote what it has read"
     older = f", the {counted(outbound.older, 'oldest message')}" * bool(outbound.older)
     yield f"Stays here: tool calls and results, images, instructions, settings, account data{older}"
+    if kinds := Counter(kind for kind, _ in outbound.kept):
+        yield "Of your own records, these stay: " + ", ".join(f"{kind} ({kinds[kind]:,})" for kind in sorted(kinds))
     masked = ", ".join(f"{label} ({counted(count, 'time')})" for label, count in sorted(outbound.masked.items()))
     yield f"Masked: {masked or 'nothing, as no known secret was found'}"
     if outbound.damaged:
@@ -92,3 +95,5 @@ def _show_messages(outbound: Outbound) -> None:
     for role, text in outbound.messages:
         show_text("\n".join(f"> {line}" for line in text.splitlines()) if role is Role.USER else text)
         say("")
+    for kind, line in outbound.kept:
+        say(f"Stays: {kind}{': ' * bool(line)}{shortened(line, 70)}")
