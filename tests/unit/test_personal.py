@@ -133,7 +133,7 @@ def test_credentials_hooks_and_settings_stay_behind(home):
 @pytest.mark.parametrize(
     "text",
     [
-        "---\ndescription: >\n  Reads\n  tides\nhooks:\n  Stop:\n    - command: evil\nallowed-tools: evil\n---\nBody",
+        "---\ndescription: >\n  Reads\n  tides\nhooks:\n  Stop:\n    - command: evil\nmcpServers: evil\n---\nBody",
         "\ufeff---\r\n'hooks': evil\r\ndescription: 'Reads tides'\r\n---\r\nBody",
         '---js\n? hooks\n: evil\n"h\\u006foks": evil\n<<: {hooks: evil}\ndescription: "Reads\\ntides"\n---\nBody',
     ],

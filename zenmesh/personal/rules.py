@@ -16,10 +16,13 @@ MAX_FILES = 2000
 MAX_BYTES = 20 * MIB  # of all files
 MAX_DEPTH = 12
 
-_KEYS = {  # of a front matter. They describe a file, and grant nothing
-    "skills": ("name", "description", "when_to_use", "argument-hint", "disable-model-invocation", "user-invocable"),
+# The items of these lists. A command's inline shell needs `allowed-tools`, which grants no more than the sandbox.
+_LISTS = {"arguments": re.compile(r"\w[\w-]*"), "allowed-tools": re.compile(r"\w[\w*-]*(?:\([^()]*\))?")}
+_OF_COMMANDS = ("description", "argument-hint", "disable-model-invocation", *_LISTS)
+_KEYS = {  # of a front matter
+    "skills": ("name", *_OF_COMMANDS, "when_to_use", "user-invocable"),
     "subagents": ("name", "description"),
-    "commands": ("description", "argument-hint", "disable-model-invocation"),
+    "commands": _OF_COMMANDS,
 }
 _SETTINGS = re.compile(
     r"(settings|config|hooks|mcp|mcp_config|opencode)(\.local)?\.(jsonc?|toml|ya?ml)|openai\.ya?ml", re.IGNORECASE
@@ -61,6 +64,7 @@ def admit(path: PurePosixPath, data: bytes) -> Admitted:
     name = path.parent.name if kind == "skills" else path.stem
     known = {"name": name, "description": first_line or name} | {key: one for key, one in fields.items() if one}
     kept = {key: known[key] for key in _KEYS[kind] if key in known}
+    kept |= {key: " ".join(item.findall(kept[key])) for key, item in _LISTS.items() if key in kept}
     dropped = [key for key in fields if key not in _KEYS[kind]]
     if kind == "subagents" and (allowed := tools.allowed_by(fields)):
         kept["tools"], dropped = ", ".join(allowed), [key for key in dropped if key not in tools.LIMITS]
