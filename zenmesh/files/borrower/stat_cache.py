@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import time
 import zlib
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from hashlib import sha256
 from itertools import groupby
@@ -17,12 +17,14 @@ from operator import attrgetter
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
-from zenmesh._manifest import HASH_SIZE, MIB, Checkout, Entry, Listing, hashes_of
+from zenmesh._manifest import FILES, HASH_SIZE, MIB, Checkout, Entry, Kind, Listing, hashes_of
 from zenmesh._structs import prepare
 from zenmesh._waiting import pause
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.comparison import Comparison
+from zenmesh.files.borrower.modes import kinds_in_git
 from zenmesh.files.trees.disk import REPLACED, Found, parent_of
 from zenmesh.files.trees.errors import Report
 from zenmesh.files.trees.node import NodeChunks
@@ -62,11 +64,13 @@ def pack_repository(
     origin = origins.name_of(directory)
     file = origins.state_directory() / "stat-cache" / origin.hex()
     new, settled = dict[bytes, _Section](), (comparison.began_ns if comparison else time.time_ns()) - RACY_NS
-    sections = {_key_of(section): section for section in _sections(chosen)}
+    kinds = kinds_in_git(directory)
+    sections = {_key_of(section, kinds): section for section in _sections(chosen)}
     is_top_recent = os.fstat(top).st_ctime_ns >= settled  # no section shows a deletion there
     old = _load(file, sections, store) if isinstance(store, NodeChunks) else {}
     packer = Packer(noting := _NotingStore(store))
     reader = _SectionReader(directory, packer, report)
+    reader.kinds = kinds
     try:
         for key, section in sections.items():
             if key in old:
@@ -86,9 +90,12 @@ def pack_repository(
     return packer.finish(origin=origin, checkout=checkout, **more)
 
 
-def _key_of(section: list[Found]) -> bytes:
+def _key_of(section: list[Found], kinds: Mapping[bytes, Kind]) -> bytes:
     pause()  # a walk takes long, and its caller may have given up
-    return sha256(msgspec.msgpack.encode([(one.path, hash(_STAMP(one.status))) for one in section])).digest()
+    stamps = msgspec.msgpack.encode([(one.path, hash(_STAMP(one.status))) for one in section])
+    return sha256(
+        stamps + (msgspec.msgpack.encode([kinds.get(one.path) for one in section]) if kinds else b"")
+    ).digest()
 
 
 def _load(file: Path, keys: Container[bytes], store: NodeChunks) -> dict[bytes, _Section]:
@@ -114,6 +121,7 @@ def _sections(chosen: Iterable[Found]) -> Iterator[list[Found]]:
 
 
 class _SectionReader(Reader):
+    kinds: Mapping[bytes, Kind]  # they replace those of the disk
     _plain: list[tuple[bytes, int | None]]
 
     def read_section(self, top: int, section: list[Found]) -> bool:
@@ -131,6 +139,8 @@ class _SectionReader(Reader):
         return self._plain == [(found.path, found.status.st_mtime_ns) for found in section]
 
     def _add(self, entry: Entry, pieces: Iterable[bytes] | None = None) -> None:
+        if (kind := self.kinds.get(entry.path)) is not None and entry.kind in FILES:
+            entry = replace(entry, kind=kind, mode=0o755 if kind is Kind.PROGRAM else 0o644)
         self._packer.add(entry, pieces)
         if not entry.target:  # other links decide whether such a link leads out
             self._plain.append((entry.path, entry.mtime_ns))

@@ -11,10 +11,11 @@ import os
 import stat
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 
 from zenmesh._manifest import MIB, SMALL, Kind, shown
+from zenmesh.files.borrower.modes import kinds_in_git
 from zenmesh.files.borrower.spellings import folded
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.disk import (
@@ -198,6 +199,10 @@ class WorkingTree:
             self._names[above] = set(names_in(self._at(path)[0])) if not above or self._exists(above) else set()
         return name in self._names[above]
 
+    @cached_property
+    def _kinds(self) -> dict[bytes, Kind]:
+        return kinds_in_git(self.directory)
+
     def _read(self, path: bytes) -> Blob | None:
         parent, name = self._at(path)
         status = os.lstat(name, dir_fd=parent)
@@ -208,7 +213,7 @@ class WorkingTree:
             return Blob.of(Kind.LINK, os.readlink(name, dir_fd=parent))
         if not stat.S_ISREG(status.st_mode):
             raise Conflict({path: "it is not a regular file"})
-        kind, size, mode = kind_of_file(status.st_mode), status.st_size, status.st_mode & 0o777
+        kind, size, mode = self._kinds.get(path, kind_of_file(status.st_mode)), status.st_size, status.st_mode & 0o777
         if size >= SMALL or self._kept + size > MAX_KEPT:
             return Blob(kind, size, partial(self._pieces, path, size), mode)
         self._kept += size

@@ -205,6 +205,11 @@ def ignores_case(directory: Path) -> bool:
     return _line(directory, "config", "--bool", "--default", "false", "core.ignoreCase") == "true"
 
 
+def trusts_modes(directory: Path) -> bool:
+    """Return False if git ignores the modes on the disk, as on a Windows drive or a network share."""
+    return _line(directory, "config", "--bool", "--default", "true", "core.fileMode") == "true"
+
+
 def branch_of(directory: Path) -> str:
     """Return the branch that is checked out, or an empty text."""
     return _line(directory, "branch", "--show-current")

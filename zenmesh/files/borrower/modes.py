@@ -1,0 +1,22 @@
+"""Takes from git's index which files are programs, where the disk does not know: `core.fileMode` is false there."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from zenmesh._manifest import Kind
+from zenmesh.files.git import git
+from zenmesh.files.trees.errors import DirectoryError
+
+_KINDS = {b"100644": Kind.FILE, b"100755": Kind.PROGRAM}
+
+
+def kinds_in_git(directory: Path) -> dict[bytes, Kind]:
+    """Return the kind of each tracked file below `directory`, or nothing if the modes on the disk count."""
+    try:
+        if git.trusts_modes(directory):
+            return {}
+        rows = git.names(git.run(directory, "ls-files", "-z", "--stage", "--recurse-submodules").stdout)
+    except DirectoryError:  # no git, or no repository
+        return {}
+    return {row.partition(b"\t")[2]: _KINDS[row[:6]] for row in rows if row[:6] in _KINDS}
