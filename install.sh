@@ -14,7 +14,7 @@ Installs zenmesh from this checkout, or from GIT-URL. Run it again to upgrade.
 
   --no-modify-path  Do not add the command's directory to the PATH in your shell's profile.
   --no-restart      Do not restart the services after an upgrade.
-  --uninstall       Remove zenmesh, its services and the agents that it fetched. Homes stay.
+  --uninstall       Stop the nodes. Remove zenmesh, its services and its agents. Homes stay.
 END
 }
 
@@ -143,13 +143,16 @@ name_missing() {
   fi
 }
 
+# Sets $typed to the command that works in this terminal.
 put_on_path() {
+  typed=zenmesh
   found=$(command -v zenmesh || true)
   if [ -n "$found" ] && cmp -s "$found" "$bin/zenmesh"; then return; fi
+  typed=\"$bin/zenmesh\"
   if [ -n "$found" ]; then
     say "Another zenmesh comes first on your PATH: $found. This one is $bin/zenmesh."
   elif [ "$modify_path" ] && "$uv" tool update-shell --quiet 2>/dev/null; then
-    say "Added $bin to the PATH in your shell's profile. Open a new terminal to use zenmesh."
+    say "Added $bin to the PATH in your shell's profile. New terminals find zenmesh there."
   else
     say "$bin is not on the PATH of this terminal. Run: export PATH=\"$bin:\$PATH\""
   fi
@@ -187,9 +190,10 @@ install() {
   name_missing
   put_on_path
   if [ "$upgrade" ]; then
-    say "Restart relays, and nodes that run in a terminal: their files have changed."
+    say "Restart relays, and nodes that are no service: their files have changed."
   else
-    say "Next: \`zenmesh up --service --join -\` asks for a teammate's ticket. Without --join, it founds a federation."
+    say "Next, in a git repository: $typed chat"
+    say "Or, with a teammate's ticket: $typed up --service --join -"
   fi
 }
 
@@ -197,10 +201,11 @@ uninstall() {
   if find_uv && [ -d "$("$uv" tool dir --color never)/zenmesh" ]; then
     "$("$uv" tool dir --color never)/zenmesh/bin/python" -I -c 'import bootstrap' 2>/dev/null ||
       fail "zenmesh has lost its Python, so its services would stay. Install it again, then remove it."
-    services remove || fail "a service could not be removed, so zenmesh stays."
+    services remove || fail "a node could not be stopped, so zenmesh stays."
     "$uv" tool uninstall --quiet zenmesh
     # The user may keep homes or other files in this directory. A home has `agents` and `lock` too.
     [ -d "$data/keys" ] || rm -rf "$data/agents" "$data/lock"
+    rm -rf "$data/background"
     rm -rf "$data/uv" "$data/source" "$data"/node-[0-9][0-9] "$data"/genai-prices-[0-9]* "$data"/fetching-*
     rmdir "$data" 2>/dev/null || true
     say "Removed zenmesh. Homes such as ~/.zenmesh stay, with their keys."

@@ -45,7 +45,7 @@ def format_of(home: Path) -> int:
 def check_format(home: Path) -> int:
     """Return the layout's version, if it is supported. Raises ConfigError."""
     if not (home / FILE).exists():
-        rule = f"not a zenmesh home (it has no `{FILE}` file); make one with `zenmesh up --home {home}`"
+        rule = f"not a zenmesh home yet; make one with `zenmesh up --home {home}`"
         rule += ", and add `--join -` if a teammate has invited you"
         callers = _home_below_sudo()
         if (home / "keys").exists():

@@ -1,9 +1,10 @@
-"""For `install.sh`: `refresh` the services of this installation after an upgrade, or `remove` them."""
+"""For `install.sh`: `refresh` the services of this installation after an upgrade, or `remove` them and all nodes."""
 
 from __future__ import annotations
 
 import sys
 
+from bootstrap.system import background
 from bootstrap.system.managers import service_class
 from wire.errors import ZenmeshError
 
@@ -20,6 +21,13 @@ def main(action: str) -> int:
                 sys.stdout.write(f"Restarted the service of {service.home}\n")
         except (ZenmeshError, OSError) as error:
             sys.stderr.write(f"zenmesh: {service.home}: {error}\n")
+            code = 1
+    for home in background.running() if action == "remove" else ():
+        try:
+            background.stop(home)
+            sys.stdout.write(f"Stopped the node of {home}\n")
+        except (ZenmeshError, OSError) as error:
+            sys.stderr.write(f"zenmesh: {home}: {error}\n")
             code = 1
     return code
 

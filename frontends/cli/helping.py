@@ -14,7 +14,7 @@ Row = tuple[str, str]  # a name, and the text beside it
 
 # The commands of `zenmesh --help`: those that most people need.
 FIRST_SCREEN = {
-    "Get started": ("demo", "up", "invite", "status", "doctor"),
+    "Get started": ("demo", "up", "down", "invite", "status", "doctor"),
     "Get work done": ("chat", "task", "plan", "agents", "conversation", "memory"),
     "Lend agents": ("lend", "lent", "review", "usage"),
     "Use other programs": ("web", "acp", "mcp"),

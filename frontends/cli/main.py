@@ -53,6 +53,7 @@ class _Commands(Mapping[str, Callable[..., int | None]]):
 COMMANDS = _Commands(
     {
         "up": "first_steps.up.up",
+        "down": "first_steps.background.down",
         "chat": "first_steps.chat.chat",
         "web": "first_steps.web.web",
         "init": "maintenance.homes.init",

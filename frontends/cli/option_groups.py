@@ -12,7 +12,7 @@ _LIMITS = "--max-usd --max-tokens --budget --deadline --retries"
 # For each command, the title of each group and its options, in the order of the help.
 OPTION_GROUPS: dict[str, dict[str, str]] = {
     "up": {
-        "Everyday options": "--join --bootstrap --service",
+        "Everyday options": "--join --bootstrap --background --service",
         "Names, at the first start": "--swarm --project --federation",
         "Network": "--relay --map-port --listen --mdns",
     },

@@ -265,6 +265,7 @@ LOCAL_RESULTS: dict[str, Any] = {
     **dict.fromkeys(("backup add", "backup list", "backup remove"), _Backups),
     **dict.fromkeys(("service install", "service status"), _Service),
     "service logs": _object("Logs", lines=list[str]),
+    "down": _object("Stopped", home=str, stopped=(bool, "false if no node ran")),
     "service uninstall": _object("Uninstalled", home=str, removed=bool),
     "access grant": _object("Granted", _Grant, file=str),
     "access list": _object("Grants", grants=list[_Grant]),

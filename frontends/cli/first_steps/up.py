@@ -17,6 +17,7 @@ import typer
 from bootstrap.system import git_variables
 from frontends.cli.asking import Result, client_of, hand_over, typed_ticket, warn
 from frontends.cli.console import say
+from frontends.cli.first_steps.background import up_in_background
 from frontends.cli.maintenance import service
 from frontends.cli.node import nodes, pairing
 from frontends.cli.node.federations import member_address
@@ -76,6 +77,9 @@ def up(
             "--bootstrap", metavar="MULTIADDR", help="Dial this member, and at first ask it to join. Repeatable."
         ),
     ] = None,
+    background: Annotated[
+        bool, typer.Option("--background", help="Run it until `zenmesh down`, and save these options.")
+    ] = False,
 ) -> None:
     """Set up what is missing, and run the node. The first time, it makes a home and founds or joins a federation.
 
@@ -111,8 +115,8 @@ def up(
         _found_federation(found, federation, tell)
         for line in pairing.other_federations(nearby):
             warn(line) if as_json else say(line)
+    options = {"listen": listen or None, "mdns": mdns, "map_port": map_port, "bootstrap": members or None}
     if as_service:
-        options = {"listen": listen or None, "mdns": mdns, "map_port": map_port, "bootstrap": members or None}
         service.up_as_service(found, options, as_json)
         return
     with suppress(NotRunning):
@@ -125,6 +129,9 @@ def up(
         hand_over({"home": str(found.path), **result}, as_json, lambda _: say(running))
         if listen or mdns is not None or map_port is not None or (members and not joining):
             warn(_KEEPS_OPTIONS)
+        return
+    if background:
+        up_in_background(found, options, as_json)
         return
     tell("In another terminal: `zenmesh invite` brings in a teammate, and `zenmesh web` shows the federation.")
     nodes.run(listen=listen, bootstrap=members, mdns=mdns, home=home, as_json=as_json, map_port=map_port)

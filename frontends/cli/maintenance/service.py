@@ -107,7 +107,7 @@ def up_as_service(home: Home, options: Mapping[str, object], as_json: bool) -> N
     from frontends.cli.node.start_screen import READY, follow, refusal
 
     service = service_of(home.path)
-    changed = _save(home, {name: value for name, value in options.items() if value is not None})
+    changed = save_options(home, {name: value for name, value in options.items() if value is not None})
     if changed or not service.file.exists() or service.state().state != "running":
         _start(service, home)
     node = follow(lambda: _node_status(service, home), (lambda _: None) if as_json else say, until_ready=True)
@@ -126,7 +126,7 @@ def _located(option: str | None) -> Path:
     return locate(option)
 
 
-def _save(home: Home, settings: Mapping[str, object]) -> bool:
+def save_options(home: Home, settings: Mapping[str, object]) -> bool:
     """Write `settings` into config.toml. Return True if that changed the configuration."""
     from bootstrap.home.config_edit import editing
 
@@ -148,7 +148,7 @@ def _start(service: Service, home: Home) -> None:
     service.check_manager()
     service.check_own()
     if (holder := holder_of(home.path)) not in (None, service.state().pid):
-        raise Busy(f"the node runs already, as process {holder}: stop it with Ctrl-C, then run this again")
+        raise Busy(f"the node runs already, as process {holder}: stop it with `zenmesh down`, and try again")
     save_variables(home.path, config)
     for name in named_by_pools(config):
         saved = name in saved_names(home.path)

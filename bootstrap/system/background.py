@@ -1,0 +1,77 @@
+"""Starts a node without a terminal or a service manager, and stops a node however it was started."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from hashlib import sha256
+from pathlib import Path
+
+from bootstrap.home.format import holder_of, locate
+from wire.errors import ZenmeshError
+from zenmesh import _launch
+from zenmesh._directories import data_directory
+
+LOG = "node.log"  # in the home
+STOP_S = 60.0
+_LOOK_S = 0.05
+
+
+def start(home: Path) -> subprocess.Popen[bytes]:
+    """Start the node in a session of its own. The log of the run before is kept beside the new one."""
+    (link := _homes() / sha256(bytes(home)).hexdigest()[:16]).parent.mkdir(parents=True, exist_ok=True)
+    with suppress(FileExistsError):
+        link.symlink_to(home)
+    with suppress(FileNotFoundError):
+        (home / LOG).replace(home / f"{LOG}.1")
+    (home / LOG).touch(0o600)
+    command = _launch.command("frontends.cli", "run", "--home", str(home), "--log-format", "text")
+    with (home / LOG).open("ab") as log:
+        return subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", start_new_session=True
+        )
+
+
+def stop(home: Path) -> bool:
+    """End the node as Ctrl-C does, and wait for that. Return False if none ran. Raises ZenmeshError and OSError.
+
+    It exits with 0, so a service manager does not start it again before the next login.
+    """
+    if (pid := _node_of(home)) is None:
+        return False
+    deadline = time.monotonic() + STOP_S
+    with suppress(ProcessLookupError):
+        os.kill(pid, signal.SIGTERM)
+    while _node_of(home) == pid:
+        if time.monotonic() > deadline:
+            raise ZenmeshError(f"the node has not stopped within {STOP_S:.0f} s: `kill -9 {pid}` is safe")
+        time.sleep(_LOOK_S)
+    return True
+
+
+def running() -> Iterator[Path]:
+    """Yield the homes whose nodes run this installation: the user's usual one, and those that `start` was given."""
+    for home in dict.fromkeys(one.resolve() for one in (locate(None), *_homes().glob("*"))):
+        if (pid := _node_of(home)) is not None:
+            command = Path(f"/proc/{pid}/cmdline")
+            if not command.exists() or os.fsencode(_launch.LAUNCHER) in command.read_bytes().split(b"\0"):
+                yield home
+
+
+def _node_of(home: Path) -> int | None:
+    """Return the process of a home's node. Linux shows it even if the node hangs; elsewhere the node must answer."""
+    if sys.platform != "linux":
+        from zenmesh import Client
+
+        with suppress(ZenmeshError), Client(home) as node:
+            return int(node.call("status")["pid"])
+    return holder_of(home)
+
+
+def _homes() -> Path:
+    return data_directory() / "background"

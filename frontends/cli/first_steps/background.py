@@ -1,0 +1,68 @@
+"""`up --background` and `down`: a node that needs no terminal of its own."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from bootstrap.home.format import check_format, holder_of, locate
+from bootstrap.system import background
+from frontends.cli.asking import Result, client_of, hand_over, warn
+from frontends.cli.console import say
+from frontends.cli.maintenance.service import START_S, save_options, service_of
+from frontends.cli.options import HomeOption, JsonOption
+from wire.errors import NotRunning, Rejected, ZenmeshError
+
+if TYPE_CHECKING:
+    from bootstrap.home.home import Home
+
+_LOOK_S = 0.1
+
+
+def down(home: HomeOption = None, as_json: JsonOption = False) -> None:
+    """Stop the node. Its conversations and tasks are kept.
+
+    A service starts again at your next login, unless you run `zenmesh service uninstall`.
+    """
+    check_format(path := locate(home).resolve())
+    stopped = background.stop(path)
+    told = "Your node has stopped. `zenmesh up` starts it again." if stopped else "Your node does not run."
+    hand_over({"home": str(path), "stopped": stopped}, as_json, lambda _: say(told))
+
+
+def up_in_background(home: Home, options: Mapping[str, object], as_json: bool) -> None:
+    """Finish `up --background`: save the given options, start the node, and wait for the answer to a join."""
+    from frontends.cli.node.start_screen import READY, follow, refusal
+
+    save_options(home, {name: value for name, value in options.items() if value is not None})
+    joins = not home.genesis_file.exists()
+    _start(home)
+    node = follow(lambda: client_of(home).call("status"), lambda _: None, until_ready=joins)
+    if (reason := refusal(node)) is not None:
+        background.stop(home.path)
+        raise Rejected(f"the federation refused: {reason}")
+    if joins and node["lifecycle"] != READY:
+        warn(f"the node goes on trying to join ({node['lifecycle_reason']}): see `zenmesh status`")
+    result = {name: node[name] for name in ("pid", "swarm", "peer_id", "addresses", "lifecycle")}
+    told = "Your node runs in the background. `zenmesh down` stops it."
+    hand_over({"home": str(home.path), **result}, as_json, lambda _: say(told))
+
+
+def _start(home: Home) -> Result:
+    """Start the node, unless another command just has, and wait until it answers. A service has its saved keys."""
+    process, log, deadline = None, home.path / background.LOG, time.monotonic() + START_S
+    if holder_of(home.path) is None:
+        if (service := service_of(home.path)).file.exists():
+            service.start()
+        else:
+            process = background.start(home.path.resolve())
+    while time.monotonic() < deadline:
+        with suppress(NotRunning):
+            return client_of(home).call("status")
+        if process is not None and process.poll() is not None and holder_of(home.path) is None:
+            last = log.read_text(errors="replace").strip().rpartition("\n")[2]
+            raise ZenmeshError(f"the node did not start: {last.removeprefix('zenmesh: ')}")
+        time.sleep(_LOOK_S)
+    raise ZenmeshError(f"the node does not answer: see {log if process else '`zenmesh doctor`'}")
