@@ -14,3 +14,8 @@ def allowed_text(allowed: Sequence[str]) -> str:
 def forbidden_text(type_: str, allowed: Sequence[str]) -> str:
     """Say that the policy forbids a type, and what can be done."""
     return f"the type {type_} is forbidden: {allowed_text(allowed)}. The members can change that with `set_policy`"
+
+
+def withdrawn_text(lender: str, type_: str) -> str:
+    """Say that a lender has blocked this swarm, removed it or stopped the pool. A borrower is not told which."""
+    return f"{lender} no longer lends {type_} to you: ask {lender}, or another teammate, to lend it"

@@ -238,7 +238,11 @@ MODULES = {
 NAMES = {
     "frontends.cli.lending.lend_program": {"ASK_S": "mesh.agents.sandbox.tool_search.ASK_S"},
     "frontends.cli.lending.lend_tools": {"find_tools": "mesh.agents.sandbox.tool_search.find_tools"},
-    "frontends.chat.commands": {"FILES": "frontends.chat.user.FILES", "MAX_PATCH": "frontends.chat.user.MAX_PATCH"},
+    "frontends.chat.commands": {
+        "Completions": "frontends.chat.completions.Completions",
+        "FILES": "frontends.chat.user.FILES",
+        "MAX_PATCH": "frontends.chat.user.MAX_PATCH",
+    },
     "frontends.cli.failures": {
         name: f"frontends.text.complaints.{name}"
         for name in ("DEBUG", "KINDS", "complaint_of", "is_foreseen", "unforeseen")

@@ -49,6 +49,8 @@ class TaskOptions(TypedDict, total=False):
     before_acceptance: bool
     conversation_usd: float | None
     personal: Mapping[str, str | PathLike[str] | Sequence[str | PathLike[str]]]
+    checks: Literal["always", "changes", "never"] | None
+    start_in: str | None
 
 
 class Derived(Enum):
@@ -252,6 +254,15 @@ _ROWS = (
     Setting(
         "handover", tuple, "", "The preset, and the messages, that a new conversation begins with.",
         _all("Later turns and attempts have them in the agent's history."),
+    ),
+    Setting(
+        "checks", str, "", "In a chat, the check runs always, after changes, or never.",
+        _all("Outside of a chat, the check always runs.", chat=SAME, say=SAME, retry=SAME), stored="checks",
+    ),
+    Setting(
+        "start_in", str, "", "In a chat, the agent begins in this directory of the repository.",
+        _all("It holds for one conversation.", turn=SAME, chat=SAME, say=SAME, retry=SAME), stored="start_in",
+        of_directory=True,
     ),
     Setting(
         "attached", bool, "", "Somebody can answer the agent's questions.",

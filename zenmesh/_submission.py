@@ -35,7 +35,7 @@ Paths = StrPath | Sequence[StrPath]
 
 # All other settings go to the node as they are.
 _OF_FILES = ("repo", "dir", "exclude", "include", "history", "attach", "personal")
-_CONVERTED = (*_OF_FILES, "to", "deadline_s", "after", "attached", "handover")
+_CONVERTED = (*_OF_FILES, "to", "deadline_s", "after", "attached", "handover", "checks", "start_in")
 
 
 def new_key() -> str:
@@ -50,7 +50,7 @@ def option_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | 
     check_commands(options)
     swarms, deadline_s = several(options.get("to")), options.get("deadline_s")
     plain = {name: options.get(name) for name in SETTINGS if name not in _CONVERTED}
-    return given(
+    fields = given(
         **{name: value for name, value in plain.items() if value is not False},
         swarm=swarms[0] if len(swarms) == 1 else None,
         swarms=swarms if len(swarms) > 1 else None,
@@ -61,6 +61,21 @@ def option_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | 
         attached=(options.get("attached") and can_steer(session)) or None,
         personal=_personal(session, options),
     ) | file_fields(session, options, last_turn, session.chunks)
+    return fields | _chat_fields(session, options, last_turn, str(fields["files"])) if fields.get("repo") else fields
+
+
+def _chat_fields(session: Session, options: TaskOptions, last: TaskInfo | None, files: str) -> dict[str, object]:
+    """Return the fields that only a turn of a chat has. An older node knows none, and checks each turn."""
+    if not (options.get("checks") and session.has("chats")):
+        return {}
+    fields = given(checks=options.get("checks"), start_in=options.get("start_in"))
+    if last and (check := last.get("check")) and check["status"] == "passed" and (sent := last.get("sent_files")):
+        from zenmesh.files.borrower.unchecked import still_checked
+
+        result = bytes.fromhex(last["files"]) if last["files"] else None
+        tree = still_checked(bytes.fromhex(sent), result, check.get("tree"), bytes.fromhex(files), session.chunks())
+        fields |= given(checked_tree=tree)
+    return fields
 
 
 def _handover(session: Session, options: TaskOptions) -> dict[str, str] | None:
@@ -255,7 +270,9 @@ def _repository_fields(
             raise node_too_old("--history")
         return {"files": root.hex(), "repo": True, "want_files": True}
     history = options.get("history", False) or (last is not None and has_history(last[0], store))
-    root = add_git(root, store, session.warn, path, history=history, last_turn=last)
+    root = add_git(
+        root, store, session.warn, path, history=history, last_turn=last, on_branch=bool(options.get("checks"))
+    )
     return given(files=root.hex(), repo=True, want_files=True, history=history or None)
 
 

@@ -244,6 +244,7 @@ class TaskInfo(TypedDict):
     review: NotRequired[Annotated[AskedReview | None, _doc("of its change to that project")]]
     limits: NotRequired[TaskLimits]
     image: NotRequired[Annotated[str | None, _doc("the root of its sandbox, with the digest")]]
+    start_in: NotRequired[Annotated[str | None, _doc("the directory in which its chat began")]]
 
 
 class TaskReview(TypedDict):

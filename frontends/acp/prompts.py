@@ -21,10 +21,8 @@ from frontends.acp.editor import Editor
 from frontends.acp.paths import inside
 from zenmesh import UsageError
 from zenmesh._async import in_thread
-from zenmesh.files.borrower import origins
-from zenmesh.files.borrower.survey import Survey
+from zenmesh.conversation.mentions import private_files
 from zenmesh.files.trees.errors import explained
-from zenmesh.files.trees.paths import in_git
 
 MAX_INLINE = 16_000  # characters of resources inside the prompt's text; further ones are attached
 
@@ -56,7 +54,7 @@ class Prompt:
 async def read(editor: Editor, blocks: Sequence[object], directory: Path, sent: str | None) -> Prompt:
     """Return the prompt. `sent` is the root of the files of the last turn. Raises ZenmeshError."""
     prompt, files = Prompt(), {path for block in blocks if (path := _file_of(_uri_of(block))) and _sends(block, path)}
-    private = await in_thread(lambda: _private_files(files, directory, sent)) if files else set()
+    private = await in_thread(lambda: private_files(files, directory, sent)) if files else set()
     refused = {path for path in sorted(private) if not await _may_send(editor, path)}
     for block in blocks:
         path = _file_of(uri := _uri_of(block))
@@ -100,20 +98,6 @@ async def _may_send(editor: Editor, path: Path) -> bool:
     if chosen is not None:
         editor.change_call(call, "completed")
     return chosen is not None
-
-
-def _private_files(files: set[Path], directory: Path, sent: str | None) -> set[Path]:
-    """Return the files that the rules of the repository and of the conversation do not send."""
-    with explained(directory):
-        survey = Survey(Path(os.path.realpath(directory)), repo=True)
-        origin = origins.recall(bytes.fromhex(sent)) if sent else None
-        rules = origin.rules.joined(survey.rules) if origin and origin.rules else survey.rules
-        rules = survey.completed(rules)
-        names = {path: os.fsencode(inside(directory, path) or "") for path in files}
-        known = {*survey.known.tracked, *survey.known.untracked, *survey.included(rules.include)}
-        known = {name for name in known.intersection(names.values()) if not in_git(name)}
-        known -= rules.refused(known, survey.git).keys()
-    return {path for path, name in names.items() if name not in known}
 
 
 def _sends(block: object, path: Path) -> bool:

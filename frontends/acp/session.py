@@ -17,11 +17,13 @@ from frontends.acp import commands, markdown, notes, patches, prompts
 from frontends.acp.editor import Editor
 from frontends.acp.options import CAPS, DEFAULT, PLAN, Options
 from frontends.acp.turns import Turns
+from frontends.acp.user import EditorUser
 from frontends.text.turns import review_lines
 from zenmesh import Client, Conversation, Task, TaskFailed, UsageError, ZenmeshError
 from zenmesh._async import in_thread
 from zenmesh._submission import TaskOptions
 from zenmesh.conversation.conversation import limits_after
+from zenmesh.conversation.mentions import offer_instructions
 from zenmesh.conversation.opening import Wishes
 from zenmesh.conversation.settings import user_settings
 from zenmesh.files.git import git
@@ -185,7 +187,8 @@ class Session:
     async def _send(self, blocks: list[object]) -> Task:
         conversation, options = self._conversation, self.options
         settings, is_first = await in_thread(self._read_settings), conversation.task is None
-        chosen = cast(TaskOptions, {"attached": True, **options.for_turn()})
+        checks = conversation.options.get("checks", "changes")
+        chosen = cast(TaskOptions, {"attached": True, "checks": checks, **options.for_turn()})
         if options.fixed_type is None:
             await in_thread(lambda: options.look(self._client))
             self.tell_options()
@@ -200,6 +203,10 @@ class Session:
             conversation.options |= Wishes(self._directory, options.type, chosen, settings=settings).resuming
         sent = conversation.task.info.get("sent_files") if conversation.task else None
         prompt = await prompts.read(self.editor, blocks, self._directory, sent)
+        if sent or (is_first and conversation.options.get("repo")):
+            await offer_instructions(
+                EditorUser(self.editor, conversation, self._directory), conversation, self._directory
+            )
 
         def send() -> Task:
             with tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:

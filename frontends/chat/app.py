@@ -11,12 +11,14 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import redirect_stderr, suppress
 from functools import partial
+from pathlib import Path
 
 from prompt_toolkit.filters import Condition, has_focus
 from prompt_toolkit.key_binding import KeyPressEvent
 
 from frontends.chat import status
-from frontends.chat.commands import EXITS, Command, Completions, command_of
+from frontends.chat.commands import EXITS, Command, command_of
+from frontends.chat.completions import Completions
 from frontends.chat.drawing import BLANK, prompt
 from frontends.chat.history import PromptHistory
 from frontends.chat.screen import Screen
@@ -44,7 +46,7 @@ class Chat:
             lambda: list(status.above(self._talk, self._unsent, self._commands)),
             lambda: list(status.footer(self._talk, self._hint())),
             PromptHistory(wishes.directory),
-            Completions(wishes.directory),
+            Completions(wishes.directory, self._here, wishes.options.get("personal")),
         )
         self._view = View(self._screen, transfer)
         self._talk: Talk = Talk(self._view, client, wishes)
@@ -107,6 +109,9 @@ class Chat:
             goes_on = "The agent is still working. " * self._talk.follower.runs
             self._view.tell(f"{goes_on}To go on: zenmesh chat -c, or zenmesh chat --resume {id_[:8]}")
         self._screen.finish()
+
+    def _here(self) -> Path:
+        return (self._talk.directory or self._talk.wishes.directory) / self._talk.conversation.start_in
 
     def _leave(self) -> None:
         application = self._screen.application

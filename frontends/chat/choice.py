@@ -12,6 +12,8 @@ from rich.text import Text
 
 from frontends.chat.drawing import BLANK, Marked, plain
 
+_ANSWERS = {"y": ("yes",), "yes": ("yes",), "n": ("no", "cancel"), "no": ("no", "cancel")}
+
 
 class Option(NamedTuple):
     """One row of a choice."""
@@ -58,12 +60,21 @@ class Choice:
         if self.answer.done():
             return False
         numbers = [int(one) - 1 for one in re.findall(r"\d+", text)] if re.fullmatch(r"[0-9, ]{1,60}", text) else []
-        chosen = numbers if text else sorted(self._marked) or [self._at]
+        chosen = (numbers or self._meant_by(text)) if text else sorted(self._marked) or [self._at]
         if chosen and all(0 <= one < len(self.options) for one in chosen) and (self.multiple or len(chosen) == 1):
             self.answer.set_result(list(dict.fromkeys(chosen)))
         elif text and self.other:
             self.answer.set_result(text)
         return self.answer.done()
+
+    def _meant_by(self, text: str) -> list[int]:
+        """Return the option that a typed yes or no means, if there is exactly one."""
+        words = _ANSWERS.get(text.lower(), ())
+        found = [
+            at for at, option in enumerate(self.options) if re.split(r"\W", option.label.lower())[0] in words[:1]
+        ]
+        found = found or [at for at, option in enumerate(self.options) if option.label.lower() in words]
+        return found if len(found) == 1 else []
 
     def hint(self) -> str:
         keys = ["↑↓ select", "space marks" * self.multiple, "enter confirms"] if self.options else []

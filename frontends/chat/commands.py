@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from prompt_toolkit.completion import CompleteEvent, Completer, Completion, PathCompleter
-from prompt_toolkit.document import Document
 from rich.table import Table
 
 from frontends.chat.choice import Choice, Option
@@ -16,7 +14,6 @@ from frontends.chat.drawing import BLANK, Marked, plain
 from frontends.chat.facts import show_cost, show_status
 from frontends.chat.talk import Talk
 from frontends.chat.user import ChatUser
-from frontends.text.controls import harmless
 from zenmesh import UsageError
 from zenmesh._submission import MAX_ATTACHMENTS
 from zenmesh.conversation import commands as shared
@@ -27,7 +24,7 @@ KEYS = {
     "esc": "interrupt the agent; its work is kept",
     "alt+enter": "new line; also ctrl+j, or \\ before enter",
     "↑ ↓ ctrl+r": "earlier prompts",
-    "tab": "complete a command, or a path after @",
+    "tab": "complete a command, or a part of a file's name after @",
     "shift+tab": "plan mode on or off",
     "ctrl+g": "write the prompt in $EDITOR",
     "ctrl+z": "go to your shell; fg returns",
@@ -39,7 +36,7 @@ async def _shared(command: shared.Command, talk: Talk, line: str) -> None:
     talk.view.warned.clear()  # all are shown again: without one, the user trusts the outcome
     had_turns = talk.conversation.id is not None
     try:
-        prompt = await command.run(ChatUser(talk), talk.conversation, line)
+        prompt = await command.run(ChatUser(talk.view, talk.conversation), talk.conversation, line)
     finally:
         await talk.follower.look_at_changes()
     if had_turns and talk.conversation.id is None:
@@ -156,27 +153,3 @@ def command_of(line: str) -> tuple[Command, str] | None:
     name, *rest = line.split(maxsplit=1) or [""]
     command = COMMANDS.get(_ALIASES.get(name, name))
     return None if command is None else (command, "".join(rest).strip())
-
-
-class Completions(Completer):
-    """Completes commands, the file of /attach, and a path in `directory` after an @."""
-
-    def __init__(self, directory: Path) -> None:
-        self._in_repository = PathCompleter(get_paths=lambda: [str(directory)])
-        self._anywhere = PathCompleter(expanduser=True)
-
-    def get_completions(self, document: Document, complete_event: CompleteEvent) -> Iterator[Completion]:
-        text, word = document.text_before_cursor, document.get_word_before_cursor(WORD=True)
-        if text.startswith("/attach "):
-            yield from self._paths(self._anywhere, text.removeprefix("/attach "), complete_event)
-        elif word.startswith("@"):
-            yield from self._paths(self._in_repository, word[1:], complete_event)
-        elif text.startswith("/"):
-            for name, help_ in {**{name: one.help for name, one in COMMANDS.items()}, EXITS[0]: "leave"}.items():
-                if name.startswith(text):
-                    yield Completion(name, -len(text), display_meta=help_)
-
-    def _paths(self, completer: Completer, beginning: str, event: CompleteEvent) -> Iterator[Completion]:
-        for found in completer.get_completions(Document(beginning), event):
-            name = harmless(found.display_text)
-            yield Completion(harmless(found.text) + "/" * name.endswith("/"), found.start_position, display=name)

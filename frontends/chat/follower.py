@@ -189,7 +189,11 @@ class Follower:
         self.transcript = None
         self._changed(task, task.info)
         self._note_cost(task.info)
-        self._show_end(task.info, with_result=not (transcript.has_words or transcript.open_plan))
+        self._show_end(
+            task.info, with_result=not (transcript.has_words or transcript.open_plan), ran=transcript.has_check
+        )
+        if not (is_done or transcript.has_begun or transcript.has_check) and task.info.get("repo"):
+            self._view.tell("The agent gets this prompt with your next words, such as “try again”. /rewind drops it")
         if not is_done and (lost := transcript.unread(task.info)):
             self._view.give_back(as_words("\n".join(lost)))  # another client may have sent them
             self._view.tell("The agent may not have read your last words. Enter sends them again")
@@ -237,7 +241,8 @@ class Follower:
             self._spent[turn["id"]] = usage["input_tokens"] + usage["output_tokens"], cost["usd"]
         self._spent.setdefault(turn["id"], (0, None))
 
-    def _show_end(self, turn: TaskInfo, *, with_result: bool) -> None:
+    def _show_end(self, turn: TaskInfo, *, with_result: bool, ran: bool = True) -> None:
+        """Show how a turn has ended. Unless its check `ran`, a pass is that of an earlier turn on the same files."""
         view, result, check = self._view, turn["result"], turn.get("check")
         if is_rewind(turn):  # the words are the node's, and the check is that of an earlier turn
             view.tell(str(result))
@@ -248,7 +253,7 @@ class Follower:
             )
         if check and check["status"] == "failed" and check["output"].strip():
             view.tell("\n".join(check["output"].strip("\n").split("\n")[-CHECK_LINES:]), "")
-        elif check and check["status"] == "passed":
+        elif ran and check and check["status"] == "passed":
             view.print(BLANK, Marked("✔ ", plain(f"{check['command']} passed"), "green"))
         self._show_review(turn)
         if turn["state"] == "FAILED":

@@ -53,6 +53,7 @@ def footer(talk: Talk, hint: str) -> Iterator[RenderableType]:
     facts = {
         "your node does not run" * follower.offline: "red",
         "plan mode" * talk.plans: "magenta",
+        "check off" * (talk.conversation.options.get("checks") == "never"): "yellow",
         f"{talk.conversation.type} at {lender}" if lender else talk.conversation.type: "dim",
         usd_text(usd) or f"{tokens:,} tokens" * bool(tokens): "dim",
         " ".join(filter(None, map(talk.chosen, ("model", "effort")))): "dim",

@@ -15,6 +15,7 @@ from rich.text import Text
 from frontends.chat.choice import Choice, Option
 from frontends.chat.drawing import BLANK, Marked, note, plain
 from frontends.chat.follower import Follower
+from frontends.chat.user import ChatUser
 from frontends.chat.view import View
 from frontends.text.costs import usd_cell
 from frontends.text.turns import changes_text, last_turn_text
@@ -23,6 +24,7 @@ from zenmesh import Client, Conversation, Rejected, TaskOptions, UsageError, Zen
 from zenmesh._async import in_thread
 from zenmesh._settings import SETTINGS
 from zenmesh._submission import several
+from zenmesh.conversation import mentions
 from zenmesh.conversation.offers import Offer, coding_offers
 from zenmesh.conversation.opening import Wishes
 from zenmesh.files.borrower.switching import Switch, branch_text, current_branch
@@ -118,6 +120,10 @@ class Talk:
         if info["last_turn"].get("works_on"):
             directory = ONLY_WORDS
         self._open(conversation, f"{info['type']}, conversation {info['id'][:8]}", str(directory), info.get("branch"))
+        try:
+            await self.offers(info["type"])
+        except Rejected as error:  # she can still read the conversation, and take its work
+            self.view.tell(str(error), "yellow")
         return True
 
     async def send(self, text: str) -> None:
@@ -164,6 +170,11 @@ class Talk:
     async def _send(self, text: str) -> None:
         steers, wishes = self.follower.runs, self.wishes
         plan, attach = self.plans and not steers, list(wishes.attach)
+        if self.directory is not None and self.directory.is_dir():
+            about = ChatUser(self.view, self.conversation), self.conversation, self.directory
+            attach = await mentions.attached(*about, text, attach)
+            if not (steers or self.view.is_closed):
+                await mentions.offer_instructions(*about)
         with self.view.busy("Sending" if steers or wishes.only_words else "Sending your files"):
             task = await in_thread(lambda: self.conversation.send(text, attach=attach, plan=plan))
         wishes.plan, wishes.attach = wishes.plan and not plan, []

@@ -31,6 +31,7 @@ class Transcript:
         self._partial = self._thought = ""
         self._speaks = False  # the last part of the scrollback was the agent's text
         self.has_words = False
+        self.has_check = False
         self.has_begun = False  # the agent of the current attempt has asked its model, or has shown something
         self.open_plan: TaskEvent | None = None  # neither approved nor rejected yet
         self._unread: dict[str, str] = {}  # by id: messages that the agent has, but that its model has not read yet
@@ -40,6 +41,7 @@ class Transcript:
     def take(self, event: TaskEvent) -> list[RenderableType]:
         """Return the parts that the event completes."""
         self.has_begun = event["kind"] != "restart" and (self.has_begun or self._is_of_agent(event))
+        self.has_check |= event.get("what") == "check"
         if event["kind"] == "said":
             if event["text"]:
                 self._unread[event["id"]], self._call_ended = event["text"], False

@@ -12,8 +12,9 @@ from frontends.chat.choice import Choice, Option
 from frontends.chat.drawing import BLANK, Marked, note, plain
 from frontends.chat.follower import change_rows
 from frontends.chat.patches import show_patch
-from frontends.chat.talk import Talk
+from frontends.chat.view import View
 from wire.text import counted
+from zenmesh import Conversation
 from zenmesh.conversation.user import User, waiting
 
 if TYPE_CHECKING:
@@ -26,8 +27,8 @@ FILES = 40  # the most files that a command names
 class ChatUser(User):
     """The user in front of the chat."""
 
-    def __init__(self, talk: Talk) -> None:
-        self._view, self._conversation = talk.view, talk.conversation
+    def __init__(self, view: View, conversation: Conversation) -> None:
+        self._view, self._conversation = view, conversation
 
     def tell(self, text: str, *, warning: bool = False) -> None:
         self._view.tell(text, "yellow" if warning else "dim")

@@ -47,11 +47,11 @@ class View:
         self.activity: Activity | None = None
         self.warned: set[str] = set()  # warnings that repeat with each turn, and are shown once
         self._loop = asyncio.get_running_loop()
-        self._closed = False
+        self.is_closed = False
 
     def close(self) -> None:
         """Stop taking answers."""
-        self._closed = True
+        self.is_closed = True
         for choice in self.choices:
             choice.close()
 
@@ -74,7 +74,7 @@ class View:
 
     async def choose(self, choice: Choice) -> list[int] | str:
         """Wait for the answer. It is empty if the user has closed the choice."""
-        if self._closed:
+        if self.is_closed:
             return []
         self.choices.append(choice)
         self.screen.refresh()

@@ -51,7 +51,7 @@ def wait_of_turn(turn: TaskInfo, transcript: Transcript) -> Wait:
 
     since, reason, lender = turn["submitted_ms"] / 1000, turn["reason"] or "", turn["swarm"]
     if turn["state"] == "QUEUED":
-        expected = f": the next is free by {time_text(at_ms)}" if (at_ms := turn.get("expected_ms")) else ""
+        expected = f": at worst, the next is free by {time_text(at_ms)}" if (at_ms := turn.get("expected_ms")) else ""
         return Wait(f"Waiting for an agent{expected}", since, reason)
     if fetching := re.fullmatch(FETCHING + _PERCENT, turn["note"] or ""):
         return Wait(f"Sending your files to {lender}", since, reason, int(fetching[1] or 0) / 100)

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 from msgspec import Meta
@@ -357,7 +357,7 @@ class Words(msgspec.Struct, frozen=True, array_like=True):
 
     id: Name
     text: str
-    attachments: tuple[bytes, ...] = ()  # roots of directories, each with an image or a document
+    attachments: tuple[_Root, ...] = ()  # roots of directories, each with an image or a document
     approves: bool | None = None  # of a reply: whether it approves a plan
 
 
@@ -368,6 +368,24 @@ class Reply(msgspec.Struct, frozen=True, array_like=True):
     answers: tuple[tuple[str, tuple[str, ...]], ...] = ()  # by the name of a field: labels, or any text
     text: str = ""  # answers the fields that `answers` leaves out; for a plan, a comment
     approve: bool | None = None  # only True approves a plan
+
+
+MAX_UNHEARD = 4
+
+Subdirectory = Annotated[str, Meta(max_length=256, pattern=r"^[^\x00-\x1f]*\Z")]
+
+
+class Chat(msgspec.Struct, frozen=True, array_like=True):
+    """What a turn of a chat or an editor has beyond other tasks."""
+
+    checks: Literal["always", "changes", "only"] = "always"  # only: the check runs, and the agent gets no prompt
+    start_in: Subdirectory = ""  # where the user began, below the top of the files
+    unheard: Annotated[tuple[Words, ...], Meta(max_length=MAX_UNHEARD)] = ()  # prompts of turns that ended early
+    passed: Check | None = None  # of an earlier turn. It stands if this turn leaves the tree that it names
+
+    @property
+    def attachments(self) -> list[bytes]:
+        return [root for words in self.unheard for root in words.attachments]
 
 
 # orders: from the node to the runtime
@@ -432,6 +450,7 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     allowed: Limits = NO_LIMITS  # beyond this it waits until `LimitRun` allows more
     personal: bytes | None = None  # root of the borrower's personal files, for a coding agent
     memory_prefix: str | None = None  # a coding agent gets tools for the shared keys that begin with it
+    chat: Chat = Chat()
 
     @property
     def owner(self) -> str:

@@ -76,7 +76,7 @@ def lifecycle_reason(state: Lifecycle, seen: LifecycleInputs) -> str:
         case Lifecycle.SYNCING:
             return f"linked to {seen.linked} of {others} other member(s), fetching the shared state"
         case Lifecycle.OPERATIONAL:
-            return f"in step with {seen.linked} of {others} other member(s)"
+            return f"in step with {seen.linked} of {others} other member(s)" if others else "the only member so far"
         case Lifecycle.RECOVERING:
             if seen.fenced:
                 return "another queen took over for this swarm meanwhile: `read-only` says what can be done"

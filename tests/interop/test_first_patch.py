@@ -20,6 +20,7 @@ from mesh.agents.gateway import bridge
 from tests.support.coding import KEY, git, repository
 from tests.support.processes import patiently
 from tests.support.scripted_model import Say, ScriptedModel, Shell
+from tests.support.terminal import CTRL_D, ENTER, Terminal
 from tests.support.user_session import UserSession
 
 pytestmark = [pytest.mark.processes, pytest.mark.netns, pytest.mark.systemd]
@@ -149,3 +150,29 @@ def test_the_script_removes_all_but_the_homes(users):
 
 def left(directory):
     return [path.name for path in directory.rglob("zenmesh*")]
+
+
+def test_alone_one_terminal_leads_to_an_applied_change(users, model):
+    """Alice begins anew. She keeps the fetched agent, since a node runs only where no registry can be reached."""
+    alice, _ = users
+    alice.run("rm -r .zenmesh")
+    cart = repository(alice.files / "shop", {"cart.py": "max\n"}) / "cart.py"
+    alice.give()
+    line = f"cd shop && TERM=xterm ANTHROPIC_BASE_URL={model.url} zenmesh chat"
+    with Terminal(None, ROOT, program=alice.command(line), columns=200) as chat:
+        for question, answer in ("background?", "y"), ("Which agent", ""), ("Paste your", KEY), ("you alone", "y"):
+            chat.shows(question)
+            chat.press(answer + ENTER)
+        chat.shows("coder at alice")
+        chat.enter(model.prompt("Add them.", Shell("echo sum > cart.py"), Say("Done.")))
+        chat.shows("1 file to apply")
+        chat.enter("/apply")
+        chat.shows("Applied 1 file")
+        chat.press(CTRL_D)
+        assert chat.exit_status() == 0
+    assert cart.read_text() == "sum\n"
+    assert not re.search(f"queen|12D3Koo|0 of 0|`format`|{KEY}", chat.text)
+    assert alice.run("zenmesh lend coder --json").json["pool"]["lend_to"] == []
+    pid = alice.run("zenmesh status --json").json["pid"]
+    assert "Stopped the node" in alice.run("sh zenmesh/install.sh --uninstall").out
+    assert any(not alice.run(f"cat /proc/{pid}/cmdline", check=False).out for _ in patiently(60))

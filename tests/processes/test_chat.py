@@ -122,14 +122,27 @@ def test_the_first_chat_offers_personal_files(
     assert any(not copies() for _ in patiently(60)), copies()
 
 
-def test_a_chat_without_a_node_asks_nothing(tmp_path: Path, shop: Path) -> None:
+def test_a_chat_offers_a_node_first(tmp_path: Path, shop: Path) -> None:
     with Federation(tmp_path / "homes") as federation:
         home = federation.home("carol")
         repository(Path(f"{home.directory}.user"), {".claude/CLAUDE.md": "Call me Captain Okapi."})
         with Terminal(home, shop, "chat") as chat:
+            chat.shows("Start your node in the background?")
+            chat.press("n" + ENTER)
             chat.shows("zenmesh up")
             assert chat.exit_status() != 0
-    assert "Send them" not in chat.text
+        assert "Send them" not in chat.text
+        try:
+            with Terminal(home, shop, "chat") as chat:
+                chat.shows("Start your node in the background?")
+                chat.press(ENTER)
+                chat.shows("Which agent")
+                chat.press("n" + ENTER)
+                assert chat.exit_status() == 2
+            assert home.call("agents")["agents"] == []
+        finally:
+            stopped = [typed(home, "down", "--json").json["stopped"] for _ in range(2)]
+        assert stopped == [True, False]
 
 
 def test_a_conversation_stays_on_its_branch_is_rewound_and_is_committed(bob: Home, shop: Path) -> None:
@@ -336,3 +349,93 @@ def test_without_a_terminal_it_prints_the_answer(bob: Home, shop: Path, monkeypa
     environment = {"ZENMESH_HOME": str(bob.directory), "XDG_STATE_HOME": f"{bob.directory}.state", "PATH": "/usr/bin"}
     piped = subprocess.check_output([*ZENMESH, "chat", "-c", "review"], input=b"a patch\n", env=environment)
     assert piped.endswith(b"review\n\na patch\n")
+
+
+def test_only_changes_are_checked_and_a_pass_outlives_a_question(bob: Home, shop: Path) -> None:
+    (shop / ".zenmesh.toml").write_text('check = "echo SAW-$((6*7)); test ! -e slow || sleep 999; test -e ok"\n')
+
+    def outcome(text: str) -> tuple[str, str]:
+        task = turn(chat, bob, text)
+        return task["state"], task["check"]["status"]
+
+    with Terminal(bob, shop, "chat") as chat:
+        chat.shows("small at alice")
+        assert outcome("What is x?") == ("DONE", "not_run")
+        chat.enter("/check")
+        chat.shows("The turn failed")
+        chat.is_idle()
+        assert outcome("Mend that.\n$ touch ok") == ("DONE", "passed")
+        assert "> SAW-42" in typed(bob, "task", "wait", last_task(bob)["id"]).out
+        assert outcome("Why?") == outcome("Sure?") == ("DONE", "passed")
+        assert chat.text.count("ok passed") == 1
+        chat.enter("/apply")
+        chat.shows("Applied 1 file")
+        assert "warning" not in chat.text
+        (shop / "cart.py").write_text("x = 2\n")
+        assert outcome("And now?") == ("DONE", "not_run")
+
+        chat.enter("$ touch slow done")
+        chat.shows("Waiting for the check")
+        assert any(last_task(bob)["files"] for _ in patiently(60)), "she can read the changes meanwhile"
+        chat.enter("$ rm slow")
+        chat.shows("ok passed", 2)
+        chat.enter("/check off")
+        assert outcome("$ rm ok") == ("DONE", "not_run")
+        assert "check off" in chat.footer
+
+
+def test_a_prompt_outlives_a_failed_set_up_with_its_files(bob: Home, shop: Path) -> None:
+    (shop / ".gitignore").write_text("*.log\n")
+    for name in ("open", "private"):
+        (shop / f"{name}.log").write_text(f"line of {name}\n")
+    with Terminal(bob, shop, "chat", "--setup", "test -e ready") as chat:
+        chat.shows("small at alice")
+        chat.enter("Explain @open.log and @private.log.")
+        for name, answer in ("open", "y"), ("private", "n"):
+            chat.shows(f"{name}.log does not travel")
+            chat.enter(answer)
+        chat.shows("try again")
+        (shop / "ready").touch()
+        turn(chat, bob, "try again")
+        heard = typed(bob, "task", "wait", turn(chat, bob, "Thanks.")["id"]).out
+    assert [heard.count(text) for text in ("Explain @open.log", "line of open", "line of private")] == [1, 1, 0]
+
+
+def test_an_open_question_blocks_no_second_chat_and_a_wait_names_it(bob: Home, shop: Path) -> None:
+    with zenmesh.connect(bob.directory) as node:
+        asking = [node.submit("small", text="ask", repo=shop, attached=True) for _ in range(2)]
+        for task in asking:
+            assert any(event["kind"] == "question" for event in task.typed_events(attached=True))
+        third = node.submit("small", text="Hello", repo=shop)
+        remedy = f"zenmesh task answer {asking[0].id[:8]}"
+        assert any(remedy in (third.refresh()["reason"] or "") for _ in patiently(20))
+        asking[0].answer(text="Red")
+        assert "Hello" in third.result()
+
+
+def test_a_removed_conversation_leaves_no_names_of_files(bob: Home, shop: Path) -> None:
+    (shop / "okapi-merger.txt").write_text("plans\n")
+    with zenmesh.connect(bob.directory) as node:
+        conversation = zenmesh.Conversation(node, type="small", repo=shop)
+        for number in range(2):
+            (shop / "src/notes").write_text(f"{number}\n")
+            conversation.send(f"$ echo {number} >> cart.py").wait()
+        assert has_chunk(bob, b"okapi-merger")
+        node.remove_conversation(conversation.id)
+    assert not has_chunk(bob, b"okapi-merger")
+
+
+def test_a_blocked_borrower_is_told(swarms: list[Home], bob: Home, shop: Path) -> None:
+    told = "alice no longer lends small to you"
+    with Terminal(bob, shop, "chat") as chat:
+        chat.shows("small at alice")
+        turn(chat, bob, "Hello")
+        typed(swarms[0], "lent", "block", "bob")
+        try:
+            bob.wait_until(lambda _: not bob.call("agents")["offers"], "the end of the offers")
+            assert told in typed(bob, "chat", "-p", "Hello", "--repo", shop, check=False).err
+            chat.enter("Still there?")
+            chat.shows(told)
+        finally:
+            typed(swarms[0], "lent", "unblock", "bob")
+        chat.shows("cat history", 2)

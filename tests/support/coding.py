@@ -42,7 +42,7 @@ def lend(home: Home, model: ScriptedModel, type_: str, *options: str, path: str 
     """Run `zenmesh lend` with the scripted model, and wait for a free agent. Only the command gets `path` as PATH."""
     key_file_of(home).write_text(f"{KEY}\n")
     access = ["--key-file", str(key_file_of(home)), "--model-url", model.url]
-    ran = typed(home, "lend", type_, *access, *options, path=path)
+    ran = typed(home, "lend", type_, *access, "--count", "1", *options, path=path)  # the last count wins
     wait_idle(home, type_)
     return ran
 

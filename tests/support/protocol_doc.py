@@ -89,7 +89,7 @@ STRUCTS: dict[str, type[msgspec.Struct]] = {
 } | {"Usage": spending.Usage, "Allowance": spending.Allowance}
 STRUCTS |= {
     name: getattr(agent_io, name)
-    for name in ("Project", "Service", "Check", "CheckedTree", "Reply", "After", "Earlier")
+    for name in ("Project", "Service", "Check", "CheckedTree", "Reply", "After", "Earlier", "Chat", "Words")
 }
 
 _BLOCK = re.compile(r"^<!-- (table) (\S+) -->\n(.*?)^<!-- end -->$", re.MULTILINE | re.DOTALL)

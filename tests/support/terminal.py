@@ -24,12 +24,13 @@ class Terminal:
 
     def __init__(
         self,
-        home: Home,
+        home: Home | None,
         directory: Path,
         *arguments: str,
         columns: int = 100,
         lines: int = 40,
         within: Sequence[str] = (),
+        program: Sequence[str] = ZENMESH,
     ) -> None:
         self.screen = pyte.HistoryScreen(columns, lines, history=10_000)
         self.raw = b""  # all that the command has written
@@ -41,11 +42,14 @@ class Terminal:
             "TERM": "xterm-256color",
             "LANG": "C.UTF-8",
             "ZENMESH_DEBUG": "1",
-            "ZENMESH_HOME": str(home.directory),
-            "XDG_STATE_HOME": f"{home.directory}.state",
-            "HOME": f"{home.directory}.user",  # the first chat would offer the developer's personal files
         }
-        command = ["setsid", "--ctty", *within, *ZENMESH, *arguments]
+        if home is not None:
+            environment |= {
+                "ZENMESH_HOME": str(home.directory),
+                "XDG_STATE_HOME": f"{home.directory}.state",
+                "HOME": f"{home.directory}.user",  # the first chat would offer the developer's personal files
+            }
+        command = ["setsid", "--ctty", *within, *program, *arguments]
         self.process = subprocess.Popen(
             command, cwd=directory, env=environment, stdin=slave, stdout=slave, stderr=slave
         )

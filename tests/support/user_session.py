@@ -117,12 +117,16 @@ class UserSession:
         self.typed.append(line)
         return self.run(line, online=online)
 
-    def run(self, line: str, *, online: bool = False, check: bool = True) -> Ran:
-        """Run a command in a new login shell, as in a new terminal."""
+    def command(self, line: str, *, online: bool = False) -> list[str]:
+        """Return the command that runs `line` in a new login shell, as in a new terminal."""
         clients = {name: value for name, value in os.environ.items() if online and name.upper().startswith(_CLIENTS)}
         enter = ["nsenter", "--target", self._first, "--mount", "--pid", *([] if online else ["--net"])]
         shell = ["bash", "--login", "-c", f"cd && {line}"]
-        command = [*enter, *self._as_user({**clients, "CC": "false", "CXX": "false"}), *shell]
+        return [*enter, *self._as_user({**clients, "CC": "false", "CXX": "false"}), *shell]
+
+    def run(self, line: str, *, online: bool = False, check: bool = True) -> Ran:
+        """Run a command without a terminal."""
+        command = self.command(line, online=online)
         done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=COMMAND_S)
         sys.stdout.write(f"{self._name}$ {line}\n{done.stdout}{done.stderr}")
         assert not check or done.returncode == 0, f"{line}: exit {done.returncode}\n{done.stdout}\n{done.stderr}"

@@ -46,6 +46,8 @@ VALUES = {
     "plan": True,
     "name": "first",
     "personal": b"p" * 32,
+    "checks": "changes",
+    "start_in": "src",
 }
 LEFT = {
     "max_tokens": 900,
@@ -123,6 +125,7 @@ def test_the_api_has_all_settings_with_their_bounds():
         "merge",
         "keep_limits",
         "settings_of",
+        "checked_tree",
         "charge_to",
         "made_from",
         "hosts",

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from zenmesh._text import counted, shortened
 from zenmesh.conversation.conversation import Conversation
+from zenmesh.conversation.offers import coding_offers
 from zenmesh.conversation.user import User, waiting
 from zenmesh.errors import OperationFailed, UsageError
 from zenmesh.files import Conflict
@@ -70,6 +71,26 @@ async def _rewind(user: User, conversation: Conversation, line: str) -> None:
     user.tell(f"You can still read what was taken back: {diffs}")
 
 
+async def _check(user: User, conversation: Conversation, line: str) -> str | None:
+    def require() -> None:
+        client = conversation._client
+        if not client._session.has("chats"):
+            raise UsageError("your node is too old for /check: restart it with this version of zenmesh")
+        if not any(offer.preset and not offer.works_on for offer in coding_offers(client, conversation.type)):
+            raise UsageError("/check needs a coding agent that works on your own files")
+        if conversation.id is not None and not line:
+            conversation._check_ended("its files may still change")
+
+    if line not in ("", "on", "off"):
+        raise UsageError("/check takes on, off or nothing. With a space before it, it goes to the agent")
+    await waiting(user, "Asking your node", require)
+    if not line:
+        return "/check"  # the node knows this prompt
+    conversation.options["checks"] = "changes" if line == "on" else "never"
+    user.tell("The check runs after each turn that changes files" if line == "on" else "The next turns run no check")
+    return None
+
+
 async def _commit(user: User, conversation: Conversation, line: str) -> str:
     from zenmesh.conversation.committing import Committing
 
@@ -113,6 +134,7 @@ COMMANDS = {
     "diff": Command(_diff, "[PATH]", "show the changes that are not applied"),
     "apply": Command(_apply, "[PATH…]", "merge the changes into your files"),
     "undo": Command(_undo, "", "take the last apply back"),
+    "check": Command(_check, "[on|off]", "run the project's check now, or switch it"),
     "commit": Command(_commit, "[MESSAGE]", "apply the changes, and commit them on your branch"),
     "rewind": Command(_rewind, "[N]", "take back the last turns, with their changes"),
     "branch": Command(_branch, "NAME", "put the agent's commits on a git branch"),

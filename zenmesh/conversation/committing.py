@@ -81,7 +81,9 @@ class Committing:
                     f"Files of your hooks have changed: {some(list(map(clean, hooks.changed)))}", warning=True
                 )
             question = f"Run this repository's hooks ({', '.join(hooks.names)})? They may run the agent's code here"
-            if (chosen := await self._user.choose(question, ["Commit without hooks", "Run the hooks"])) is None:
+            if (
+                chosen := await self._user.choose(question, ["No, commit without hooks", "Yes, run the hooks"])
+            ) is None:
                 return False
             hooks.decide(bool(chosen))
             self._user.tell(f"That holds for this repository, until you type /commit --{'no-' * chosen}hooks")

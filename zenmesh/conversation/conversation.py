@@ -90,6 +90,11 @@ class Conversation:
     def __repr__(self) -> str:
         return f"<Conversation {(self.id or 'new')[:8]} {self.type}>"
 
+    @property
+    def start_in(self) -> str:
+        """The directory in which the agent begins, below the one that is sent."""
+        return (self.task.info if self.task else self.options).get("start_in") or ""
+
     def info(self) -> ConversationTurns:
         """Fetch the conversation's title, lender and cost from the node, without its turns."""
         if self.id is None or self.task is None:

@@ -5,15 +5,18 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any
 
 from zenmesh._checker import CHECKER
 from zenmesh._client import Client
-from zenmesh._policy import allowed_text, forbidden_text
+from zenmesh._conversation_list import rows as conversations
+from zenmesh._policy import allowed_text, forbidden_text, withdrawn_text
 from zenmesh.errors import Rejected
 
 STARTING_S = 10  # after its start, a node may not have all offers
 _LOOK_S = 0.2
+_RECENT = 20  # conversations
 _NAMED = 5  # offline members in one sentence
 _MAY_LEND = ("ACTIVE", "LEARNER", "SUSPENDED")  # older nodes suspend a member that stays offline
 
@@ -43,9 +46,24 @@ def coding_offers(client: Client, type_: str | None = None, to: Sequence[str] = 
         if type_ and allowed is not None and type_ not in allowed:
             raise Rejected(forbidden_text(type_, allowed))
         if (status := client.status())["uptime_s"] >= STARTING_S:
+            if withdrawn := _withdrawn(client, status, offers, type_, to):
+                raise Rejected(withdrawn)
             policy = "" if type_ or allowed is None else f"; {allowed_text(allowed)}"
             raise Rejected(_nothing(offers, type_, to, offline_members(status, to)) + policy)
         time.sleep(_LOOK_S)
+
+
+def _withdrawn(
+    client: Client, status: Mapping[str, Any], offers: list[Offer], type_: str | None, to: Sequence[str]
+) -> str:
+    """Name the lender of a recent conversation who is online, and no longer offers its agent."""
+    others = (row for row in status["members"] if row["swarm_id"] != status["swarm_id"] and row["connected"])
+    online = {row["swarm"] for row in others if not to or row["swarm"] in to}
+    offered = {(offer.swarm, offer.type) for offer in offers}
+    for row in islice(conversations(client._session, None), _RECENT) if online else ():
+        if row["swarm"] in online and type_ in (None, row["type"]) and (row["swarm"], row["type"]) not in offered:
+            return withdrawn_text(str(row["swarm"]), row["type"])
+    return ""
 
 
 def offline_members(status: Mapping[str, Any], among: Sequence[str] = ()) -> list[str]:

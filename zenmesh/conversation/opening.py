@@ -26,6 +26,7 @@ class Wishes:
     only_words: bool = False  # True if the agents of `type` work on their lender's project, and so take no files
     settings: UserSettings | None = None
     first: TaskOptions = field(default_factory=TaskOptions)  # only for the first conversation, and not after /new
+    start_in: str = ""  # where the user is, below `directory`
 
     def __post_init__(self) -> None:
         self._given_type, self._given = self.type, self.options
@@ -45,7 +46,7 @@ class Wishes:
         if self.only_words:
             options["history"] = self._given.get("history", False)
         else:
-            options["repo"] = self.directory
+            options["repo"], options["start_in"] = self.directory, self.start_in or None
         return Conversation(client, type=type_, **options)
 
     def resumed(self, client: Client, id_: str) -> Conversation:

@@ -21,9 +21,11 @@ from frontends.cli.work import task_options as shared
 from frontends.cli.work.user_settings import NoSettingsOption, offer_personal
 from zenmesh import Client, TaskOptions, UsageError, ZenmeshError
 from zenmesh._submission import several
+from zenmesh._target import is_home
 from zenmesh.conversation.settings import user_settings, with_defaults
 
 if TYPE_CHECKING:
+    from zenmesh import Conversation
     from zenmesh.conversation.opening import Wishes
 
 PIPE_S = 3.0  # the wait for piped input, if the command line has a prompt too
@@ -103,10 +105,17 @@ def chat(
     if resume and id_ is None and (dry_run or not is_interactive):
         raise UsageError("--resume needs an id here: see `zenmesh conversation list`")
     if is_interactive and not dry_run:
+        from frontends.cli.first_steps.first_chat import offer_agent, offer_node
+
         _check_terminal(apply=apply)
+        if is_home(home) and not credentials:
+            offer_node(home)
+            if not (last or resume or completed.get("to")):
+                offer_agent(home, next(iter(types), None))
         if not only_words:
             offer_personal(settings, lambda: connect().status())
-    wishes = Wishes(directory, type_, options, plan, files, only_words, settings)
+    options["checks"] = "always" if check and not is_interactive else "changes"  # a script relies on the exit code
+    wishes = Wishes(directory, type_, options, plan, files, only_words, settings, start_in=_start_in(directory))
     text = " ".join(words)
     if from_ is not None:
         from frontends.cli.first_steps import handover
@@ -122,7 +131,7 @@ def chat(
     if not is_interactive:
         from frontends.cli.work.tasks import wait
 
-        task = _send(connect(), wishes, id_, _with_piped(text))
+        task = _send(connect(), wishes, id_, text)
         return wait(task, apply=apply, home=home, credentials=credentials, as_json=as_json)
     import asyncio
 
@@ -169,11 +178,21 @@ def _directory(repo: str | None, *, needed: bool) -> Path:
     return (named if repo else top).resolve()
 
 
+def _start_in(directory: Path) -> str:
+    """Return the path from `directory` down to the current one, or nothing."""
+    with suppress(OSError, ValueError):
+        path = "/".join(Path.cwd().relative_to(directory).parts)
+        return path if path.isprintable() and len(path) <= 256 else ""
+    return ""
+
+
 def _show_files(node: Client, wishes: Wishes, id_: str | None) -> None:
     """List the files that the next turn would send."""
     from frontends.cli.work.task_changes import show_preview
 
     conversation = wishes.new(node, wishes.type or "") if id_ is None else wishes.resumed(node, id_)
+    if not wishes.only_words:
+        _name_what_stays(conversation, wishes, "")
     continues = None if conversation.task is None else conversation.task.id
     show_preview(node.preview(continues=continues, **conversation.options), as_json=False)
 
@@ -190,10 +209,11 @@ def _with_piped(text: str) -> str:
     return f"{text}\n\n{sys.stdin.buffer.read().decode(errors='replace')}".rstrip()
 
 
-def _send(node: Client, wishes: Wishes, id_: str | None, text: str) -> str:
-    """Send `text` as a turn, and return its task id. If `text` is empty, return the id of the last turn."""
+def _send(node: Client, wishes: Wishes, id_: str | None, typed: str) -> str:
+    """Send `typed` and the piped input as a turn, and return its id. Without any, return that of the last turn."""
     from zenmesh.conversation.offers import coding_offers
 
+    text = _with_piped(typed)
     if id_ is not None:
         conversation = wishes.resumed(node, id_)
     elif not text:
@@ -203,6 +223,21 @@ def _send(node: Client, wishes: Wishes, id_: str | None, text: str) -> str:
         if len(types) > 1:
             raise UsageError(f"several coding agents are on offer: add --type with one of {', '.join(types)}")
         conversation = wishes.new(node, types[0])
+    if text and not wishes.only_words:
+        _name_what_stays(conversation, wishes, typed)
     task = conversation.send(text, attach=wishes.attach, plan=wishes.plan) if text else conversation.task
     assert task is not None
     return task.id
+
+
+def _name_what_stays(conversation: Conversation, wishes: Wishes, typed: str) -> None:
+    """Nobody can be asked here. So follow her earlier answers, and name the files that a chat would offer."""
+    from zenmesh.conversation.mentions import include_instructions, missing_files
+
+    if conversation.id is not None and conversation.info()["directory"] != str(wishes.directory):
+        return
+    for name in include_instructions(conversation, wishes.directory):
+        warn(f"git ignores {name}, so it stays here: --include sends it")
+    for path in missing_files(conversation, wishes.directory, typed):
+        if path.resolve() not in map(Path.resolve, wishes.attach):
+            warn(f"the agent does not get {path}: --attach sends it")

@@ -38,7 +38,7 @@ def lend(
     command: Annotated[Texts, typer.Argument(metavar="-- COMMAND...", help="The program and its arguments.")] = None,
     preset: Annotated[Text, _option("--preset NAME", "A coding agent: claude, codex, gemini or opencode.")] = None,
     to: Annotated[Texts, _option("--to SWARM", "A borrower. Repeatable; it replaces the list.")] = None,
-    count: Annotated[Number, _option("--count N", "How many tasks run at once. Default: 1.")] = None,
+    count: Annotated[Number, _option("--count N", "Tasks at once. Default: 1, for a coding agent 2.")] = None,
     key_file: Annotated[Text, _option("--key-file FILE", "The file with your API key. No agent sees it.")] = None,
     key_env: Annotated[Text, _option("--key-env NAME", "Or the node's environment variable with the key.")] = None,
     model: Annotated[Texts, _option("--model NAME", "A model on offer. Repeatable, the default first.")] = None,

@@ -98,6 +98,8 @@ def change_pool(
         if type_ == CHECKER:
             new |= {"command": list(BUILT_IN.command), "runs_code": True, "max_duration_s": BUILT_IN.max_duration_s}
             new |= {"lend_to": []}
+        if "preset" in given or given.get("mode") == "acp":
+            new["count"] = 2  # a chat with an open question holds one, and a resting one has no process
         before = file.pool(type_)
         for name, added in {"allow_hosts": more.hosts, "tools": more.tools}.items() if more else ():
             if added:

@@ -72,7 +72,7 @@ class Story:
     def news(self, status: Result) -> Iterator[str]:
         if not self._who:
             self._who = True
-            yield f"swarm {status['swarm']} (project {status['project']}), node {status['peer_id']}"
+            yield f"swarm {status['swarm']} (project {status['project']})"
         yield from self._new_addresses(status["addresses"])
         if status["federation_name"] and status["federation_id"] != self._federation:
             self._federation = status["federation_id"]

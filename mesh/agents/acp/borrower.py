@@ -32,6 +32,9 @@ class Borrower:
         self.links: Mapping[str, str] = order.get("links", {})  # from the home to these files
         self.memory_prefix: str = order.get("memory_prefix", "")  # empty: the agent gets no tools for the memory
         self.attended: bool = order.get("attended", False)
+        self.start_in: str = order.get("start_in", "")
+        self.unheard = [msgspec.convert(one, Message) for one in order.get("unheard", ())]  # by their tasks' ids
+        self.answer: str = order.get("answer", "")  # if set, the turn is not for the agent, and ends with this
         self.on_planning = on_planning
         self.waiting: list[Message] = []  # messages that the agent has not received yet
         self.approval = ""  # the id of the borrower's last reply, if it approves a plan and came as a message

@@ -44,6 +44,11 @@ class Agent:
         """Whether `session/cancel` drops the whole turn from the agent's history. Such an agent is killed instead."""
         return self.preset == "gemini"
 
+    @property
+    def resumes_anywhere(self) -> bool:
+        """Whether it finds a session from any directory. Only then can one begin in a directory that may vanish."""
+        return self.preset in ("claude", "codex")
+
     def variables(self, model: str) -> dict[str, str]:
         """Return the environment variables that select `model`. Without a model, the lender's default applies."""
         templates = self.model_variables if model else {}

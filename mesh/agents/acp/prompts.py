@@ -13,7 +13,7 @@ from acp import schema
 from acp.client.connection import ClientSideConnection
 
 TITLE = "zenmesh"
-CHOOSING = ("/model", "/effort")  # these commands take the whole rest of the prompt as their argument
+CHOOSING = ("/model", "/effort")  # an agent's commands that change the option of that name
 ANNOUNCE_S = 5.0  # for an agent to name its commands, which it does just after it has opened a session
 
 McpServer = schema.HttpMcpServer
@@ -47,7 +47,7 @@ class Commands:
         return command[1:] in self._names
 
     async def message(self, prompt: str, notes: Sequence[str]) -> str:
-        """Join the node's notes and the prompt.
+        """Join the node's notes and the prompt. A command goes alone, since all that follows would be its arguments.
 
         The result begins with a slash only if it is a known command. Otherwise the agent would mistake a prompt such
         as "/health answers 500" for a command, and drop it.
@@ -58,7 +58,7 @@ class Commands:
                 self.used = prompt.split()[0]
                 if prompt.startswith(broken := f"{self.used} \n"):  # as the chat sends a command's arguments
                     prompt = f"{self.used} {prompt.removeprefix(broken)}"
-                return prompt if self.used in CHOOSING else "\n\n".join([prompt, *notes])
+                return prompt.lstrip()
             notes = notes or ["The request:"]
         return "\n\n".join([*notes, prompt])
 

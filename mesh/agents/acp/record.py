@@ -22,10 +22,11 @@ class Record(msgspec.Struct):
     effort: str = ""
     planning: bool = False  # the task `last` is in plan mode
     owes_plan: bool = False  # the repository requires a first plan; afterwards the borrower's node keeps plan mode
-    notes: list[str] = []  # notes held for the next prompt, because the last one was a slash command that takes none
+    notes: list[str] = []  # notes held for the next prompt, because the last one was a slash command
     heard: dict[str, str] = {}  # by id: the start of each message that the agent received in the task `last`
     personal: str = ""  # the version of the borrower's personal files. An agent reads them only when it starts
     memory_prefix: str = ""  # of the last turn. An agent also gets its tools only when it starts
+    start_in: str = ""  # the directory of the session, below the task's
 
     @classmethod
     def load(cls, home: str) -> Record:

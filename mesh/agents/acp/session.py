@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Any, Protocol
@@ -173,6 +174,7 @@ class Session:
         preloaded, self._preloaded = self._preloaded, None
         process = started(self.agent, self, work, home, model, preloaded)
         self.connection = await self._stack.enter_async_context(process)
+        work = _below(work, record.start_in) if self.agent.resumes_anywhere else work
         async with asyncio.timeout(START_S):
             self._hello = await self.connection.initialize(acp.PROTOCOL_VERSION, client_capabilities=_CLIENT)
             servers = [self._serve_memory(record.memory_prefix)] if record.memory_prefix and self.takes_tools else []
@@ -206,3 +208,8 @@ class Session:
             record.heard = {id_: begins for id_, begins in record.heard.items() if begins in history}
         self._replayed = []
         return opened
+
+
+def _below(work: str, directory: str) -> str:
+    """Return a directory of the task, or its top if no file of that directory was sent."""
+    return inner if directory and os.path.isdir(inner := f"{work}/{directory}") else work

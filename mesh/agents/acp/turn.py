@@ -38,6 +38,7 @@ UNKNOWN_OUTCOME = (
     "its outcome is unknown, whatever its result says: check the files before you repeat it."
 )
 GO_ON = "Go on with this request, and keep the work that is already done:"
+UNHEARD = "The user sent this earlier, and it did not reach you. Act on it only if the new message asks for that:"
 DECIDE = "Nobody is there to answer. Decide yourself, go on, and say in your answer what you have decided."
 APPROVED = "The plan is approved. Carry it out."
 REJECTED = "The plan is not approved. Revise it, and propose it again:"
@@ -71,6 +72,17 @@ async def take_turn(
     A `session` may stay open afterwards.
     """
     used, borrower, record = session or Session(agent), borrower or Borrower({}), Record.load(home)
+    if not (record.last or record.start_in) and borrower.start_in:
+        record.start_in = borrower.start_in
+        if not agent.resumes_anywhere:
+            notes = [*notes, f"The user is in the directory {record.start_in}, and names files from there."]
+    if borrower.answer:
+        transcript.command = prompt
+        _skip_turn(record, notes, False, home)
+        return borrower.answer
+    unheard = _unheard(borrower, record, task)
+    notes = [*notes, *("\n> ".join([UNHEARD, *words.text.splitlines()]) for words in unheard)]
+    attachments = [*(name for words in unheard for name in words.attachments), *borrower.attachments]
     all_notes, before = [*notes, *_notes(agent, record, task if repeats else None)], running_commands()
     link(borrower.links, home)
     earlier_prefix = record.memory_prefix
@@ -90,7 +102,7 @@ async def take_turn(
                 await turn.prepare(task)
             running = running_commands()
             try:
-                reason = await turn.talk(prompt, all_notes, borrower.attachments if repeats else ())
+                reason = await turn.talk(prompt, all_notes, list(dict.fromkeys(attachments)) if repeats else ())
             finally:
                 used.listener = None
             record.turns, record.unfinished = record.turns + 1, ""
@@ -116,6 +128,12 @@ def _skip_turn(record: Record, notes: Sequence[str], is_new: bool, home: str) ->
     record.notes = list(dict.fromkeys((*record.notes, *notes)))
     record.session = "" if is_new else record.session
     record.save(home)
+
+
+def _unheard(borrower: Borrower, record: Record, task: str) -> list[Message]:
+    """Return the earlier prompts that came after the last one that the agent got."""
+    ids = [*(words.id for words in borrower.unheard), task]
+    return borrower.unheard[ids.index(record.last) + 1 :] if record.last in ids else borrower.unheard
 
 
 def _notes(agent: Agent, record: Record, task: str | None) -> list[str]:
@@ -188,9 +206,11 @@ class _Turn:
         notes = list(dict.fromkeys((*record.notes, *notes)))
         text = await session.commands.message(prompt, notes)
         self._transcript.command = command = session.commands.used
-        record.notes = [note for note in notes if note != GO_ON and command in CHOOSING]
-        before = {name: session.options.value(name) for name in ("model", "effort")}
+        record.notes = [note for note in notes if note != GO_ON and command]
+        before = {name[1:]: session.options.value(name[1:]) for name in CHOOSING}
         blocks = [text_block(text), *self._attached(attachments)]
+        if session.agent.preset == "claude":  # it looks for a command and for @files only in the last block
+            blocks.append(blocks.pop(0))
         words = [] if command else self._due()  # after a slash command, messages would become its arguments
         while (reason := await self._prompt(blocks, words)) == "end_turn":
             await borrower.until(lambda: not self._open)

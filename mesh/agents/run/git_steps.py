@@ -68,14 +68,14 @@ class GitSteps:
     async def follow(self, sent: bytes, difference: Difference) -> None:
         """Take the repository to the next turn, whose files are in place. Raises ZenmeshError if it cannot."""
         space, repository = self._context.workspace, self._repository
+        if any(map(_READ_AT_START.search, difference.kinds)):
+            raise DirectoryError("the project's instructions or settings for agents have changed")
         if repository is not None:
             repository.stale |= difference.kinds
         if not difference.in_git:
             return
         if repository is None:
             raise DirectoryError("its repository was not made here, or not completely")
-        if any(map(_READ_AT_START.search, repository.stale)):
-            raise DirectoryError("the project's instructions or settings for agents have changed")
         await in_thread(repository.receive, sent, space.baseline.made)
         if await self._run("update", UPDATE_S):  # git's message may name the borrower's files, so it is not logged
             raise DirectoryError("git cannot update its repository in place")

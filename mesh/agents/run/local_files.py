@@ -51,7 +51,7 @@ class LocalFiles:
         The agents of presets keep their histories in hidden directories. Others may use any name.
         """
         with opened(self._space.state) as top:
-            names = names_in(top)
+            names = [name for name in names_in(top) if name != b"attachments"]  # the user has sent these
         chosen = [name for name in names if _SETTINGS.fullmatch(name) or (self._has_preset and name[:1] != b".")]
         return [*chosen, *(b".config/" + name for name in _CONFIGURED)]
 

@@ -27,12 +27,19 @@ async def save_meanwhile(
     while True:
         await trio.sleep(max(SAVE_S, SAVE_SHARE * took))
         began = trio.current_time()
-        with suppress(ZenmeshError, OSError):
-            if (state := await _still_history(files)) is not None:
-                saved = RunSaved(run=run, files=await pack_changes(LOGGER.debug), state=state)
-                if saved != last:
-                    report(last := saved)
+        if (saved := await checkpoint(run, files, pack_changes)) is not None and saved != last:
+            report(last := saved)
         took = trio.current_time() - began
+
+
+async def checkpoint(
+    run: str, files: RunFiles, pack_changes: Callable[[Tell], Awaitable[bytes | None]]
+) -> RunSaved | None:
+    """Pack the work so far. Return None if that is not possible now."""
+    with suppress(ZenmeshError, OSError):
+        if (state := await _still_history(files)) is not None:
+            return RunSaved(run=run, files=await pack_changes(LOGGER.debug), state=state)
+    return None
 
 
 async def _still_history(files: RunFiles) -> bytes | None:

@@ -28,7 +28,7 @@ from mesh.agents.run.causes import cause_of
 from mesh.agents.run.git_steps import ONE_COMMIT, GitSteps
 from mesh.agents.run.image import enter_image
 from mesh.agents.run.live import LiveOutput
-from mesh.agents.run.mid_turn import save_meanwhile
+from mesh.agents.run.mid_turn import checkpoint, save_meanwhile
 from mesh.agents.run.project import ProjectSteps, failure
 from mesh.agents.run.run_files import RunFiles, keep_workspace
 from mesh.agents.run.states import NEXT, RunState, Start
@@ -45,6 +45,7 @@ from mesh.protocol.agent_io import Check, Mode, RunEnded, RunTask, RunUsage, Tel
 from mesh.protocol.spending import NO_LIMITS, NO_USAGE, Limits, Quota
 from wire.errors import ZenmeshError
 from zenmesh import files
+from zenmesh.files.git.returned import tree_id
 from zenmesh.files.project.starting import Unusable
 
 MEASURE_S = 0.25  # between two measurements of an agent's files, at least
@@ -83,6 +84,7 @@ class Run:
         self._project = ProjectSteps(order, place, self._files, self.live, self._step, self.note)
         self._is_complete = False  # True once `_complete_order` has added the project's files and commands
         self._rounds = 0  # how often a failed check went back to the agent
+        self._check_yields = False  # a check runs that the borrower's next words end
         self._upstream_error: UpstreamError | None = None
         self._unanswered = ""  # why the model has not finished the turn, whatever the agent says
 
@@ -514,17 +516,22 @@ class Run:
         if commands.services and not was_warm:
             self.tell_agent(self._project.about_services())
         if commands.check and not self._files.goes_on:
-            self.tell_agent(f"After your answer, the project's check runs, and must pass: `{commands.check}`.")
+            when = "After your answer" if self.order.chat.checks == "always" else "If you change files"
+            self.tell_agent(f"{when}, the project's check runs, and must pass: `{commands.check}`.")
 
     async def check(self) -> None:
         """Run the project's check on an answer. If the agent must fix a failed check, clear the outcome."""
         commands, ended = self._project.commands, self.outcome
-        if not commands.check or ended is None or ended.value is None or self.talk.planning or self.talk.rejected:
+        plans = (self.talk.planning or self.talk.rejected) and self.order.chat.checks != "only"
+        if not commands.check or ended is None or ended.value is None or plans:
             return
         await self.close()
         if self._upstream_error or self._unanswered or (ended.value == b'""' and self._context.pool.mode is Mode.ACP):
             return
-        self.outcome, check = None, None
+        in_chat = self.order.chat.checks == "changes" and self._context.pool.mode is Mode.ACP
+        if in_chat and not await self._needs_check(ended):
+            return
+        self.outcome, check, self._check_yields = None, None, in_chat
         try:
             await self._open_gateway()  # for the allowed hosts
             if not (self.outcome or self.reason):
@@ -533,12 +540,15 @@ class Run:
         except (ZenmeshError, OSError) as error:
             self.fail(f"its check cannot begin: {self._context.workspace.without_paths(str(error))}", lost=True)
         await self.close()
-        self._unanswered = ""  # no model has to answer a check
+        self._unanswered, self._check_yields = "", False  # no model has to answer a check
         what, command = ("check", commands.check) if self._project.is_set_up else ("set-up", commands.setup)
         if check is None or self.reason:
             self.fail(self.reason)
         elif not check.exit_status:
             self.outcome = replace(ended, check=check)
+        elif in_chat and self.talk.has_news:  # her words become the next turn, which has these changes
+            self.note([f"the {what} has stopped for your words, and runs after the next answer"])
+            self.outcome = ended
         elif self._context.pool.mode is Mode.ACP and self._rounds < commands.check_rounds and not commands.trial:
             self._rounds += 1
             rounds = f"{self._rounds} of {commands.check_rounds}"
@@ -549,12 +559,32 @@ class Run:
             why = f"its {what} `{command}` failed with exit status {check.exit_status}"
             self.outcome = replace(ended, check=check, error=why)
 
+    async def _needs_check(self, ended: RunEnded) -> bool:
+        """Return True if a turn of a chat has changed files. The user gets them now, to read during the check."""
+        order, passed = self.order, self.order.chat.passed
+        await self._git.collect()
+        tree = await in_thread(self._files.tree)
+        if passed is not None and tree == passed.passed_on:
+            self.outcome = replace(ended, check=passed)
+            return False
+        if tree == tree_id(order.files or b"", {}):
+            return False
+        if order.saves_meanwhile and (saved := await checkpoint(order.run, self._files, self._save_changes)):
+            self._context.report(saved)
+        return True
+
     async def _step(self, command: tuple[str, ...], show: steps.Show) -> Ended:
         with self._context.workspace.with_empty_tmp() as space:  # a fresh checkout has no temporary files
             async with steps.started(self._context, command, space) as process:
-                async with self._limited(process, process.terminate):
+                async with self._limited(process, process.terminate) as nursery:
+                    if self._check_yields:
+                        nursery.start_soon(self._yield_to_words, process)
                     ended = await steps.follow(process, show)
         return Ended(ended.status, self.reason or ended.failure)  # some programs exit with 0 when they are stopped
+
+    async def _yield_to_words(self, process: Process) -> None:
+        await self._context.changes.until(lambda: self.talk.has_news)
+        process.kill()
 
     # the gateway
 

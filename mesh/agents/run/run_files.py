@@ -33,7 +33,7 @@ from mesh.protocol.agent_io import MAX_RECORDED, Mode, RunEnded, RunTask
 from wire.errors import ZenmeshError
 from zenmesh import files
 from zenmesh._manifest import Kind, ManifestError, hashes_of, read_root, shown
-from zenmesh.files.git.returned import edits_of
+from zenmesh.files.git.returned import edits_of, tree_id
 from zenmesh.files.git.sent_tree import SentTree
 from zenmesh.files.lender.inventory import await_tick
 from zenmesh.files.lender.moving import move_into
@@ -238,6 +238,13 @@ class RunFiles:
         if self._order.files is not None:
             with suppress(ZenmeshError, ManifestError):
                 return edits_of(SentTree(self._order.files, self._store), changes, self._store)
+        return None
+
+    def tree(self) -> str | None:
+        """Return the id of the files that would go back, or None if it cannot be known. This blocks."""
+        with suppress(ZenmeshError, OSError):
+            if (edits := self.edits(self.changes())) is not None:
+                return tree_id(self._order.files or b"", edits)
         return None
 
     def edited(self) -> list[bytes]:

@@ -55,6 +55,11 @@ class Talk:
                 return f"the {name} {chosen} is not on offer; choose {' or '.join(lent)}"
         return ""
 
+    @property
+    def has_news(self) -> bool:
+        """Whether the borrower has said something that the agent has not got."""
+        return any(id_ not in self.heard for id_ in self._words)
+
     def tell(self, order: TellRun) -> None:
         """Take an update from the borrower. A repeat changes nothing."""
         if order.words is not None and order.words.id not in self._words:
@@ -85,6 +90,9 @@ class Talk:
             "attended": attended,
             "attachments": await self._unpacked(order.attachments),
             "words": [await self._with_files(words) for words in all_words],
+            "unheard": [await self._with_files(words) for words in order.chat.unheard],
+            "start_in": order.chat.start_in,
+            "answer": self._answer_to_check() if order.chat.checks == "only" else "",
             **await in_thread(self._personal, tell),
         }
 
@@ -101,6 +109,11 @@ class Talk:
                     say(reply=msgspec.structs.asdict(reply))
                 case attended:
                     say(attended=attended)
+
+    def _answer_to_check(self) -> str:
+        if self._order.project and self._order.project.check:
+            return "The check ran on the agent's work, with your edits."
+        return "This project has no check. `zenmesh project init` proposes one."
 
     def _personal(self, tell: Callable[[str], None]) -> dict[str, object]:
         """Write the personal files beside the sockets. Return their version, and the links for the agent's home."""

@@ -4,12 +4,23 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Annotated
+from typing import Annotated, Literal
 
 from msgspec import Meta, Raw, Struct, field, structs
 
 from consensus.governance.actions import Priority
-from mesh.protocol.agent_io import MAX_AFTER, Command, Hosts, Image, Patterns, Rounds, Service, Tools, Variables
+from mesh.protocol.agent_io import (
+    MAX_AFTER,
+    Command,
+    Hosts,
+    Image,
+    Patterns,
+    Rounds,
+    Service,
+    Subdirectory,
+    Tools,
+    Variables,
+)
 from mesh.protocol.commands import ServiceOperation, at_most, operation, rule
 from mesh.protocol.task_events import MAX_FIELDS, MAX_OPTIONS
 from mesh.protocol.work.messages import MAX_ATTACHMENTS, MAX_VALUE, Choice, Presence
@@ -129,6 +140,9 @@ class TaskSubmit(TaskOptions):
     keep_limits: bool = False  # with `continues`: limits that it does not name are those of the last turn
     handover: AgentHistory | None = None  # a new conversation begins with this history
     settings_of: Id | None = None  # a new conversation gets what a turn after this task would, with `keep_limits`
+    checks: Literal["always", "changes", "never"] | None = None  # it is a turn of a chat, and its check runs so
+    start_in: Subdirectory | None = None  # in a chat: where the agent begins, below the top of `files`
+    checked_tree: Root | None = None  # the tree id of `files`, if the last turn's check has passed on equal files
     charge_to: Id | None = None  # its usage also counts as that task's, and so toward its conversation or plan
     made_from: Root | None = None  # uploaded to make `files`; no lender gets it, and it is removed with the task
 

@@ -27,7 +27,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from mesh.protocol.agent_io import MAX_DIFF, Ability, After, Check, Command, Project, Reply, Words, changes_of
+from mesh.protocol.agent_io import MAX_DIFF, Ability, After, Chat, Check, Command, Project, Reply, Words, changes_of
 from mesh.protocol.features import Feature
 from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
 from mesh.protocol.spending import NO_USAGE, Allowance, MicroUsd, Tokens, Usage
@@ -350,6 +350,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     allowance: Allowance | None = None  # of the whole run, until TASK_STEER raises it
     personal: Bytes32 | None = None  # root of the borrower's personal files
     memory_prefix: Annotated[str, Meta(min_length=1, max_length=128)] | None = None  # for a coding agent's tools
+    chat: Chat | None = None
 
     EARLIER_FIELDS = 18
 
@@ -357,7 +358,8 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     def attachments(self) -> list[bytes]:
         """The roots of all files that go with its prompt and its remarks."""
         with_prompt = () if self.choices is None else self.choices.attachments
-        return [*with_prompt, *(root for remark in self.remarks for root in remark.attachments)]
+        earlier = () if self.chat is None else self.chat.attachments
+        return [*earlier, *with_prompt, *(root for remark in self.remarks for root in remark.attachments)]
 
     @property
     def image(self) -> str:
@@ -403,6 +405,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
             Feature.SERVICES: bool(self.project and self.project.services),
             Feature.ROOT_IMAGES: bool(self.image),
             Feature.PROJECT_NEEDS: bool(self.project and (self.project.env or self.project.trial)),
+            Feature.CHATS: self.chat is not None and self.chat.checks == "only",
         }
         return [feature for feature, needed in used.items() if needed]
 

@@ -58,7 +58,7 @@ def member(**changes: Any) -> dict[str, Any]:
 
 
 STEPS: list[tuple[dict[str, Any], list[str]]] = [
-    (status(), [f"swarm alpha (project demo), node {PEER}", "INIT: asking to be admitted"]),
+    (status(), ["swarm alpha (project demo)", "INIT: asking to be admitted"]),
     (status(), []),
     (status(addresses=[ADDRESS]), [f"listening at {ADDRESS}"]),
     (

@@ -58,10 +58,12 @@ def add_git(
     *,
     history: bool = False,
     last_turn: tuple[bytes, bytes | None] | None = None,
+    on_branch: bool = False,
 ) -> bytes:
     """Return the root of a repository that was just sent, with its git data. Raises DirectoryError.
 
-    `last_turn` is the sent root and the result of the turn before.
+    `last_turn` is the sent root and the result of the turn before. With `on_branch` or a history, the agent's branch
+    has the name of the user's. It keeps following hers in later turns.
     """
     with explained():
         top, origin = root_of(root, store), origins.recall(root)
@@ -88,8 +90,10 @@ def add_git(
             autocrlf = git.run(place, "config", "core.autocrlf", codes=(0, 1)).stdout.strip().lower()
             refs = replace(refs, added=_names(added), hidden=_names(hidden_files(place)))
             refs = replace(refs, autocrlf=autocrlf in (b"true", b"input", b"yes", b"on", b"1"))
+            record = replace(record, history=refs)
+        if on_branch or record.history or (turn is not None and turn.was_on_branch):
             branch = git.run(place, "symbolic-ref", "-q", "HEAD", codes=(0, 1)).stdout.strip()
-            record = replace(record, branch=branch.decode("latin-1"), history=refs)
+            record = replace(record, branch=branch.decode("latin-1"))
         if turn is not None:
             record = turn.carry(record, files, tell)
         files[SENT] = [msgspec.json.encode(record, order="deterministic")]
@@ -119,6 +123,7 @@ class _NextTurn:
         self._result, self._place, self._rules = result, place, rules
         self._old, self._new = old, new = BaseTree(sent, store), BaseTree(root, store)
         self._paths = sorted({*differing_paths(sent, root, store), *old.older, *new.tree.local})
+        self.was_on_branch = old.record is not None and old.record.branch != Sent().branch
         # These were sent before, and the user's rules have become stricter since.
         hers = [path for path in self._paths if (old.base(path) or old.own(path)) and not new.sent(path)]
         self._private = rules.refused(hers)

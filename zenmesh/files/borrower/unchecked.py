@@ -8,13 +8,33 @@ from contextlib import suppress
 
 from zenmesh._manifest import Entry, Kind, shown
 from zenmesh.files.borrower.conversation import Conversation
+from zenmesh.files.borrower.git_sending import differing_paths
 from zenmesh.files.borrower.patch import Patch
 from zenmesh.files.borrower.working_tree import WorkingTree, working_tree
+from zenmesh.files.git.returned import edits_of, tree_id
+from zenmesh.files.git.sent_tree import SentTree
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.disk import opened, walk
-from zenmesh.files.trees.errors import Conflict, Tell, some
+from zenmesh.files.trees.errors import Conflict, Tell, explained, some
+from zenmesh.files.trees.store import Chunks
 
 OWN_VERSION = Blob(Kind.FILE, -1, tuple)  # stands for a file of the user's that is not read. It equals no other
+
+
+def still_checked(sent: bytes, result: bytes | None, checked: str | None, root: bytes, store: Chunks) -> str | None:
+    """Return the tree id of `root`, if it has exactly the files of the last turn's check. Raises DirectoryError."""
+
+    def blob(tree: SentTree, path: bytes) -> Blob | None:
+        return Blob.stored(tree.entries.get(path), tree.contents)
+
+    with explained():
+        old, new = SentTree(sent, store), SentTree(root, store)
+        edits = edits_of(old, result, store)
+        is_same = tree_id(sent, edits) == checked and all(
+            blob(new, path) == (edits[path].result if path in edits else blob(old, path))
+            for path in differing_paths(sent, root, store).union(edits)
+        )
+    return tree_id(root, {}) if is_same else None
 
 
 def tell_unchecked(patch: Patch, place: str, landed: Mapping[bytes, Blob | None], tell: Tell) -> None:

@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from zenmesh._manifest import Entry, Kind, Listing, ManifestError, check_path
-from zenmesh.files.git.commits import FILE_NAME, MAX_RECORD, MODES, WORK, GitData, Work, decode
+from zenmesh.files.git.commits import FILE_NAME, MAX_RECORD, MODES, WORK, GitData, Sent, Work, decode
 from zenmesh.files.git.git_writer import PACKS
 from zenmesh.files.git.ignoring import rule_for
 from zenmesh.files.trees.disk import CREATE, READ, names_in, opened, parent_of, read_pieces, stamp, walk, write_pieces
@@ -44,7 +44,7 @@ def receive_git(sent: bytes, changes: bytes | None, store: Chunks, directory: Pa
             return False
         with opened(directory) as top, parent_of(top, _DATA, made=[]) as (parent, _):
             _write(parent, entries.values(), store)
-    return bool(record.history or record.base or WORK in entries)
+    return bool(record.history or record.base or record.branch != Sent().branch or WORK in entries)
 
 
 class LentRepository:

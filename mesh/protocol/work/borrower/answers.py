@@ -169,6 +169,7 @@ class Answers:
             "review": task.review and _review_row(task.review),
             "limits": _limits_row(task),
             "image": (task.project and task.project.image) or None,
+            "start_in": task.start_in or None,
         }
 
     def _expected_ms(self, task: Task, now: Instant) -> int | None:

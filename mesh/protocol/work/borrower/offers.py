@@ -25,7 +25,7 @@ from mesh.protocol.work.messages import ONLY_WORDS, Choices, Offer
 from mesh.protocol.work.permits import MAX_SWARMS
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant, seconds
-from zenmesh._policy import forbidden_text
+from zenmesh._policy import forbidden_text, withdrawn_text
 from zenmesh.images.names import lack_of
 
 FAILURES = 3  # in a row
@@ -335,6 +335,8 @@ class ReceivedOffers:
             return forbidden
         if want.keeper and not self._direct.reaches(PeerId(want.keeper)):
             return f"its conversation is at {self._names([PeerId(want.keeper)])}, which is not reachable"
+        if (lent := self._offers.get(PeerId(want.keeper))) is not None and want.type not in lent:
+            return withdrawn_text(self._names([PeerId(want.keeper)]), want.type)
         if away := self._away_with(want):
             return f"no swarm with {want.type} agents is reachable: {self._names(away)}"
         if want.coding_agent and self.matching(want._replace(coding_agent="")):
@@ -403,6 +405,8 @@ class ReceivedOffers:
             lacks.append(
                 (Feature.REPOSITORIES, peers, "keep the modes and times of files, or to report deleted files")
             )
+        if task.chat and task.chat.unheard:
+            lacks.append((Feature.CHATS, peers, "pass on a prompt whose turn ended before the agent got it"))
         if task.memory_prefix:
             coders = [peer for peer in peers if self.coding_agent(peer, task.type)]
             lacks.append((Feature.MEMORY_TOOLS, coders, "give a coding agent tools for the memory"))

@@ -17,6 +17,7 @@ from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import dollars, micro_usd
 from mesh.protocol.work.borrower.answers import Answers, Refused, Row, refusable
+from mesh.protocol.work.borrower.chats import chat_of
 from mesh.protocol.work.borrower.derivation import derive, derive_anew
 from mesh.protocol.work.borrower.notices import Attached, CheckSubmitted
 from mesh.protocol.work.borrower.offers import ReceivedOffers, Requirements, milli, unknown_swarm
@@ -244,6 +245,8 @@ class Submission(Service):
         draft.conversation_micro_usd = (
             None if options.conversation_usd is None else micro_usd(options.conversation_usd)
         )
+        if isinstance(options, TaskSubmit):
+            draft.checks, draft.start_in = options.checks or "", options.start_in or ""
         if isinstance(options, TaskSubmit) and options.continues is not None:
             derive(Derived.CHAT if options.keep_limits else turn, draft, self._answers.find(options.continues))
         elif isinstance(options, TaskSubmit) and options.settings_of is not None:
@@ -338,6 +341,8 @@ class Submission(Service):
                 f"this conversation has used its {dollars(limit.micro_usd)}: go on with a higher --conversation-usd"
             )
             raise Refused(FailureKind.REJECTED, message)
+        if isinstance(options, TaskSubmit):
+            first.chat = chat_of(first, options.checked_tree, self._store, now)
         if first.works_on and first.order(first.submitted_ms).brings_files:
             raise Refused(FailureKind.REJECTED, f"the agent of this conversation {ONLY_WORDS}")
         if _tries_project(first):  # its pool starts on demand, so nothing is on offer yet
@@ -387,7 +392,7 @@ class Submission(Service):
         if task.has_history and worked:
             other = worked[0].id[:8]
             task.warning = f"this turn starts without the work of the later task {other}: --continue {other} has it"
-        elif not (task.keeper or task.has_history or task.works_on):
+        elif not (task.keeper or task.has_history or task.works_on or last.may_be_unheard):
             task.warning = no_history(last.id)
 
     def _check_room(self, tasks: Sequence[Task]) -> None:

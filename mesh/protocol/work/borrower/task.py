@@ -8,7 +8,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from mesh.protocol.agent_io import After, Check, Project, changes_of
+from mesh.protocol.agent_io import After, Chat, Check, Project, changes_of
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
 from mesh.protocol.spending import MAX_TOKENS, NO_USAGE, OUT_OF_DOLLARS, Allowance, Usage, dollars
 from mesh.protocol.trace import TraceKind
@@ -252,6 +252,11 @@ class Task(Struct, array_like=True, kw_only=True):
     in_batch: str = ""  # the key of the batch that submitted it
     personal: Bytes32 | None = None
     copied: bool = False  # it has ended at another queen of this swarm
+
+    # a turn of a chat
+    checks: str = ""  # when its check runs: always, changes or never. Empty: it is no such turn
+    start_in: str = ""
+    chat: Chat | None = None  # for its lender, until it ends
     charged_to: str = ""  # the task whose usage includes that of this one, such as the turn that it describes
     made_from: Bytes32 | None = None  # the user's files without the agent's changes; only a removal reads it
 
@@ -445,7 +450,7 @@ class Task(Struct, array_like=True, kw_only=True):
         """The directories that a lender fetches."""
         start = [] if self.began_with is None else self.began_with.roots
         attached = (*self.attachments, *(root for remark in self.remarks for root in remark.attachments))
-        own = self.files, self.input_files, changes_of(self.given), self.personal
+        own = self.files, self.input_files, changes_of(self.given), self.personal, *(self.chat or Chat()).attachments
         return [root for root in (*own, *start, *attached) if root is not None]
 
     @property
@@ -457,7 +462,14 @@ class Task(Struct, array_like=True, kw_only=True):
         if self.combination is not None and self.combination.conflicts:
             saved = [*saved, *filter(None, [self.combination.changes])]
         made = list(filter(None, (sent, start, self.result_files, self.output_files, *saved, self.personal)))
+        if self.may_be_unheard:
+            made += self.attachments
         return made if self.ended else self.sent_roots + made
+
+    @property
+    def may_be_unheard(self) -> bool:
+        """True for a turn of a chat that has ended before any model answered it."""
+        return bool(self.checks) and self.state in (TaskState.FAILED, TaskState.CANCELLED) and not self.usage.total
 
     @property
     def has_history(self) -> bool:
@@ -566,7 +578,11 @@ class Task(Struct, array_like=True, kw_only=True):
     def order(self, wall_ms: int, *, ahead: bool = False) -> TaskOrder:
         """Build the TASK message of the current run, without its permit."""
         left_s = YEAR_S if self.deadline_ms is None else max(1, -(-self.left_ms(wall_ms) // 1000))
-        free = self.free
+        free, project = self.free, self.project
+        if project and self.chat and self.chat.checks == "only":
+            project = replace(project, check_rounds=0)
+        elif project and self.checks == "never":
+            project = replace(project, check="")
         return TaskOrder(
             lease=self.on or b"",
             run=self.run,
@@ -588,7 +604,7 @@ class Task(Struct, array_like=True, kw_only=True):
             history=self.history,
             takes_checkpoints=True,
             checkpoint=self.checkpoint,
-            project=self.project,
+            project=project,
             choices=self.choices,
             remarks=self.remarks,
             after=(self.given or After()) if self.after else None,
@@ -596,6 +612,7 @@ class Task(Struct, array_like=True, kw_only=True):
             builds_on=tuple(one.conversation for one in self.builds_on if self.works_on and self.admits(one.swarm)),
             personal=self.personal,
             memory_prefix=self.memory_prefix,
+            chat=self.chat,
         )
 
 

@@ -305,10 +305,21 @@ class Tasks(Service):
         self._plan_look(now)
 
     def _explain(self, group: Group, now: Instant, out: Outbox) -> None:
-        reason = self.borrowing.why_waiting(group.want)
+        reason = self.borrowing.why_waiting(group.want) + self._remedy(group.want)
         if reason != group.reason:
             group.reason, group.revision = reason, group.revision + 1
             self.waiters.many_changed(now, out)
+
+    def _remedy(self, want: Requirements) -> str:
+        """Say how to get a coding agent, if this node's own turns hold some."""
+        pools = {peer: offer for peer, offer in self._offers.candidates(want).items() if offer.coding_agent}
+        runs = (task for task in self._store.all_active() if task.state is TaskState.RUNNING) if pools else ()
+        if not (own := [task for task in runs if task.type == want.type and task.lender in pools]):
+            return ""
+        if asking := next(filter(self._store.question, own), None):
+            return f"; one waits for your answer to another turn: `zenmesh task answer {asking.id[:8]}`"
+        more = f"zenmesh lend {want.type} --count {pools[PeerId(own[0].lender)].total + 1}"
+        return f"; one works on your task {own[0].id[:8]}, and {own[0].at} can add one with `{more}`"
 
     def _plan_look(self, now: Instant) -> None:
         if self.queue and self._context.timers.when("tasks") is None:
@@ -754,7 +765,7 @@ class Tasks(Service):
         self._step(task, state, out, **({"why": logged[:SUMMARY]} if error else {}))
         task.leave(error or state.lower(), wall_ms)
         task.prompt = task.whole_prompt if task.conversation_id else ""
-        task.error, task.ended_ms, task.input, task.given = error, wall_ms, b"", None
+        task.error, task.ended_ms, task.input, task.given, task.chat = error, wall_ms, b"", None, None
         task.revision += 1
         self._context.timers.cancel(("deadline", task.id))
         self._context.counters[f"tasks_{state.lower()}"] += 1

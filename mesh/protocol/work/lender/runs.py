@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from mesh.protocol.agent_io import (
     AgentGone,
     AgentReady,
+    Chat,
     EffectAsked,
     EffectDone,
     ExpectRun,
@@ -268,6 +269,9 @@ class Runs(Service):
         duration_s = min(order.duration_s, run.pool.max_duration_s, lent.left_s(now))
         words, attended = self._steering.start(run, duration_s, now)
         draft = self._lender.drafts.of_run(run)
+        chat = Chat() if order.chat is None or order.works_on else order.chat  # no borrower skips an owner's check
+        if run.checkpoint is not None:  # it has moved here, and its permit does not cover the other fields
+            chat = Chat(chat.checks, chat.start_in)
         task = RunTask(
             agent=agent.name,
             run=run.name,
@@ -306,6 +310,7 @@ class Runs(Service):
             builds_on=draft.start.builds_on if draft else (),
             personal=order.personal,
             memory_prefix=order.memory_prefix,
+            chat=chat,
         )
         out.add(Instruct(order=task))
 

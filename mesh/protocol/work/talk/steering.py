@@ -184,13 +184,14 @@ class Steering(Service):
     def _check(self, task: Task, remark: Remark) -> None:
         """Raise Refused if the remark exceeds a limit, or if the task's agent cannot receive it."""
         short, size = task.id[:8], sum(len(cbor.encode_struct(one)) for one in (*task.remarks, remark))
+        room = MAX_VALUE - len(task.input) - (len(cbor.encode_struct(task.chat)) if task.chat else 0)
         later = f"wait for its end, then use `zenmesh task submit --continue {short}`"
         if task.works_on and remark.attachments:
             raise Refused(FailureKind.REJECTED, f"the agent of task {short} {ONLY_WORDS}")
-        if len(task.remarks) >= MAX_REMARKS or size > min(MAX_REMARKS_BYTES, MAX_VALUE - len(task.input)):
+        if len(task.remarks) >= MAX_REMARKS or size > min(MAX_REMARKS_BYTES, room):
             limit = f"{MAX_REMARKS} words and answers, with {MAX_REMARKS_BYTES // 1024} KiB in all"
             raise Refused(FailureKind.REJECTED, f"task {short} takes no more than {limit}: {later}")
-        if len(task.attachments) + sum(len(one.attachments) for one in (*task.remarks, remark)) > MAX_ATTACHED:
+        if len(task.order(0).attachments) + len(remark.attachments) > MAX_ATTACHED:
             raise Refused(
                 FailureKind.REJECTED, f"task {short} takes no more than {MAX_ATTACHED} attachments: {later}"
             )

@@ -1,0 +1,88 @@
+"""What Tab completes: commands, the file of /attach, and any part of a file's name after an @."""
+
+from __future__ import annotations
+
+import heapq
+import os
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
+
+from prompt_toolkit.completion import CompleteEvent, Completer, Completion, PathCompleter
+from prompt_toolkit.document import Document
+
+from frontends.chat.commands import COMMANDS, EXITS
+from frontends.text.controls import harmless
+from zenmesh import ZenmeshError
+from zenmesh.files.git import git
+from zenmesh.personal.sending import Named, Personal
+
+FRESH_S = 5  # how long a list of files is used
+MATCHES = 50
+
+_OF_PROJECT = {"commands": (".claude/commands", ".opencode/commands"), "skills": (".claude/skills",)}
+
+
+class Completions(Completer):
+    """Completes in the repository `directory`. `here` returns the agent's directory, if that can be another."""
+
+    def __init__(
+        self, directory: Path, here: Callable[[], Path] | None = None, personal: Named | None = None
+    ) -> None:
+        self._directory, self._here, self._personal = directory, here or (lambda: directory), personal or {}
+        self._nearby = PathCompleter(get_paths=lambda: [str(self._here())], expanduser=True)
+        self._anywhere = PathCompleter(expanduser=True)
+        self._own_commands = lru_cache(1)(self._read_commands)
+
+    def get_completions(self, document: Document, complete_event: CompleteEvent) -> Iterator[Completion]:
+        text, word = document.text_before_cursor, document.get_word_before_cursor(WORD=True)
+        period = time.monotonic() // FRESH_S
+        if text.startswith("/attach "):
+            yield from _paths(self._anywhere, text.removeprefix("/attach "), complete_event)
+        elif word.startswith("@") and text.startswith(("/apply ", "/diff ")):  # these name files from the top
+            yield from _matches(_files(self._directory, period), word[1:], "")
+        elif word.startswith("@"):
+            yield from _paths(self._nearby, part := word[1:], complete_event)
+            yield from _matches(_files(self._here(), period), part, part) if part else ()
+        elif text == word and text.startswith("/"):
+            helps = {**{name: one.help for name, one in COMMANDS.items()}, EXITS[0]: "leave"}
+            for name in dict.fromkeys((*helps, *self._own_commands(period))):
+                if name.startswith(text):
+                    yield Completion(name, -len(text), display_meta=helps.get(name, "goes to the agent"))
+
+    def _read_commands(self, _period: float) -> list[str]:
+        """Return the commands and skills of the repository, and those that the user sends."""
+        found = []
+        places = {self._directory, self._here()}
+        project = {kind: [top / one for top in places for one in folders] for kind, folders in _OF_PROJECT.items()}
+        for named in (project, self._personal):
+            with suppress(ZenmeshError):  # too large
+                for kind, *parts in (path.parts for path in Personal(named).files):
+                    if kind in _OF_PROJECT:
+                        found.append(parts[0] if kind == "skills" else ":".join(parts).removesuffix(".md"))
+        return sorted({f"/{name}" for name in found})
+
+
+def _paths(completer: Completer, beginning: str, event: CompleteEvent) -> Iterator[Completion]:
+    for found in completer.get_completions(Document(beginning), event):
+        name = harmless(found.display_text)
+        yield Completion(harmless(found.text) + "/" * name.endswith("/"), found.start_position, display=name)
+
+
+def _matches(files: list[str], part: str, listed: str) -> Iterator[Completion]:
+    """Yield the files whose paths have `part`, and do not begin with `listed`. A match in the name comes first."""
+    wanted = part.lower()
+    found = (path for path in files if wanted in path.lower() and not (listed and path.startswith(listed)))
+    for path in heapq.nsmallest(MATCHES, found, lambda one: (wanted not in os.path.basename(one).lower(), len(one))):
+        yield Completion(harmless(f'"{path}"' if " " in path else path), -len(part))
+
+
+@lru_cache(1)
+def _files(directory: Path, _period: float) -> list[str]:
+    """Return the files of the whole repository, as seen from `directory`."""
+    with suppress(ZenmeshError, OSError):
+        listed = git.run(directory, "ls-files", "-z", "--cached", "--others", "--exclude-standard", ":/").stdout
+        return [name.decode(errors="replace") for name in git.names(listed)]
+    return []

@@ -1,0 +1,57 @@
+"""Gives a turn of a chat what the turns before it have left: prompts that nobody heard, and a check that passed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+
+from msgspec.structs import replace
+
+from mesh.protocol.agent_io import MAX_UNHEARD, Chat, Check, Words
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.messages import MAX_ATTACHED, MAX_VALUE
+from wire import cbor
+from wire.time import Instant
+
+CHECK = "/check"  # the prompt of a turn that only runs the check
+_SEARCHED = 100  # turns
+
+
+def chat_of(task: Task, checked_tree: str | None, store: TaskStore, now: Instant) -> Chat | None:
+    """Return the `chat` of a new task, or None if it is no turn of a chat. Raises StoreError."""
+    if not (task.checks and task.repo):
+        return None
+    checks_only = task.input == CHECK.encode()
+    plain = Chat("only" if checks_only else "always" if task.checks == "always" else "changes", task.start_in)
+    if checks_only or not task.continues or (last := _whole(task.continues, store)) is None:
+        return plain
+    unheard = list(islice(_unheard(last, store, now), _SEARCHED))[::-1]
+    del unheard[1 : 1 - MAX_UNHEARD]  # the first is the request, and the others mostly say "try again"
+    chat = replace(plain, unheard=tuple(unheard), passed=_passed(last, task, checked_tree))
+    size = len(task.input) + sum(len(cbor.encode_struct(one)) for one in (chat, *task.remarks))
+    if size > MAX_VALUE or len(chat.attachments) + len(task.order(0).attachments) > MAX_ATTACHED:
+        task.warning = "this turn has no room for your earlier prompts that reached no agent" * bool(unheard)
+        return plain
+    return chat
+
+
+def _whole(id_: str, store: TaskStore) -> Task | None:
+    return None if (found := store.get(id_)) is None else store.whole(found)
+
+
+def _unheard(turn: Task | None, store: TaskStore, now: Instant) -> Iterator[Words]:
+    """Yield the prompts that no model has answered, the newest first. The adapter drops those that its agent got."""
+    while turn is not None and turn.may_be_unheard:
+        if turn.prompt != CHECK:
+            yield Words(turn.id, turn.prompt, turn.attachments if store.has_files(turn, now) else ())
+        elif turn.check is not None:
+            yield Words(turn.id, f"I have run the project's check, and it failed. Its output:\n{turn.check.output}")
+        turn = _whole(turn.continues, store)
+
+
+def _passed(last: Task, task: Task, tree: str | None) -> Check | None:
+    """Return the last turn's pass of the same commands. A tree's id depends on what was sent, so it may be new."""
+    if (check := last.check) is None or check.exit_status or check.tree is None or last.project != task.project:
+        return None
+    return replace(check, rounds=0, tree=replace(check.tree, id=tree or check.tree.id))

@@ -1,0 +1,134 @@
+"""Finds the files that the user's own agent would read and a turn does not send, and lets her decide on them."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from urllib.parse import unquote
+
+from zenmesh._async import in_thread
+from zenmesh._submission import MAX_ATTACHMENTS, several
+from zenmesh.conversation.conversation import Conversation
+from zenmesh.conversation.settings import restrictions
+from zenmesh.conversation.user import User
+from zenmesh.files.borrower import origins
+from zenmesh.files.borrower.survey import Survey
+from zenmesh.files.git import git
+from zenmesh.files.git.rules import Rules, matcher
+from zenmesh.files.trees.errors import DirectoryError, explained
+from zenmesh.files.trees.paths import in_git
+
+_IMAGES = (".png", ".jpg", ".jpeg", ".gif", ".webp")
+_INSTRUCTIONS = ("CLAUDE.local.md", "CLAUDE.md", "AGENTS.override.md", "AGENTS.md", "GEMINI.md")
+# A terminal writes a dropped file in quotes, with backslashes, or as a URL. Names of screenshots have odd spaces.
+_WORD = re.compile(r"""(?<![^\s(])(@?)(?:'((?:'\\''|[^'\n])+)'|"([^"\n]+)"|((?:\\.|[^\s\\])+))""", re.ASCII)
+
+
+def named_files(text: str, here: Path) -> Iterator[tuple[Path, bool]]:
+    """Yield each file after an @, and each dropped image or PDF, and whether its name means nothing at a lender."""
+    for at, single, double, bare in _WORD.findall(text):
+        name = single.replace("'\\''", "'") or double or re.sub(r"\\(.)", r"\1", bare).rstrip(".,;:!?)")
+        name = unquote(name[7:]) if name.startswith("file:///") else re.sub(r"#L[\d-]+$", "", name)
+        is_absolute = name.startswith(("/", "~/"))
+        is_dropped = is_absolute and name.lower().endswith((*_IMAGES, ".pdf"))
+        if (at or is_dropped) and os.path.isfile(path := here / os.path.expanduser(name)):
+            yield path, is_absolute
+
+
+def missing_files(conversation: Conversation, directory: Path, text: str) -> dict[Path, bool]:
+    """Return the files in a prompt that the agent would lack, and for each whether the user must be asked first."""
+    if not (named := dict(named_files(text, directory / conversation.start_in))):
+        return {}
+    sent = conversation.task.info.get("sent_files") if conversation.task else None
+    private = private_files(set(named), directory, sent, _rules(conversation))
+
+    def is_screenshot(path: Path) -> bool:
+        return named[path] and path.suffix.lower() in _IMAGES and not path.resolve().is_relative_to(directory)
+
+    return {path: path in private and not is_screenshot(path) for path in named if named[path] or path in private}
+
+
+async def attached(
+    user: User, conversation: Conversation, directory: Path, text: str, chosen: list[Path]
+) -> list[Path]:
+    """Return `chosen`, and the files in the prompt that go with it."""
+    files = list(chosen)
+    for path, asks in (await in_thread(lambda: missing_files(conversation, directory, text))).items():
+        if path.resolve() in map(Path.resolve, files):
+            continue
+        question = f"{path.name} does not travel with the repository. Attach it? The lender can read it then"
+        if len(files) >= MAX_ATTACHMENTS:
+            user.tell(f"{path.name} stays here: a prompt takes {MAX_ATTACHMENTS} files", warning=True)
+        elif asks and await user.choose(question, ["Yes"], careful=True) is None:
+            user.tell(f"{path.name} stays here")
+        else:
+            files.append(path)
+            user.tell(f"{path.name} is attached")
+    return files
+
+
+async def offer_instructions(user: User, conversation: Conversation, directory: Path) -> None:
+    """Ask about each ignored file of instructions once, and have the conversation send those that she allows."""
+    for name in await in_thread(lambda: include_instructions(conversation, directory)):
+        question = f"git ignores {name}. Send it with your chats in this repository? The lender can read it then"
+        agrees = await user.choose(question, ["Yes"], careful=True) is not None
+        origins.write_note(_answer(directory / name), b"yes" * agrees)
+        if agrees:
+            _include(conversation, name)
+            user.tell(f"{name} goes along from now on, until you name it in .zenmeshignore")
+        else:
+            user.tell(f"{name} stays here. `zenmesh chat --include {name}` sends it")
+
+
+def include_instructions(conversation: Conversation, directory: Path) -> list[str]:
+    """Have the conversation send the ignored instructions that the user has allowed. Return the undecided ones."""
+    start, undecided = Path(conversation.start_in), []
+    names = [str(folder / name) for folder in (start, *start.parents) for name in _INSTRUCTIONS]
+    if not (found := [os.fsencode(name) for name in names if os.path.isfile(directory / name)]):
+        return []
+    with suppress(DirectoryError), explained():  # the turn says what is wrong with the directory
+        ignored = git.run(directory, "check-ignore", "-z", "--stdin", stdin=b"\0".join(found), codes=(0, 1)).stdout
+        for name in map(os.fsdecode, git.names(ignored)):
+            if not (answer := _answer(directory / name)).exists():
+                undecided.append(name)
+            elif answer.read_bytes():
+                _include(conversation, name)
+        if undecided:
+            rules = Survey(directory.resolve(), repo=True).rules.joined(_rules(conversation))
+            decided = rules.exclusion(), matcher(rules.include)
+            return [name for name in undecided if not any(rule(os.fsencode(name)) for rule in decided)]
+    return []
+
+
+def private_files(files: set[Path], directory: Path, sent: str | None, given: Rules | None = None) -> set[Path]:
+    """Return the files that the rules of the repository and of the conversation do not send."""
+    with explained(directory):
+        survey = Survey(Path(os.path.realpath(directory)), repo=True)
+        origin = origins.recall(bytes.fromhex(sent)) if sent else None
+        rules = origin.rules.joined(survey.rules) if origin and origin.rules else survey.rules
+        rules = survey.completed(rules.joined(given or Rules()))
+        names = {path: os.fsencode(os.path.relpath(os.path.realpath(path), survey.place)) for path in files}
+        known = {*survey.known.tracked, *survey.known.untracked, *survey.included(rules.include)}
+        known = {name for name in known.intersection(names.values()) if not in_git(name)}
+        known -= rules.refused(known, survey.git).keys()
+    return {path for path, name in names.items() if name not in known}
+
+
+def _rules(conversation: Conversation) -> Rules:
+    """Return the rules of the user's options and of her settings."""
+    options, settings = conversation.options, restrictions(ignored=conversation._client._session.restrictions is None)
+    return Rules(
+        (*several(options.get("exclude")), *several(settings.get("exclude"))), (*several(options.get("include")),)
+    )
+
+
+def _include(conversation: Conversation, name: str) -> None:
+    pattern = "/" + re.sub(r"[\\*?[]", r"\\\g<0>", name)
+    conversation.options["include"] = list(dict.fromkeys([*several(conversation.options.get("include")), pattern]))
+
+
+def _answer(file: Path) -> Path:
+    return origins.state_directory() / "instructions" / origins.name_of(file.parent.resolve() / file.name).hex()
