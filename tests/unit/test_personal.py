@@ -90,7 +90,7 @@ def test_an_option_and_a_conversation_win_over_the_file(home, monkeypatch):
     monkeypatch.setattr("zenmesh.conversation.opening.Conversation", lambda client, id_=None, **options: options)
     wishes = Wishes(home, settings=settings)
     assert wishes.resumed(None, "last") == {"type": None, "personal": {}}
-    assert wishes.new(None, wishes.type) == {"type": "coder", "repo": home, **own}
+    assert wishes.new(None, wishes.type) == {"type": "coder", "repo": home, "start_in": None, **own}
     assert user_settings(ignored=True) is None
     monkeypatch.setenv("ZENMESH_SOCKET", "task.sock")
     assert user_settings() is None

@@ -82,9 +82,10 @@ def test_an_unknown_command_on_a_line_of_its_own_never_reaches_the_agent(adapter
     assert adapter.turn(tmp_path, as_sent(" /tmp")).endswith("The request:\n\n /tmp")
 
 
-def test_a_command_stands_before_the_notes_of_the_node(adapter, tmp_path):
+def test_notes_wait_for_the_prompt_after_a_command(adapter, tmp_path):
     place = {"dir": str(tmp_path), "state": str(tmp_path)}
-    assert adapter.order(op="task", id="one", input="/review", notes=["A note."], **place) == "/review\n\nA note."
+    assert adapter.order(op="task", id="one", input="/review", notes=["A note."], **place) == "/review"
+    assert adapter.order(op="task", id="two", input="Hi", **place) == "/review\nA note.\n\nHi"
 
 
 def test_the_choice_of_a_model_leaves_the_notes_to_the_next_prompt(adapter, tmp_path):
