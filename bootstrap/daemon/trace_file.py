@@ -22,6 +22,8 @@ def open_trace(path: Path) -> io.TextIOWrapper:
 class _Appended(io.RawIOBase):
     """Appends to the file at `path`, and creates it again if it was moved away."""
 
+    _handle = -1  # Python also closes an object whose file did not open
+
     def __init__(self, path: Path) -> None:
         self.name = str(path)
         self._path = path
@@ -46,7 +48,7 @@ class _Appended(io.RawIOBase):
         return len(memoryview(data))
 
     def close(self) -> None:
-        if not self.closed:
+        if not self.closed and self._handle >= 0:
             os.close(self._handle)
         super().close()
 

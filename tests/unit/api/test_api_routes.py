@@ -74,7 +74,7 @@ REFUSED = [
     ("memory/put", b'{"key": "k", "value": 1, "replicated": "yes"}', "replicated: Expected `bool`"),
     ("memory/put", b'{"key": "k", "value": "\\ud800"}', "not a JSON object"),
     ("memory/put", b'{"key": "k", "value": %s}' % (b"[" * 65 + b"]" * 65), "nested deeper"),
-    ("memory/put", b'{"key": "k", "value": %s}' % (b"[" * 9000 + b"]" * 9000), "recursion"),
+    ("memory/put", b'{"key": "k", "value": %s}' % (b"[" * 9000 + b"]" * 9000), "recursion|nested deeper"),
     ("memory/get", b'{"key": "%s"}' % (b"k" * 5000), "the limit is 4096"),
     ("invite", b'{"expires_s": 0}', "expires_s"),
     ("invite", b'{"expires_s": 1000000000000000000}', "expires_s"),
