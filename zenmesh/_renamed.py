@@ -243,6 +243,7 @@ NAMES = {
         "FILES": "frontends.chat.user.FILES",
         "MAX_PATCH": "frontends.chat.user.MAX_PATCH",
     },
+    "mesh.protocol.work.borrower.reports": {"MAX_NESTING": "mesh.protocol.core.nesting.MAX_NESTING"},
     "frontends.cli.failures": {
         name: f"frontends.text.complaints.{name}"
         for name in ("DEBUG", "KINDS", "complaint_of", "is_foreseen", "unforeseen")

@@ -27,6 +27,7 @@ from mesh.protocol.commands import (
 )
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.names import ambiguity, swarm_named
+from mesh.protocol.core.nesting import check_nesting
 from mesh.protocol.core.service import OnCommand, Service, at_once
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.signing import Signing
@@ -66,9 +67,11 @@ class Memory(Service):
 def parse_json(text: bytes) -> object:
     """Parse strict JSON. Raises ValueError, also for NaN and Infinity, which Python would accept."""
     try:
-        return json.loads(text, parse_constant=_no_constant)
+        value = json.loads(text, parse_constant=_no_constant)
     except RecursionError as error:
         raise ValueError("nested too deeply") from error
+    check_nesting(text)
+    return value
 
 
 def _no_constant(name: str) -> NoReturn:

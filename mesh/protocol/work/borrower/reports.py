@@ -8,11 +8,9 @@ This node grants each effect once for the key of a task, whatever became of the 
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
-from itertools import accumulate
 from typing import Any
 
 import msgspec
@@ -22,6 +20,7 @@ from mesh.protocol.archive_io import Search
 from mesh.protocol.chunk_io import UnresolvedFound
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Handle, Heard
+from mesh.protocol.core.nesting import check_nesting
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
@@ -56,10 +55,7 @@ from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import MessageType
 
-MAX_NESTING = 400  # levels of a result: Python programs cannot read or print much deeper JSON
 FETCHES = 3  # of the files of a result, from a lender that is reachable
-
-_NO_BRACKET = re.compile(rb'"(?:[^"\\]++|\\.)*+"|[^"\[\]{}]++')  # in valid JSON: a string, or other text
 
 
 class Reports(Service):
@@ -384,10 +380,7 @@ def _readable(result: TaskResult) -> TaskResult:
 def _check_json(text: bytes) -> None:
     # the lender should have checked this; it rejects numbers that no client can read
     msgspec.json.decode(text.decode())
-    if text.count(b"[") + text.count(b"{") > MAX_NESTING:
-        brackets = _NO_BRACKET.sub(b"", text)
-        if max(accumulate(1 if bracket in b"[{" else -1 for bracket in brackets), default=0) > MAX_NESTING:
-            raise ValueError(f"it is nested deeper than {MAX_NESTING} levels")
+    check_nesting(text)
 
 
 def _despite_damage(handle: Handle) -> Handle:

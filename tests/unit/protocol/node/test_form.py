@@ -319,6 +319,7 @@ def test_memory_is_listed_replaced_and_removed() -> None:
         MemoryPut(key="k", value=b"NaN"),
         MemoryPut(key="k" * 129, value=b"1"),
         MemoryPut(key="k", value=b'"' + b"x" * 20_000 + b'"'),
+        MemoryPut(key="k", value=b"[" * 401 + b"]" * 401),
         MemoryPut(key="k", value=b"[" * 4000 + b"]" * 4000),
     ):
         assert isinstance(sim.world.ask(sim["alpha"], wrong), Failure), wrong
