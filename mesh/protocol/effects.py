@@ -61,6 +61,7 @@ class RecordKind(IntEnum):
     CARRIED_ENTRY = 47
     MONTH_USAGE = 50
     LENT_ACTIVITY = 51
+    BLOCKED = 55
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

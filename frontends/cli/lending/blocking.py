@@ -53,7 +53,8 @@ def _change(option: str | None, swarm: str, *, blocks: bool) -> Blocked:
             raise UsageError(f"no member of the federation is called {name}{near_miss(name, members.others)}")
         if not blocks and others == list(config.blocked):
             raise UsageError(f"{name} is not blocked; you have blocked {', '.join(others) or 'nobody'}")
-        blocked = [*others, swarm] if blocks else others
+        spellings = [one for one in config.blocked if one not in others]  # they stay, or the block would begin anew
+        blocked = [*others, *dict.fromkeys([*spellings, swarm])] if blocks else others
         file.set_field("blocked", blocked or None)
         file.checked()
         running = save_and_reload(home, file)
@@ -64,7 +65,8 @@ def _change(option: str | None, swarm: str, *, blocks: bool) -> Blocked:
 def _show_blocked(result: Result) -> None:
     swarm, types = result["swarm"], ", ".join(result["types"])
     say(f"{swarm} is blocked" + (f", and loses {types}. Its tasks here stop" if types else ""))
-    say("Those that joined through it get only pools that name them. Your tasks go to it or to them only with --to")
+    say("Swarms that join through it from now on get only pools that name them. Check `zenmesh members` for others")
+    say("Your new tasks go to it, or to those swarms, only with --to")
     say(f"`zenmesh lent unblock {swarm}` undoes that")
     if not result["running"]:
         warn("the node does not run, so it is not checked that a member has this name")

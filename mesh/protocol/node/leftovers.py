@@ -20,6 +20,7 @@ from mesh.protocol.peers.dialer import BOOK_FILE
 from mesh.protocol.replication.carried_entries import CarriedEntry
 from mesh.protocol.replication.memory import COLLECTION, parse_json
 from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE
+from mesh.protocol.work.lender.blocks import Blocks
 from wire import cbor
 from wire.ids import SwarmId
 
@@ -35,9 +36,10 @@ _RECORDS = frozenset(
         RecordKind.RELAYS,
         RecordKind.DEPARTED,
         RecordKind.ABSENCE,
+        RecordKind.BLOCKED,
     )
 )
-_SERVICES = ReplicaDriver, Voting, Detector, Relays, FormerMembers, Absences
+_SERVICES = ReplicaDriver, Voting, Detector, Relays, FormerMembers, Absences, Blocks
 _FILES = frozenset((CHAIN_FILE, CHECKPOINT_FILE, BOOK_FILE, FORGOTTEN_FILE, *(one.name for one in _SERVICES)))
 
 

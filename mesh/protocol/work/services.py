@@ -86,6 +86,7 @@ def work_services(
     arrivals = Arrivals(context, direct, parts, lending, moves)
     draining = Draining(context, parts, runs, lending, moves)
     lender = (
+        parts.entitlement.blocks,
         parts.history,
         parts.keys,
         parts.conversations,
@@ -127,7 +128,8 @@ def borrower_services(
 
     The records of these services are copied to a queen's backups.
     """
-    store, offers = TaskStore(context, archive), ReceivedOffers(context, direct, lending.entitlement.why_distrusted)
+    store = TaskStore(context, archive)
+    offers = ReceivedOffers(context, direct, lending.entitlement.blocks.why_distrusted)
     requests = LeaseRequests(context, direct, offers)
     borrowing = Borrowing(context, direct, lending.problem, offers, requests)
     reservations = Reservations(context, offers, borrowing)

@@ -17,6 +17,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.names import ambiguity, near_miss, swarm_named, unique_name
 from mesh.protocol.work.check_io import CHECKER
 from mesh.protocol.work.commands import PRIORITIES
+from mesh.protocol.work.lender.blocks import Blocks
 from mesh.protocol.work.lender.roster import LentLease, Roster
 from mesh.protocol.work.messages import LeaseRequest
 from mesh.protocol.work.priorities import lease_priority
@@ -37,6 +38,7 @@ class Entitlement:
     def __init__(self, context: Context, roster: Roster) -> None:
         self._context = context
         self._roster = roster
+        self.blocks = Blocks(context, roster)
 
     def may_borrow(self, peer: PeerId, pool: Pool) -> bool:
         """Whether the pool is lent to the swarm of `peer` at all."""
@@ -49,34 +51,10 @@ class Entitlement:
         if types is not None and pool.type not in types:
             return False
         is_for_all = "*" in pool.lend_to and not pool.runs_code
-        return (is_for_all and not self.why_distrusted(swarm)) or self.is_named(swarm, pool.lend_to)
+        return (is_for_all and not self.blocks.why_distrusted(swarm)) or self.is_named(swarm, pool.lend_to)
 
     def is_blocked(self, swarm: SwarmId | None) -> bool:
-        """Return True if the lender has blocked a swarm. A name blocks each bearer, so joining anew does not help."""
-        if swarm is None or swarm == self._context.me.swarm or not (blocked := self._roster.blocked):
-            return False
-        member = self._context.chain.state.membership.everyone.get(swarm)
-        return (member is not None and member.name in blocked) or self.is_named(swarm, blocked)
-
-    def why_distrusted(self, swarm: SwarmId | None) -> str:
-        """Say why a swarm does not count where this node means "any member"; empty if it does.
-
-        A blocked swarm can invite a new one of its own. So its guests and their guests count only where named.
-        """
-        if not self._roster.blocked:
-            return ""
-        everyone, passed = self._context.chain.state.membership.everyone, list[SwarmId]()
-        while swarm is not None and swarm in everyone and swarm not in (self._context.me.swarm, *passed):
-            if self.is_blocked(swarm):
-                name = everyone[swarm].name
-                return (
-                    f"{everyone[passed[0]].name} joined through the blocked {name}"
-                    if passed
-                    else f"{name} is blocked"
-                )
-            passed.append(swarm)
-            swarm = everyone[swarm].inviter
-        return ""
+        return self.blocks.is_blocked(swarm)
 
     def would_expose(self, peer: PeerId, type_: str) -> bool:
         """Return True if this node's agents of the type reach its owner's files, and are not lent to `peer`."""
@@ -105,7 +83,7 @@ class Entitlement:
                 if name not in ("*", self._context.me.name) and chain.member(swarm_named(chain, name)) is None:
                     yield f"the pool {pool.type} names {name}, but {self._why_nobody(name, pool)}"
             for swarm in self._context.others() if "*" in pool.lend_to else ():
-                if (why := self.why_distrusted(swarm)) and not (
+                if (why := self.blocks.why_distrusted(swarm)) and not (
                     self.is_blocked(swarm) or self.is_named(swarm, pool.lend_to)
                 ):
                     remedy = f"zenmesh lend {pool.type} --add {self._context.name_of(swarm)}"

@@ -415,12 +415,13 @@ class Lending(Service):
     def reconfigure(self, notice: PoolsChanged, now: Instant, out: Outbox) -> None:
         """Apply a new pool configuration. Leases that it forbids end, but only a block stops a running task."""
         self._roster.configure(notice.pools, notice.blocked)
+        self._entitlement.blocks.update(out)
         self._lender.availability.reconfigured()
         out.notify(Reconfigured())
         self._lender.metering.share(now, out)
         self._lender.destinations.publish(now, out)
         for lent in list(self._roster.leases.values()):
-            distrusted = self._entitlement.why_distrusted(self._entitlement.swarm_of(lent.borrower))
+            distrusted = self._entitlement.blocks.why_distrusted(self._entitlement.swarm_of(lent.borrower))
             if distrusted and not self._entitlement.may_borrow(lent.borrower, lent.agent.pool):
                 self.end(lent, "the lender no longer lends to you", now, out)
             elif not self._entitlement.may_keep(lent) and (lent.run is None or not lent.run.started):

@@ -100,7 +100,7 @@ class Departures:
 
     def _lender_objects(self, request: MoveRequest, peer: PeerId) -> str:
         pool, swarm = self._roster.pools.get(request.type), self._context.swarm_of(peer)
-        if self._entitlement.why_distrusted(swarm):
+        if self._entitlement.blocks.why_distrusted(swarm):
             return f"the lender has blocked {'it' if self._entitlement.is_blocked(swarm) else 'its inviter'}"
         names = None if pool is None else pool.move_to
         if names is None:

@@ -274,7 +274,7 @@ class Arrivals(Service):
 
     def _conflict(self, peer: PeerId, request: MoveRequest) -> str:
         lease, borrower = request.lease.id, PeerId(request.borrower)
-        if self._lender.entitlement.why_distrusted(self._context.swarm_of(peer)):
+        if self._lender.entitlement.blocks.why_distrusted(self._context.swarm_of(peer)):
             return "it has blocked the swarm that the work comes from, or its inviter"
         leaving = any(not handoff.over for handoff in self._moves.handoffs(request))
         if leaving or lease in self._roster.arriving or lease in self._roster.leases:

@@ -36,6 +36,7 @@ EMPTIED_BY_DELETIONS = {"conversations", "copies", "drafts", "lent", "reviews", 
 KEEP_THEIR_ROWS = {
     "absences": "its next look drops the row",
     "ballots": "they are this node's votes",
+    "blocked": "a block outlasts a membership",
     "carried-entries": "they are this swarm's own",
     "copy": "it is the work of this node's queen",
     "destinations": "it writes nothing, and its rows end with the link",

@@ -8,7 +8,7 @@ from mesh.protocol.config import NodeConfig
 from mesh.protocol.work.commands import GetAgents, MoveAgent, TaskSubmit
 from tests.support.borrower import refused
 from tests.support.governed import swarm_hex
-from tests.support.lenders import ask, ended, lenders, pool, shown, start_at, submit, tell
+from tests.support.lenders import ask, ended, lenders, pool, restart, shown, start_at, submit, tell
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
@@ -71,11 +71,35 @@ def test_a_blocked_swarm_gains_nothing_by_inviting_others_and_leaving():
     assert borrowers() == ["alpha", "epsilon"]
 
 
-def test_a_block_stops_the_running_task_of_a_guest():
+@pytest.mark.long
+def test_a_block_of_the_founder_covers_only_her_later_guests():
+    sim = SimFederation("alpha", "beta", "gamma", "delta", "epsilon")
+    SimulatedAgents(sim, {"beta": (pool(),)})
+    sim.form(("alpha", "beta", "gamma"))
+
+    def block(*names):
+        sim.pools["beta"] = (pool(blocked=names),)
+        tell(sim, "beta", PoolsChanged(pools=sim.pools["beta"]))
+
+    def borrowers():
+        restart(sim, "beta")
+        return [name for name in ("alpha", "gamma", "delta", "epsilon") if ask(sim, name, GetAgents())["offers"]]
+
+    block("alpha")
+    for guest, inviter in {"delta": "alpha", "epsilon": "gamma"}.items():
+        sim.join(guest, sim.ticket(inviter))
+        sim.world.run(10 * SECOND)
+    assert borrowers() == ["gamma", "epsilon"]
+    block()
+    block("alpha")
+    assert borrowers() == ["gamma", "delta", "epsilon"]
+
+
+def test_a_block_lets_the_task_of_an_earlier_guest_finish():
     sim, _ = lenders(beta=pool())
     task = submit(sim, "gamma")
     tell(sim, "beta", PoolsChanged(pools=(pool(blocked=("alpha",)),)))
-    assert shown(sim, task, "gamma")["state"] == "QUEUED"
+    assert ended(sim, task, "gamma")["state"] == "DONE"
 
 
 @pytest.mark.long

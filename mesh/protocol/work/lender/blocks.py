@@ -1,0 +1,96 @@
+"""The swarms that this node's owner has blocked, and those that join through them afterwards.
+
+A blocked swarm can invite a new one of its own. The chain says who has invited a member, but not when. So a block
+remembers the members of its first moment. They stay trusted, and so do their guests.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec import Struct
+
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.names import swarm_named
+from mesh.protocol.core.service import Service
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.messages import Bytes16
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.lender.roster import Roster
+from wire import cbor
+from wire.ids import SwarmId
+from wire.time import Instant
+
+
+class Blocked(Struct, frozen=True, array_like=True):
+    """The body of a BLOCKED record."""
+
+    name: str  # as in the configuration: a name or an id
+    members: tuple[Bytes16, ...] = ()  # when the block began; empty: it is lifted
+
+
+class Blocks(Service):
+    """Follows the list `blocked` of the configuration."""
+
+    name = "blocked"
+
+    def __init__(self, context: Context, roster: Roster) -> None:
+        self._context = context
+        self._roster = roster
+        self._begun: dict[str, Blocked] = {}
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        if kind is RecordKind.BLOCKED:
+            self._keep(cbor.decode_as(body, Blocked))
+        return kind is RecordKind.BLOCKED
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        return [(RecordKind.BLOCKED, cbor.encode_struct(block)) for block in self._begun.values()]
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        self.update(out)
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        self.update(out)
+
+    def update(self, out: Outbox) -> None:
+        """Record new and lifted blocks. A newcomer first waits until it knows the members."""
+        changes = [Blocked(name) for name in self._begun if name not in self._roster.blocked]
+        for name in self._roster.blocked:
+            if name not in self._begun and self._context.admitted():
+                changes.append(Blocked(name, tuple(member.swarm for member in self._context.chain.members())))
+        for block in changes:
+            self._keep(block)
+            out.persist(RecordKind.BLOCKED, cbor.encode_struct(block))
+
+    def is_blocked(self, swarm: SwarmId | None) -> bool:
+        return any(self._means(name, swarm) for name in self._roster.blocked)
+
+    def why_distrusted(self, swarm: SwarmId | None) -> str:
+        """Say why a swarm does not count where this node means "any member"; empty if it does."""
+        everyone = self._context.chain.state.membership.everyone
+        if swarm is None or not self._roster.blocked or swarm not in everyone:
+            return ""
+        if self.is_blocked(swarm):
+            return f"{everyone[swarm].name} is blocked"
+        for block in self._begun.values():
+            guest, passed = everyone[swarm], set(block.members)
+            while guest.swarm not in passed and guest.inviter is not None and guest.inviter in everyone:
+                passed.add(guest.swarm)  # two that have joined again may have invited each other
+                guest = everyone[guest.inviter]
+                if self._means(block.name, guest.swarm):
+                    return f"{everyone[swarm].name} joined through the blocked {guest.name}"
+        return ""
+
+    def _means(self, name: str, swarm: SwarmId | None) -> bool:
+        """A name means each bearer but this swarm, so joining anew does not help."""
+        if swarm is None or swarm == self._context.me.swarm:
+            return False
+        member = self._context.chain.state.membership.everyone.get(swarm)
+        return (member is not None and member.name == name) or swarm_named(self._context.chain, name) == swarm
+
+    def _keep(self, block: Blocked) -> None:
+        if block.members:
+            self._begun[block.name] = block
+        else:
+            self._begun.pop(block.name, None)
