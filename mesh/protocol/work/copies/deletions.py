@@ -5,7 +5,7 @@
 A deletion is on disk until its last step, so a restart begins it again. Each step can be repeated. A borrower can
 name only his own work: every record is looked up by the node that asks.
 
-An expulsion leaves the history of runs: the lender needs it to find out what that swarm did with her key.
+The history of a blocked or expelled swarm stays: the lender needs it to find out what was done with her key.
 """
 
 from __future__ import annotations
@@ -150,7 +150,7 @@ class Deletions(Service):
         roots += lender.reviews.close_all(covers, now, out) if asked is None else lender.reviews.delete(covers)
         roots += lender.results.delete(covers) + self._quota.delete(covers)
         roots += lender.drafts.delete(covers, out) + lender.conversations.delete(covers, out, forwards=asked is None)
-        if self._context.chain.member_state(SwarmId(deletion.swarm)) is not MemberState.EXPELLED or asked is not None:
+        if not self._keeps_history(SwarmId(deletion.swarm)):
             lender.history.delete_texts(
                 deletion.swarm, lambda task: asked is None or covers(deletion.peers[0], task, ""), out
             )
@@ -160,6 +160,10 @@ class Deletions(Service):
             runs=(*lender.roster.runs, *lender.roster.stopping),
         )
         out.add(Instruct(order=order))
+
+    def _keeps_history(self, swarm: SwarmId) -> bool:
+        is_expelled = self._context.chain.member_state(swarm) is MemberState.EXPELLED
+        return is_expelled or self._lender.entitlement.is_blocked(swarm)
 
     def _on_kept_deleted(self, deleted: KeptDeleted, now: Instant, out: Outbox) -> None:
         deletion, roots = next(iter(self._waiting.items()))

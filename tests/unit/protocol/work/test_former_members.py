@@ -5,16 +5,17 @@ import pytest
 from chaos.checkers.departures import kept_for_former_members
 from chaos.coding import MAINTAINER
 from consensus.governance.proposals import Choice
-from mesh.protocol.agent_io import DeleteKept
+from mesh.protocol.agent_io import DeleteKept, PoolsChanged
 from mesh.protocol.chunk_io import DeleteChunks
 from mesh.protocol.commands import Leave
 from mesh.protocol.config import NodeConfig, VotingPolicy
 from mesh.protocol.core.notices import Departed
-from mesh.protocol.work.commands import GetAgents, RequestAgents, TaskShow
+from mesh.protocol.work.commands import GetAgents, RequestAgents, TaskRemove, TaskShow
 from mesh.protocol.work.lender.audit.history import LentShow
 from mesh.protocol.work.review_commands import ListReviews, SendReviewBack, ShowReview
 from tests.support.borrower import ask, pool, refused, restart, show, sim_of, submit, wait
 from tests.support.governed import propose, result, swarm_hex
+from tests.support.lenders import tell
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
@@ -186,3 +187,14 @@ def test_the_record_of_runs_outlives_an_expulsion_but_not_a_leave():
     restart(sim, "beta")
     runs = ask(sim, "beta", LentShow(task=""))["runs"]
     assert {run["borrower"]: run["files"] for run in runs} == {"gamma": ["miner.py"], "delta": []}
+
+
+@pytest.mark.long
+def test_a_blocked_swarm_cannot_erase_the_record_of_its_runs():
+    sim, agents = sim_of({"beta": (pool(model_api="openai"),)}, "alpha", "beta", "gamma")
+    agents.ends = lambda run: {"changed": ("miner.py",), "changed_count": 1}
+    submit(sim, "gamma", wait_s=30)
+    tell(sim, "beta", PoolsChanged(pools=(), blocked=("gamma",)))
+    assert ask(sim, "gamma", TaskRemove(all=True))["removed"] == 1
+    leave(sim, "gamma")
+    assert [run["files"] for run in ask(sim, "beta", LentShow(task=""))["runs"]] == [["miner.py"]]
