@@ -39,6 +39,11 @@ def test_the_bill_has_all_that_the_model_has_served(tmp_path):
         typed(bob, "conversation", "rm", first["id"])
         assert not [one for one in (bob.directory / "chunks").iterdir() if b"decoy" in one.read_bytes()]
         assert "only counts remain" in typed(alice, "lent", "show", first["id"]).out
+        typed(alice, "lend", "slow", "--to", "bob", "--", "sleep", "600")
+        bob.wait_until(lambda _: len(bob.call("agents")["offers"]) == 2, "the second offer")
+        slow = submit(bob, "", "--type", "slow")["id"]
+        bob.wait_until(lambda _: bob.cli("task", "show", slow).json["state"] == "RUNNING", "its start")
+        assert f"task cancel {slow[:8]}" in typed(bob, "lent", "block", "alice").err
         assert "did you mean bob?" in typed(alice, "lent", "block", "bobb", check=False).err
         assert "loses ask" in typed(alice, "lent", "block", "bob").out
         bob.wait_until(lambda _: not bob.call("agents")["offers"], "the end of the offer")

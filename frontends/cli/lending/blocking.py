@@ -6,7 +6,7 @@ from typing import Annotated, TypedDict
 
 import typer
 
-from frontends.cli.asking import Result, hand_over, home_of, warn
+from frontends.cli.asking import Result, ask, hand_over, home_of, warn
 from frontends.cli.console import say
 from frontends.cli.options import HomeOption, JsonOption
 from wire.errors import UsageError
@@ -15,12 +15,16 @@ SwarmArgument = Annotated[str, typer.Argument(metavar="SWARM", help="Its name or
 
 
 class Blocked(TypedDict):
-    """`types` are those that the swarm has lost or got back. `blocked` has all swarms that are blocked now."""
+    """`types` are those that the swarm has lost or got back. `blocked` has all swarms that are blocked now.
+
+    `tasks` are your own tasks that run at that swarm.
+    """
 
     swarm: str
     types: list[str]
     blocked: list[str]
     running: bool
+    tasks: list[str]
 
 
 def block(swarm: SwarmArgument, home: HomeOption = None, as_json: JsonOption = False) -> None:
@@ -59,7 +63,13 @@ def _change(option: str | None, swarm: str, *, blocks: bool) -> Blocked:
         file.checked()
         running = save_and_reload(home, file)
     types = [pool.type for pool in config.agents if {"*", name} & {*map(members.name, pool.lend_to)}]
-    return {"swarm": name, "types": types, "blocked": blocked, "running": running}
+    tasks = _running_at(option, name) if running and members.known else []
+    return {"swarm": name, "types": types, "blocked": blocked, "running": running, "tasks": tasks}
+
+
+def _running_at(option: str | None, name: str) -> list[str]:
+    running = ask(option, "task/list", {"state": "RUNNING", "results": False})["tasks"]
+    return [task["id"] for task in running if task["swarm"] == name]
 
 
 def _show_blocked(result: Result) -> None:
@@ -68,6 +78,8 @@ def _show_blocked(result: Result) -> None:
     say("Swarms that join through it from now on get only pools that name them. Check `zenmesh members` for others")
     say("Your new tasks go to it, or to those swarms, only with --to")
     say(f"`zenmesh lent unblock {swarm}` undoes that")
+    for task in result["tasks"]:
+        warn(f"a task of yours still runs at {swarm}: `zenmesh task cancel {task[:8]}` ends it")
     if not result["running"]:
         warn("the node does not run, so it is not checked that a member has this name")
 
