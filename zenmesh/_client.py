@@ -24,6 +24,7 @@ from zenmesh._submission import (
     preview_of,
     several,
     type_fields,
+    work_of,
 )
 from zenmesh._target import StrPath, open_transport
 from zenmesh._task import ENDED, Task, printable
@@ -241,20 +242,23 @@ class Client:
     def remove_conversation(self, id: str) -> results.Removed:
         """Delete an ended conversation, and ask its lenders to delete their copies. `id` is as for `conversation`.
 
-        Its prompts also leave this user's history of the chat.
+        Its prompts also leave this user's history of the chat, and its applies can no longer be undone.
         """
         from zenmesh import _prompts
         from zenmesh.conversation import notes
+        from zenmesh.files.borrower import journal
         from zenmesh.handover import authorship
 
         if id == listing.LAST:
             id = listing.last_in(self._session, None)["id"]
-        first = id
+        first, works = id, {id}
         with suppress(UsageError):  # it is a task outside of any conversation, or unknown
-            first = self._session.retry("conversation/show", {"conversation": id, "results": False})["id"]
+            found = self._session.retry("conversation/show", {"conversation": id, "results": False})
+            first, works = found["id"], set(map(work_of, found["turns"]))
         typed = _prompts.typed_in(self._session, id)
         removed = cast("results.Removed", self.call("conversation/rm", {"conversation": id}))
-        removed.setdefault("warnings", []).extend([*_prompts.forget(typed), *authorship.forget(first)])
+        warnings = *_prompts.forget(typed), *authorship.forget(first), *journal.forget(works)
+        removed.setdefault("warnings", []).extend(warnings)
         notes.forget(first)
         return removed
 

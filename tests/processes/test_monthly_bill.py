@@ -36,7 +36,12 @@ def test_the_bill_has_all_that_the_model_has_served(tmp_path):
         second = submit(bob, "bob =1+1", "--continue", first["id"], "--wait")
         changed = [alice.cli("lent", "show", task["id"]).json["runs"][-1]["files"] for task in (first, second)]
         assert changed == [["large", "small"], ["=1+1"]]
+        typed(bob, "task", "apply", second["id"])
+        (journal,) = tmp_path.glob("bob.state/zenmesh/applied/*/[0-9a-f]*")
+        other = journal.with_name("0" * 32)
+        other.touch()
         typed(bob, "conversation", "rm", first["id"])
+        assert (journal.exists(), other.exists()) == (False, True)
         assert not [one for one in (bob.directory / "chunks").iterdir() if b"decoy" in one.read_bytes()]
         assert "only counts remain" in typed(alice, "lent", "show", first["id"]).out
         typed(alice, "lend", "slow", "--to", "bob", "--", "sleep", "600")

@@ -85,7 +85,7 @@ def test_only_what_the_user_has_sent_comes_back_in_her_role(lent):
 def test_the_hashes_of_her_prompts_go_with_their_conversation(lent, tmp_path):
     authorship.remember("1" * 32, [("user", "From home.")])
     node = Client.__new__(Client)
-    node._session = SimpleNamespace(retry=lambda *_: {"id": "1" * 32})
+    node._session = SimpleNamespace(retry=lambda *_: {"id": "1" * 32, "turns": []})
     node.call = lambda *_: {"removed": 2}
     assert node.remove_conversation("2222") == {"removed": 2, "warnings": []}
     assert list((tmp_path / "XDG_STATE_HOME/zenmesh/handed-over").iterdir()) == []

@@ -116,6 +116,18 @@ def write(place: Path, journal: Journal) -> None:
     _remove_empty_folders(folder.parent)
 
 
+def forget(tasks: Iterable[str]) -> list[str]:
+    """Delete the journals of these tasks in all directories. Return a warning for each that stays."""
+    names, warnings = tuple(file_of(Path(), task).name for task in tasks), []
+    for file in origins.state_directory().glob("applied/*/*"):
+        if file.name.startswith(names):
+            try:
+                file.unlink(missing_ok=True)
+            except OSError as error:
+                warnings.append(f"{file} keeps the files of an apply: {error.strerror}")
+    return warnings
+
+
 @contextmanager
 def read(file: Path) -> Iterator[Journal | None]:
     """Open a journal, if it exists. It stays readable when it is replaced. Raises DirectoryError and OSError."""
