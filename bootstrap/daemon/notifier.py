@@ -13,12 +13,13 @@ from mesh.runtime.reporting import LOGGER
 from wire.types import MIB
 
 TIMEOUT_S = 30.0
+GRACE_S = 5.0  # for those that wait when the node stops; a service manager gives the whole stop 20 s
 WAITING = 256  # the most notifications that wait for a slow command
 OF_THE_NODE = "the notify command"
 
 
 class Notifier:
-    """Runs each command in `directory`, without a shell. The node never waits for it."""
+    """Runs each command in `directory`, without a shell. The node waits for it only when it stops."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -32,11 +33,32 @@ class Notifier:
                 self._enter.send_nowait((order, command, name))
         except trio.WouldBlock:
             self._fail(name, f"{WAITING} notifications wait already")
+        except trio.ClosedResourceError:
+            self._fail(name, "the node stops")
 
     def warnings(self) -> list[str]:
         return [f"{name} failed: {why}" for name, why in self._failures.items()]
 
     async def run(self) -> None:
+        """Run the commands until cancelled, and then those that still wait, for at most GRACE_S."""
+        grace = trio.CancelScope(shield=True)
+
+        async def work() -> None:
+            with grace:
+                await self._run_commands()
+            if grace.cancelled_caught:
+                lost = 1 + self._waiting.statistics().current_buffer_used
+                LOGGER.warning("%d notification(s) are lost: their command took too long for the stop", lost)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(work)
+            try:
+                await trio.sleep_forever()
+            finally:
+                self._enter.close()
+                grace.deadline = trio.current_time() + GRACE_S
+
+    async def _run_commands(self) -> None:
         async for order, command, name in self._waiting:
             program = order.arguments(command)
             config = HookConfig(program=program, directory=self._directory, timeout_s=TIMEOUT_S, output_bytes=4 * MIB)

@@ -53,3 +53,25 @@ async def test_a_review_goes_to_the_command_of_its_pool_or_else_of_the_node(tmp_
         nursery.cancel_scope.cancel()
     assert "zenmesh review show own\n" in (tmp_path / "pool").read_text()
     assert "zenmesh review show other\n" in (tmp_path / "node").read_text()
+
+
+async def stop_with(notifier, *commands):
+    for command in commands:
+        notifier.send(notification("test", "", "", {}), command)
+    with trio.move_on_after(0):
+        await notifier.run()
+
+
+async def test_a_stop_sends_what_waits(tmp_path):
+    await stop_with(Notifier(tmp_path), writes("first"), writes("second"))
+    assert {file.name for file in tmp_path.iterdir()} == {"first", "second"}
+
+
+async def test_a_stop_ends_a_slow_command_and_logs_the_loss(tmp_path, monkeypatch):
+    logged, notifier = [], Notifier(tmp_path)
+    monkeypatch.setattr("bootstrap.daemon.notifier.GRACE_S", 0.1)
+    monkeypatch.setattr("bootstrap.daemon.notifier.LOGGER.warning", lambda text, *values: logged.append(text))
+    await stop_with(notifier, ("sleep", "600"))
+    assert "are lost" in logged[0]
+    notifier.send(notification("test", "", "", {}), ("true",))
+    assert notifier.warnings() == ["the notify command failed: the node stops"]
