@@ -150,14 +150,14 @@ class Reports(Service):
         if not more.total:
             return
         task.count(attempt, more)
-        if works:
-            task.reserve()
-        self._store.save_event(task, Cost(**task.usage.tokens_shown(), usd=task.usage.cost_shown()["usd"]))
-        self._store.save(task, now)
         for ancestor in self._store.ancestors(task):
             ancestor.subtask_tokens = min(MAX_TOKENS, ancestor.subtask_tokens + more.total)
             ancestor.subtask_micro_usd = min(MAX_TOKENS, ancestor.subtask_micro_usd + more.micro_usd)
             self._store.save(ancestor, now)
+        if works:
+            self._tasks.reserve(task)
+        self._store.save_event(task, Cost(**task.usage.tokens_shown(), usd=task.usage.cost_shown()["usd"]))
+        self._store.save(task, now)
         self._tasks.count_attempt(task, more, now)
         self._charge(task.charged_to, more, now)
         self._store.commit(now, out)

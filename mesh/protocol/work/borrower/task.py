@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from mesh.protocol.agent_io import After, Chat, Check, Project, changes_of
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
-from mesh.protocol.spending import MAX_TOKENS, NO_USAGE, OUT_OF_DOLLARS, Allowance, Usage, dollars
+from mesh.protocol.spending import MAX_TOKENS, NO_USAGE, OUT_OF_DOLLARS, Allowance, Limits, Usage, dollars
 from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.comparison import Comparison
@@ -395,10 +395,22 @@ class Task(Struct, array_like=True, kw_only=True):
             None if free.micro_usd is None else min(MAX_TOKENS, attempt.usage.micro_usd + own.micro_usd),
         )
 
-    def reserve(self, *, in_parts: bool = True) -> None:
-        """Reserve half of what is free for the current run, so that another lender can go on if its own is lost."""
-        free, own = self.free, self._reservation(self.run)
-        tokens, cost = ((left or 0) - (left or 0) // 2 * in_parts for left in (free.tokens, free.micro_usd))
+    def reserve(self, *, in_parts: bool = True, shared: Sequence[Limits] = ()) -> None:
+        """Reserve half of what is free for the current run, so that another lender can go on if its own is lost.
+
+        `shared` has what other runs leave of the limits that the task shares with them. A run still gets enough to
+        start one request: a parent that only waits would otherwise starve its subtasks.
+        """
+
+        def part(free: int | None, others_leave: list[int | None]) -> int:
+            if not (free and in_parts):
+                return free or 0
+            least = min(left for left in (free, *others_leave) if left is not None)
+            return max(1, least - least // 2)
+
+        own = self._reservation(self.run)
+        tokens = part(self.free.tokens, [left.tokens for left in shared])
+        cost = part(self.free.micro_usd, [left.micro_usd for left in shared])
         self._keep(Reservation(self.run, max(own.tokens, tokens), max(own.micro_usd, cost)))
 
     def count(self, attempt: Attempt, more: Usage) -> None:

@@ -29,7 +29,7 @@ from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
-from mesh.protocol.spending import NO_USAGE, Usage
+from mesh.protocol.spending import NO_USAGE, Allowance, Limits, Usage
 from mesh.protocol.task_events import Reviewed
 from mesh.protocol.work.borrower.borrowing import Borrowing
 from mesh.protocol.work.borrower.lease import BorrowedLease
@@ -256,6 +256,22 @@ class Tasks(Service):
         self._context.timers.cancel(("queue", task.id))
         if task.deadline_ms is None:
             self._context.timers.set(("queue", task.id), now + LENDER_GONE, give_up)
+
+    def reserve(self, task: Task, *, in_parts: bool = True) -> None:
+        """Give a task's run its next part. A task and all its subtasks take their parts from one limit."""
+        parents = (one for one in (task, *self._store.ancestors(task)) if one.subtasks and not one.comparison)
+        shared = [self._left_for(task.run, parent) for parent in parents if parent.free != Allowance()]
+        task.reserve(in_parts=in_parts, shared=shared)
+
+    def _left_for(self, run: str, parent: Task) -> Limits:
+        """Return the rest of a task's limits, without the parts of its other runs and those of its subtasks."""
+        held = (
+            Usage(part.tokens, micro_usd=part.micro_usd)
+            for task in self._store.all_active()
+            for part in task.reserved
+            if part.run != run and any(one is parent for one in (task, *self._store.ancestors(task)))
+        )
+        return Allowance(parent.tokens_left, parent.micro_usd_left).after(sum(held, NO_USAGE))
 
     def release(self, task: Task, run: str, now: Instant, out: Outbox) -> None:
         """End the reservation of a run whose lender has reported all that it spent."""
@@ -526,7 +542,7 @@ class Tasks(Service):
             self._warn_of_booking(task, borrowed, now)
         self.borrowing.start(borrowed, task.run, out)
         self._offer_files(task)
-        task.reserve(in_parts=(in_parts := self._direct.knows(borrowed.lender, Feature.ALLOWANCES)))
+        self.reserve(task, in_parts=(in_parts := self._direct.knows(borrowed.lender, Feature.ALLOWANCES)))
         order = replace(order, allowance=task.allowance if in_parts else None)
         self._store.save(task, now)
         if task.keeper or task.checkpoint or task.reserved or task.works_on:

@@ -25,7 +25,7 @@ from mesh.protocol.work.commands import (
     TaskSubmit,
     TaskWaitMany,
 )
-from mesh.protocol.work.messages import MAX_VALUE, TaskCall, TaskProgress
+from mesh.protocol.work.messages import MAX_VALUE, TaskCall, TaskOrder, TaskProgress, TaskSteer
 from mesh.protocol.work.talk.conversation_list import ListConversations
 from tests.support.borrower import (
     ask,
@@ -41,7 +41,7 @@ from tests.support.borrower import (
     sim_of,
     submit,
 )
-from tests.support.lenders import tell
+from tests.support.lenders import Tap, tell
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
 from wire.types import MessageType
@@ -237,3 +237,18 @@ def test_a_lender_reaches_no_open_agent_that_is_not_lent_to_her() -> None:
     assert "not lent to beta" in denied(sim, run, TaskSubmit(type="shell"))
     _, run = running(sim, agents, subtask_depth=1, swarms=("alpha", "beta"))
     assert call(sim, run, TaskSubmit(type="shell", wait_s=1))["swarm"] == "alpha"
+
+
+@pytest.mark.parametrize(("limit", "unit"), [({"max_tokens": 10**6}, "tokens"), ({"max_usd": 1}, "micro_usd")])
+def test_parallel_subtasks_take_their_parts_from_one_limit(limit: dict[str, float], unit: str) -> None:
+    sim, agents = sim_of({"beta": (pool(count=4),)})
+    tap = Tap(sim)
+    _, run = running(sim, agents, subtask_depth=1, **limit)
+    call(sim, run, batch(3))
+    sim.world.run(SECOND)
+    orders = tap.to("beta", MessageType.TASK, TaskOrder)
+    assert [getattr(order.allowance, unit) for order in orders] == [500_000, 250_000, 125_000, 62_500]
+    spent = Usage(600_000, micro_usd=600_000)
+    says(sim, "beta", MessageType.TASK_PROGRESS, TaskProgress(orders[1].run, 0, "", spent))
+    sim.world.run(SECOND)
+    assert getattr(tap.to("beta", MessageType.TASK_STEER, TaskSteer)[-1].allowance, unit) == 600_001
