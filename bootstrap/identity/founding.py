@@ -24,7 +24,7 @@ from bootstrap.home.keyfiles import NODE, ROOT, new_key, queen, queen_terms, rea
 from bootstrap.home.stored import chain_on_disk
 from bootstrap.identity.certificates import Claims, certificate_of, certify, certify_term, root_of
 from bootstrap.identity.identity import intent_fields
-from bootstrap.identity.new_term import order_alone
+from bootstrap.identity.new_term import note_restore, order_alone
 from consensus.certificates import MemberCert, parse_member_cert, year_from
 from consensus.chain import Chain
 from consensus.fields import NAME_RULE, is_name
@@ -176,6 +176,7 @@ def begin_new_term(home: Home, root_file: Path | None, wall_ms: int, *, alone: b
             claims, ends_ms = _claims(home, held, member, chain), year_from(wall_ms, known_ms)
             if home.restored:  # a backup in the archive may have been removed since, because its key was stolen
                 claims = replace(claims, backups=())
+                note_restore(home)
             raw = certify_term(home, genesis.federation_id, root, max(used) + 1, claims, ends_ms)
             cert = parse_member_cert(raw, genesis.federation_id)
             home.clear_restored()

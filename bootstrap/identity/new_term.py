@@ -59,3 +59,14 @@ def _bump(chain: Chain, recovered: Recovered, cert: MemberCert, key: SigningKey)
     bump = decode_tx(term_bump_tx(chain.federation_id, cert.raw, key, *close))
     assert isinstance(bump, TermBumpTx)
     return bump
+
+
+def note_restore(home: Home) -> None:
+    """Mark the place in the journal where the archive of a restored home ends. Raises StoreError."""
+    store, found = Store.open(home.state, expected=True)
+    mark = None
+    try:
+        store.append([Record(RecordKind.RESTORED, b"")])
+        mark = found.clean_body if found.clean else None
+    finally:
+        store.close(mark)

@@ -62,6 +62,7 @@ class RecordKind(IntEnum):
     MONTH_USAGE = 50
     LENT_ACTIVITY = 51
     BLOCKED = 55
+    RESTORED = 56
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

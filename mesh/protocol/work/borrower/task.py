@@ -259,6 +259,7 @@ class Task(Struct, array_like=True, kw_only=True):
     chat: Chat | None = None  # for its lender, until it ends
     charged_to: str = ""  # the task whose usage includes that of this one, such as the turn that it describes
     made_from: Bytes32 | None = None  # the user's files without the agent's changes; only a removal reads it
+    restored: bool = False  # it was open in an archive of the home, and may have run since
 
     @property
     def warnings(self) -> list[str]:

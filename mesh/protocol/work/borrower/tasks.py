@@ -26,6 +26,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.names import NOBODY
 from mesh.protocol.core.service import OnNotice, Service
+from mesh.protocol.effects import RecordKind
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -92,6 +93,7 @@ NODE_LOST = 1  # the node restarted, or was cut off: mostly for reasons of its o
 AGENT_LOST = 4  # the agent ended while it worked
 # The log cannot be erased with a task. So it gets no words of an agent, which may quote the user's text or files.
 REPORTED = "its lender reports an error"
+RESTORED = "it comes from an archive of the home, and may have run since: submit it again if you still need it"
 
 
 class Tasks(Service):
@@ -119,6 +121,13 @@ class Tasks(Service):
         self._cut_off: dict[str, Task] = {}  # QUEUED, while their last run may go on at an unreachable lender
         self._unchecked: list[str] = []  # tasks that were submitted before this node knew all offers
         files.keep_found("tasks", store.roots)
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        """Mark the open tasks before a RESTORED record. A lender may still deliver them, but they get no new run."""
+        if kind is RecordKind.RESTORED:
+            for task in self._store.all_active():
+                task.restored = True
+        return kind is RecordKind.RESTORED
 
     def begin(self, now: Instant, out: Outbox) -> None:
         """Resume running tasks at their lenders, if these confirm them within one lease period."""
@@ -521,6 +530,9 @@ class Tasks(Service):
 
     def _run(self, task: Task, borrowed: BorrowedLease, now: Instant, out: Outbox) -> bool:
         """Start a run on a lease. If its agent is busy and the task may not wait there, only return False."""
+        if task.restored:
+            self.terminate(task, TaskState.FAILED, RESTORED, now, out)
+            return False
         context = self._context
         swarm, wall_ms = context.name_of_peer(borrowed.lender), context.wall_ms(now)
         works_on = self._offers.works_on(borrowed.lender, task.type)
