@@ -27,3 +27,9 @@ def test_every_package_says_which_of_its_names_are_stable() -> None:
     shipped = [path for path in inits if path.parent.name not in ("tests", "benchmarks")]
     assert shipped
     assert [path for path in shipped if "docs/reference/stability.md" not in path.read_text()] == []
+
+
+def test_no_topic_has_two_pages() -> None:
+    sections = ("start", "guides", "operating", "reference")
+    names = [page.name for section in sections for page in (ROOT / "docs" / section).glob("*.md")]
+    assert sorted(names) == sorted(set(names))
