@@ -356,7 +356,7 @@ class Run:
             nursery.start_soon(self._enforce, process, ask_to_stop)
             nursery.start_soon(self.live.send)
             if self._context.pool.disk_mib:
-                nursery.start_soon(self._watch_disk)
+                nursery.start_soon(self._watch_disk, process)
             self._enter(RunState.WORKING)
             try:
                 yield nursery
@@ -647,10 +647,11 @@ class Run:
         left_s = deadline - trio.current_time()
         return await self._context.changes.within(left_s, lambda: self.reason or self.deadline != deadline)
 
-    async def _watch_disk(self) -> None:
+    async def _watch_disk(self, process: Process) -> None:
         took = ENTRY_S * len(self._context.workspace.baseline.stamps)  # so it does not slow the agent's start
         while not self.aborted:
             await trio.sleep(max(MEASURE_S, MEASURE_SHARE * took))
+            await process.until_active()
             began = trio.current_time()
             if excess := await self._disk_excess():
                 self.abort(excess)

@@ -65,4 +65,5 @@ async def follow(process: Process, show: Show) -> Ended:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(read, process.output)
         nursery.start_soon(read, process.errors)  # of the sandbox itself
+        nursery.start_soon(process.wait)  # already now: the disk limit needs what the supervisor says
     return await process.wait()

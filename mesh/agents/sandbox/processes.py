@@ -31,6 +31,7 @@ _INTERPRETER = re.compile(r"(python|pypy|node|nodejs|bun|ruby|perl|php|lua|Rscri
 _SCRIPT = re.compile(r"[^-].*\.(py|pyz|js|mjs|cjs|ts|rb|pl|php|lua|R|sh|bash)", re.DOTALL)
 _CODE = ("-c", "-m", "-e", "-r", "--eval")  # interpreter options after which no script file follows
 _PYTHON_OPTIONS = ("-I", "-S") if sys.platform == "linux" else ("-I",)  # elsewhere the fork server imports psutil
+_FORKS_IN_THREADS = "-Wignore::DeprecationWarning"  # its forks take no lock that another thread may hold
 END_S = 8.0  # the longest wait for a process that cannot be killed, such as one blocked on a lost disk
 
 
@@ -46,6 +47,7 @@ class Program:
     disk: int = 0  # bytes of deleted files that it holds open; 0: no limit
     limits: Mapping[str, int] = field(default_factory=dict)  # by name in `resource`: RLIMIT_…
     seccomp: bytes = b""  # a filter of system calls, if the command is bubblewrap
+    sandboxed: bool = False  # the command is bubblewrap, with a PID namespace and --die-with-parent
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,6 +124,7 @@ class Process:
         self._told = bytearray()
         self.is_paused = False
         self._stands = trio.Event()  # set when the process is paused or has ended
+        self._has_run = trio.Event()
         os.set_blocking(self._input, False)
 
     def write(self, data: bytes) -> None:
@@ -200,9 +203,16 @@ class Process:
             self.is_paused, self._stands = False, trio.Event()
             await self._order(supervisor.RESUME)
 
+    async def until_active(self) -> None:
+        """Wait until it has used the processor since this last returned. Only with a limit, while `wait` runs."""
+        if not self.is_paused:
+            await self._order(supervisor.WATCH)
+            await self._has_run.wait()
+            self._has_run = trio.Event()
+
     async def _order(self, word: bytes) -> None:
-        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
-            await self._control.send_all(word)
+        with suppress(OSError, trio.ClosedResourceError):
+            await self._control.socket.send(word)  # unlike the stream, the socket lets several tasks send
 
     def kill(self) -> None:
         """Kill the process and its descendants."""
@@ -214,10 +224,13 @@ class Process:
         with suppress(trio.BrokenResourceError):
             async for part in self._control:
                 self._told += part
-                if self._told.startswith(supervisor.PAUSE):  # a marshalled answer never starts with this byte
+                while self._told[:1] in (supervisor.PAUSE, supervisor.WATCH):  # no marshalled answer starts so
+                    if self._told.startswith(supervisor.PAUSE):
+                        self.is_paused = True
+                        self._stands.set()
+                    else:
+                        self._has_run.set()
                     del self._told[:1]
-                    self.is_paused = True
-                    self._stands.set()
         self.is_paused = False
         self._stands.set()
         if not self._told:
@@ -258,8 +271,9 @@ class Launcher:
             trio.SocketStream(trio.socket.from_stdlib_socket(mine)), (pipes[0][1], pipes[1][0], pipes[2][0])
         )
         try:
-            await self._hand_over(handles)
-            await process._control.send_all(_pack(program))
+            await self._hand_over(supervisor.START_SANDBOX if program.sandboxed else supervisor.START, handles)
+            with suppress(trio.BrokenResourceError):  # `wait` says why
+                await process._control.send_all(_pack(program))
         except BaseException:
             await process.close()
             raise
@@ -269,14 +283,14 @@ class Launcher:
                 os.close(handle)
         return process
 
-    async def _hand_over(self, handles: list[int]) -> None:
+    async def _hand_over(self, word: bytes, handles: list[int]) -> None:
         attached = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", handles).tobytes())]
         async with self._lock:
             for _ in range(2):  # retry once, with a new fork server
                 if self._fork_server is None:
                     self._fork_server = await trio.to_thread.run_sync(_start_fork_server)
                 try:
-                    await self._fork_server.socket.sendmsg([supervisor.START], attached)
+                    await self._fork_server.socket.sendmsg([word], attached)
                 except (BrokenPipeError, ConnectionResetError):
                     await self._end_fork_server()
                 else:
@@ -306,7 +320,7 @@ def _start_fork_server() -> _ForkServer:
     mine, its = socket.socketpair()
     with its:
         process = subprocess.Popen(
-            [sys.executable, *_PYTHON_OPTIONS, supervisor.__file__],
+            [sys.executable, *_PYTHON_OPTIONS, _FORKS_IN_THREADS, supervisor.__file__],
             stdin=its.fileno(),
             stdout=subprocess.DEVNULL,
             start_new_session=True,

@@ -175,6 +175,7 @@ class Setup:
             disk=pool.disk_mib << 20,
             limits={"RLIMIT_CORE": 0},
             seccomp=closed_filter() if self._closed else b"",
+            sandboxed=bool(around),
         )
 
     def missing(self, dependencies: Iterable[str]) -> tuple[str, ...]:

@@ -1,11 +1,13 @@
 """The program that starts agents and leaves nothing of them behind; a node runs one.
 
 On Linux it needs the standard library alone, elsewhere also psutil. The node sends one byte for each agent, with four
-file descriptors: the agent's standard input, output and error, and one end of a socket for this agent. A supervisor
-is forked for it:
+file descriptors: the agent's standard input, output and error, and one end of a socket for this agent. Each agent
+gets a supervisor:
 
-    node ── fork server ─┬─ supervisor ── agent ── whatever it starts
-                         └─ supervisor ── agent ── …
+    node ── fork server ─┬─ supervisor, a fork ── agent ── whatever it starts
+                         └─ supervisor, a thread ── bubblewrap ── agent ── …
+
+A fork takes 1.5 MB. An agent in bubblewrap needs none, because its PID namespace keeps its processes together.
 
 On the agent's socket the supervisor reads what to start (`marshal`, see `processes.py`), then TERM, which asks the
 agent to end, or the end of the stream, which ends it at once. It answers how the agent ended, when no descendant is
@@ -14,10 +16,13 @@ left. The stream ends too when the node dies, however it dies.
 PAUSE stops all processes of the agent, and is answered with the same byte once they stand still. RESUME lets them go
 on. A process can have the kernel wake it, by a timer that sends SIGCONT. So a paused agent that runs is ended.
 
-On Linux the fork server and the supervisors are subreapers: a process that loses its parent becomes their child,
-whatever session it made for itself. A killed supervisor leaves its agent to the fork server, which kills it. A killed
-fork server leaves the supervisors, which listen to the node. Elsewhere the tree is walked, and a process that left
-its parent and its session escapes.
+WATCH is answered with the same byte once the agent has run since the last such answer. An agent that waits takes no
+more memory, processes or disk, so neither the supervisor nor the node measures it.
+
+On Linux the fork server and its forks are subreapers: a process that loses its parent becomes their child,
+whatever session it made for itself. A killed fork leaves its agent to the fork server, which kills it. A killed fork
+server leaves its forks, which listen to the node, and bubblewrap dies with it. Elsewhere the tree is walked, and a
+process that left its parent and its session escapes.
 """
 
 from __future__ import annotations
@@ -33,10 +38,13 @@ import signal
 import socket
 import stat
 import sys
+import threading
 import time
+from collections.abc import Sequence
+from io import FileIO
 
-START = b"+"
-TERM, PAUSE, RESUME = b"t", b"p", b"r"
+START, START_SANDBOX = b"+", b"s"
+TERM, PAUSE, RESUME, WATCH = b"t", b"p", b"r", b"w"
 DESCRIPTORS = 4  # input, output, error, and the agent's socket
 
 _SUBREAPER = 36  # PR_SET_CHILD_SUBREAPER
@@ -44,36 +52,43 @@ _SUBREAPS = sys.platform == "linux"
 _MANY = 1 << 16  # the assumed number of descriptors if there is no limit
 _NICE = 5  # the node has priority, or its peers would consider it dead
 _LOOK_S = 0.2  # the interval between checks of an agent's resource use
+_IDLE_LOOK_S = 15.0  # the same while it waits: a process outside may write to its files, or delete one
 _PAUSED_LOOK_S = 1.0
+_EXIT_LOOK_S = 0.01  # no signal tells the fork server that its last thread has ended
 _PAUSE_S = 2.0  # for all processes to stop
 _STILL = (b"T", b"t", b"Z", b"X")  # states in /proc
 
 
 def main() -> None:
-    """Run the fork server: fork a supervisor for each agent, until the node closes standard input."""
+    """Run the fork server: start a supervisor for each agent, until the node closes standard input."""
     _become_subreaper()
     node = socket.socket(fileno=0)
     wake = _wake_on_child()
     supervisors: dict[int, int] = {}  # each agent's socket by supervisor pid; open until its processes have exited
     orphaned: list[int] = []  # sockets of supervisors that were killed
+    threads: list[threading.Thread] = []
     listening = True
     orphans: list[int] = []
-    while listening or supervisors or orphans or orphaned:
-        for ready in _wait([wake, *([node.fileno()] if listening else [])], _LOOK_S if orphaned else None):
+    while listening or supervisors or orphans or orphaned or threads:
+        timeout_s = _LOOK_S if orphaned else None
+        for ready in _wait([wake, node.fileno()], timeout_s) if listening else _wait([wake], _EXIT_LOOK_S):
             if ready == wake:
                 _drain(wake)
                 continue
-            handles = _receive(node)
+            word, handles = _receive(node)
             if not handles:
                 listening = False
-                continue
-            child = os.fork()
-            if child == 0:
-                _supervise(handles)
-            supervisors[child] = handles.pop()
-            for handle in handles:
-                os.close(handle)
-        ended = _reap()[0]
+            elif word == START_SANDBOX:
+                threads += _supervise_in_thread(handles)
+            elif child := _supervise_in_fork(handles):
+                supervisors[child] = handles[-1]
+        threads = [thread for thread in threads if thread.is_alive()]
+        with _Sandbox.lock:
+            ended = _reap()[0]
+            for child in ended.keys() & _Sandbox.running.keys():
+                _Sandbox.running.pop(child).exited(ended[child])
+            children = _children(os.getpid()) if _SUBREAPS else []
+            orphans = [child for child in children if child not in supervisors and child not in _Sandbox.running]
         for child, status in ended.items():
             if child in supervisors:
                 control = supervisors.pop(child)
@@ -81,33 +96,152 @@ def main() -> None:
                     os.close(control)
                 else:
                     orphaned.append(control)
-        children = _children(os.getpid()) if _SUBREAPS else []
-        orphans = [child for child in children if child not in supervisors]
         _kill([*orphans, *(below for orphan in orphans for below in _descendants(orphan))])
         if not orphans and not ended:  # the list of children may be incomplete while some exit
             while orphaned:
                 os.close(orphaned.pop())
 
 
-def _receive(node: socket.socket) -> list[int]:
-    """Receive the file descriptors for the next agent. Return [] when the node has gone."""
+def _receive(node: socket.socket) -> tuple[bytes, list[int]]:
+    """Receive the byte and the file descriptors for the next agent. There are none when the node has gone."""
+    private = getattr(socket, "MSG_CMSG_CLOEXEC", 0)  # another thread may be starting another agent
     size = array.array("i").itemsize
     with contextlib.suppress(ConnectionError):
-        word, attached, _, _ = node.recvmsg(1, socket.CMSG_SPACE(DESCRIPTORS * size))
+        word, attached, _, _ = node.recvmsg(1, socket.CMSG_SPACE(DESCRIPTORS * size), private)
         handles = array.array("i")
         for level, kind, data in attached:
             if level == socket.SOL_SOCKET and kind == socket.SCM_RIGHTS:
                 handles.frombytes(data[: len(data) - len(data) % size])
         if word and len(handles) == DESCRIPTORS:
-            return handles.tolist()
-    return []
+            return word, handles.tolist()
+    return b"", []
 
 
 # one agent
 
 
-def _supervise(handles: list[int]) -> None:
-    """Supervise one agent. Never returns."""
+class _Tree:
+    """The processes of one agent: all that are below this process."""
+
+    def __init__(self, wake: int) -> None:
+        self.agent = 0
+        self.wake = wake  # readable when the agent may have exited
+
+    def start(self, order: dict[str, object], streams: list[int]) -> str:
+        """Fork the agent. Return why it could not be started, if so."""
+        reading, writing = os.pipe()  # closed by a successful exec
+        with FileIO(reading) as failure:
+            with FileIO(writing, "w"):
+                if self._fork() == 0:
+                    try:
+                        self._become(order, streams)
+                    except Exception as error:
+                        os.write(writing, _cannot_start(error).encode())
+                    finally:
+                        os._exit(127)
+            return failure.readall().decode(errors="replace")
+
+    def processes(self) -> list[int]:
+        return _descendants(os.getpid())
+
+    def status(self) -> int | None:
+        """Return the agent's exit status if it has just exited. Call it when `wake` is readable."""
+        _drain(self.wake)
+        return _reap()[0].get(self.agent)
+
+    def end(self) -> int:
+        """Kill all processes, and wait until they have exited. Return the agent's status, unless `status` did."""
+        return _end_all(self.agent).get(self.agent, -signal.SIGKILL)
+
+    def _fork(self) -> int:
+        self.agent = os.fork()
+        return self.agent
+
+    def _become(self, order: dict[str, object], streams: list[int]) -> None:
+        _become(order, streams)
+
+
+class _Sandbox(_Tree):
+    """The processes of one agent in bubblewrap. The main thread reaps bubblewrap, and kills what it leaves."""
+
+    lock = threading.Lock()  # without it, the main thread could take a new child for an orphan
+    running: dict[int, _Sandbox] = {}  # noqa: RUF012  # `typing` would take a megabyte
+
+    def __init__(self, wake: int, waking: int) -> None:
+        super().__init__(wake)
+        self._waking = waking
+        self._status: int | None = None
+        self._init = 0  # the first process of the namespace, which exits after all others
+
+    def start(self, order: dict[str, object], streams: list[int]) -> str:
+        reading, writing = os.pipe()
+        with FileIO(reading) as info:
+            with FileIO(writing, "w"):
+                failure = super().start(order, [*streams, writing])
+            told = info.readall().partition(b'"child-pid":')[2].replace(b",", b" ").split()
+        self._init = int(told[0]) if told else 0
+        return failure
+
+    def exited(self, status: int) -> None:
+        self._status = status
+        os.write(self._waking, b"\0")
+
+    def processes(self) -> list[int]:
+        return [self.agent, *_descendants(self.agent)] if self._status is None else []
+
+    def status(self) -> int | None:
+        return self._status
+
+    def end(self) -> int:
+        _kill(self.processes())
+        _wait([self.wake])
+        while _stat(f"/proc/{self._init}"):
+            time.sleep(0.001)
+        assert self._status is not None, "`exited` has woken this thread"
+        return self._status
+
+    def _fork(self) -> int:
+        with self.lock:
+            self.running[super()._fork()] = self
+        return self.agent
+
+    def _become(self, order: dict[str, object], streams: list[int]) -> None:
+        os.set_inheritable(info := streams.pop(), True)
+        _become(order, streams, ("--info-fd", str(info)))
+
+
+class _Activity:
+    """Tells whether an agent has run. CPU clocks count nanoseconds, and are far cheaper to read than /proc."""
+
+    def __init__(self, tree: _Tree) -> None:
+        self._tree = tree
+        self.processes: list[int] = []
+        self._clocks: list[int] | None = None
+        self._due = 0.0
+
+    def may_have_run(self) -> bool:
+        """Return False if no process has run since the last call. Else bring `processes` up to date."""
+        clocks = None
+        if _SUBREAPS:
+            with contextlib.suppress(OSError):  # one has ended
+                clocks = [time.clock_gettime_ns(~one << 3 | 2) for one in self.processes]  # clock_getcpuclockid(3)
+        if clocks and clocks == self._clocks and time.monotonic() < self._due:
+            return False
+        known, self.processes = self.processes, self._tree.processes()  # after the clocks, so that no fork is missed
+        self._clocks, self._due = clocks if known == self.processes else None, time.monotonic() + _IDLE_LOOK_S
+        return True
+
+
+def _supervise_in_fork(handles: list[int]) -> int:
+    """Start a supervisor, and return its process id. Of `handles` only the socket stays open, or none with 0."""
+    try:
+        child = os.fork()
+    except OSError as error:
+        _refuse(handles, error)
+        return 0
+    if child:
+        _close(handles[:-1])
+        return child
     status = 1
     try:
         for number, handle in enumerate(handles):  # safe: each `handle` is above 4, so none is overwritten
@@ -115,74 +249,104 @@ def _supervise(handles: list[int]) -> None:
         most = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         os.closerange(DESCRIPTORS, most if most != resource.RLIM_INFINITY else _MANY)
         _become_subreaper()
-        control = socket.socket(fileno=DESCRIPTORS - 1)
-        size = int.from_bytes(control.recv(4, socket.MSG_WAITALL), "big")
-        order = control.recv(size, socket.MSG_WAITALL)
-        if size and len(order) == size:  # else the node has exited, or cancelled the start
-            ended = _run(marshal.loads(order), control, _wake_on_child())
-            with contextlib.suppress(OSError):
-                control.sendall(marshal.dumps(ended))
+        _supervise(_Tree(_wake_on_child()), list(range(DESCRIPTORS)))
         status = 0
     finally:
         os._exit(status)
 
 
-def _run(order: dict[str, object], control: socket.socket, wake: int) -> dict[str, object]:
-    """Start the agent, and wait until all its processes have exited.
+def _supervise_in_thread(handles: list[int]) -> list[threading.Thread]:
+    """Start a supervisor that owns `handles`. Return its thread, if the system has one left."""
+    pipe: Sequence[int] = ()
+
+    def supervise() -> None:
+        _supervise(_Sandbox(*pipe), handles)
+        _close(pipe)
+
+    try:
+        pipe = os.pipe()
+        (thread := threading.Thread(target=supervise, daemon=True)).start()
+    except (OSError, RuntimeError) as error:
+        _close(pipe)
+        _refuse(handles, error)
+        return []
+    return [thread]
+
+
+def _refuse(handles: list[int], error: Exception) -> None:
+    """Fail one start. The fork server must go on, since the other sandboxes would die with it."""
+    with contextlib.suppress(OSError):
+        os.write(handles[-1], marshal.dumps({"status": 127, "failure": _cannot_start(error)}))
+    _close(handles)
+
+
+def _supervise(tree: _Tree, handles: list[int]) -> None:
+    """Start the agent, wait until all its processes have exited, and answer. This closes `handles`.
 
     `status` is its exit status, negative for a signal. `failure` says why it was ended or never began.
     """
-    agent, failure = _start(order)
-    if failure:
-        os.waitpid(agent, 0)
-        return {"status": 127, "failure": failure}
-    nothing = os.open(os.devnull, os.O_RDWR)
-    for handle in range(3):  # the agent alone holds its pipes
-        os.dup2(nothing, handle)
-    quota = order["quota"]
-    assert isinstance(quota, dict), "as the node packs it"
-    status = None
-    while status is None:
-        for ready in _wait([wake, control.fileno()], _LOOK_S if any(quota.values()) else None):
-            if ready == wake:
-                _drain(wake)
+    with socket.socket(fileno=handles.pop()) as control:
+        try:
+            size = int.from_bytes(control.recv(4, socket.MSG_WAITALL), "big")
+            packed = control.recv(size, socket.MSG_WAITALL)
+            if not size or len(packed) < size:  # the node has exited, or cancelled the start
+                return
+            failure = tree.start(order := marshal.loads(packed), handles)
+        except OSError as error:
+            failure = _cannot_start(error)
+        finally:
+            _close(handles)  # the agent alone holds its pipes
+        try:
+            status, failure = (127, failure) if failure else _watch(tree, control, order["quota"])
+        finally:
+            killed = tree.end() if tree.agent else None
+        with contextlib.suppress(OSError):
+            control.sendall(marshal.dumps({"status": killed if status is None else status, "failure": failure}))
+
+
+def _watch(tree: _Tree, control: socket.socket, quota: dict[str, int]) -> tuple[int | None, str]:
+    """Follow the node's orders and enforce the limits. Return the agent's exit status, or why it must end."""
+    activity, is_limited = _Activity(tree), any(quota.values())
+    status, failure, is_asked, has_run = None, "", False, False
+    while status is None and not failure:
+        look_s = _LOOK_S - time.monotonic() % _LOOK_S  # all supervisors together, so the processor wakes once
+        for ready in _wait([tree.wake, control.fileno()], look_s if is_limited else None):
+            if ready == tree.wake:
+                status = tree.status()
+            elif status is not None:
+                break
             elif (word := _word(control)) == TERM:
-                _ask_to_end(agent)
+                _ask_to_end(tree.agent)
             elif word == PAUSE:
-                failure = _pause(control, wake)
+                failure = _pause(tree, control)
+            elif word == WATCH:
+                is_asked = True
             else:
                 failure = "it was ended"
-        failure = failure or _excess(**quota)
-        if failure:
-            break
-        status = _reap()[0].get(agent)
-    ended = _end_all(agent)
-    return {"status": status if status is not None else ended.get(agent, -9), "failure": failure}
+        if is_limited and not failure and activity.may_have_run():
+            failure, has_run = _excess(activity.processes, **quota), True
+        if is_asked and has_run:
+            is_asked = has_run = False
+            with contextlib.suppress(OSError):
+                control.sendall(WATCH)
+    return status, failure
 
 
-def _start(order: dict[str, object]) -> tuple[int, str]:
-    """Fork the agent. Return its process id, and why it could not be started."""
-    reading, writing = os.pipe()  # closed by a successful exec
-    agent = os.fork()
-    if agent == 0:
-        try:
-            _become(order)
-        except OSError as error:
-            what = f"{error.filename}: " if error.filename else ""
-            os.write(writing, f"it cannot be started: {what}{error.strerror}".encode())
-        except Exception as error:
-            os.write(writing, f"it cannot be started: {error}".encode())
-        finally:
-            os._exit(127)
-    os.close(writing)
-    failure = b""
-    while part := os.read(reading, 4096):
-        failure += part
-    os.close(reading)
-    return agent, failure.decode(errors="replace")
+def _cannot_start(error: Exception) -> str:
+    if not isinstance(error, OSError):
+        return f"it cannot be started: {error}"
+    what = f"{error.filename}: " if error.filename else ""
+    return f"it cannot be started: {what}{error.strerror}"
 
 
-def _become(order: dict[str, object]) -> None:
+def _close(handles: Sequence[int]) -> None:
+    for handle in handles:
+        os.close(handle)
+
+
+def _become(order: dict[str, object], streams: list[int], options: Sequence[str] = ()) -> None:
+    for number, handle in enumerate(streams):
+        os.dup2(handle, number)
     os.setsid()
     for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and that would be inherited
         signal.signal(number, signal.SIG_DFL)
@@ -205,7 +369,7 @@ def _become(order: dict[str, object]) -> None:
         os.write(writing, seccomp)
         os.set_inheritable(reading, True)
         command[1:1] = "--seccomp", str(reading)
-    os.execvpe(command[0], command, environment)
+    os.execvpe(command[0], [command[0], *options, *command[1:]], environment)
 
 
 def _word(control: socket.socket) -> bytes:
@@ -215,20 +379,20 @@ def _word(control: socket.socket) -> bytes:
         return b""
 
 
-def _pause(control: socket.socket, wake: int) -> str:
+def _pause(tree: _Tree, control: socket.socket) -> str:
     """Keep the agent stopped until the node sends RESUME. Return "" then, or else why the agent must end."""
     deadline, before = time.monotonic() + _PAUSE_S, None
-    while (still := _stand_still()) is None or still != before:  # one scan may miss a process that is being forked
+    while (still := _stand_still(tree)) is None or still != before:  # one scan may miss a process being forked
         if time.monotonic() > deadline:
             return "it cannot be paused"
-        _kill(_descendants(os.getpid()), signal.SIGSTOP)
+        _kill(tree.processes(), signal.SIGSTOP)
         before = still
         time.sleep(0.001)
     with contextlib.suppress(OSError):
         control.sendall(PAUSE)
-    while control.fileno() not in _wait([wake, control.fileno()], _PAUSED_LOOK_S):
-        _drain(wake)
-        if _stand_still() != still:
+    activity = _Activity(tree)
+    while control.fileno() not in _wait([tree.wake, control.fileno()], _PAUSED_LOOK_S):
+        if tree.status() is not None or (activity.may_have_run() and _stand_still(tree) != still):
             return "it ran or ended while it was paused"
     if _word(control) != RESUME:
         return "it was ended"
@@ -236,10 +400,10 @@ def _pause(control: socket.socket, wake: int) -> str:
     return ""
 
 
-def _stand_still() -> dict[int, list[bytes]] | None:
-    """Return the CPU times and the state of each process below this one, or None if a thread is not stopped."""
+def _stand_still(tree: _Tree) -> dict[int, list[bytes]] | None:
+    """Return the CPU times and the state of each process, or None if a thread is not stopped."""
     found = {}
-    for process in _descendants(os.getpid()):
+    for process in tree.processes():
         threads = (_stat(f"/proc/{process}/task/{thread}") for thread in _listed(f"/proc/{process}/task"))
         if any(fields and fields[0] not in _STILL for fields in threads):
             return None
@@ -250,9 +414,16 @@ def _stand_still() -> dict[int, list[bytes]] | None:
 
 def _stat(directory: str) -> list[bytes]:
     """Return a process's fields of proc_pid_stat(5) from the state on, or [] if the process has ended."""
-    with contextlib.suppress(OSError), open(f"{directory}/stat", "rb") as file:
-        return file.read().rpartition(b")")[2].split()
-    return []
+    return _read(f"{directory}/stat").rpartition(b")")[2].split()
+
+
+def _read(path: str) -> bytes:
+    """Return a file of /proc, or nothing if its process has ended."""
+    try:
+        with open(path, "rb", 0) as file:
+            return file.readall()
+    except OSError:
+        return b""
 
 
 # processes
@@ -289,9 +460,7 @@ def _ask_to_end(agent: int) -> None:
 
 
 def _is_sandbox(process: int) -> bool:
-    with contextlib.suppress(OSError), open(f"/proc/{process}/comm", "rb") as file:
-        return file.read() == b"bwrap\n"
-    return False
+    return _read(f"/proc/{process}/comm") == b"bwrap\n"
 
 
 def _kill(processes: list[int], number: int = signal.SIGKILL) -> None:
@@ -333,8 +502,7 @@ def _children(process: int) -> list[int]:
             children = [child.pid for child in psutil.Process(process).children()]
         return children
     for thread in _listed(f"/proc/{process}/task"):
-        with contextlib.suppress(OSError), open(f"/proc/{process}/task/{thread}/children") as file:
-            children += map(int, file.read().split())
+        children += map(int, _read(f"/proc/{process}/task/{thread}/children").split())
     return children
 
 
@@ -348,12 +516,9 @@ def _listed(directory: str) -> list[str]:
 # limits
 
 
-def _excess(memory: int, processes: int, disk: int) -> str:
+def _excess(tree: list[int], memory: int, processes: int, disk: int) -> str:
     """Name the limit that the agent has exceeded, if any. A limit of 0 means no limit."""
-    if not (memory or processes or disk):
-        return ""
-    tree = _descendants(os.getpid())
-    if processes and len(tree) - sum(map(_is_sandbox, tree[:2])) > processes:  # bubblewrap takes two
+    if 0 < processes < len(tree) and len(tree) - sum(map(_is_sandbox, tree[:2])) > processes:  # bubblewrap takes two
         return f"it ran more than {processes} processes"
     tree = [_living_thread(process) for process in tree]
     in_memory, on_disk = _unnamed_files(tree) if memory or disk else (0, 0)
@@ -382,18 +547,16 @@ def _memory_of(process: int) -> tuple[int, int]:
         with contextlib.suppress(psutil.Error):
             return psutil.Process(process).memory_info().rss, 0
         return 0, 0
-    sizes = _sizes(f"/proc/{process}/status")
-    if shared := sizes.get(b"RssShmem", 0):  # the share is slow to read, and most processes have none
-        shared = _sizes(f"/proc/{process}/smaps_rollup").get(b"Pss_Shmem", shared)
-    return sizes.get(b"RssAnon", 0) + sizes.get(b"VmSwap", 0), shared
+    status = _read(f"/proc/{process}/status")
+    if shared := _size(status, b"RssShmem"):  # the share is slow to read, and most processes have none
+        shared = _size(_read(f"/proc/{process}/smaps_rollup"), b"Pss_Shmem", shared)
+    return _size(status, b"RssAnon") + _size(status, b"VmSwap"), shared
 
 
-def _sizes(path: str) -> dict[bytes, int]:
-    """Read the lines `Name: N kB` of a file in /proc, as bytes."""
-    with contextlib.suppress(OSError), open(path, "rb") as file:
-        rows = [line.split() for line in file]
-        return {row[0][:-1]: int(row[1]) << 10 for row in rows if row[2:] == [b"kB"] and row[1].isdigit()}
-    return {}
+def _size(text: bytes, name: bytes, default: int = 0) -> int:
+    """Return the bytes in the line `name: N kB` of a file of /proc."""
+    rest = text.partition(b"\n%s:" % name)[2]
+    return int(rest.split(None, 1)[0]) << 10 if rest else default
 
 
 def _unnamed_files(processes: list[int]) -> tuple[int, int]:
