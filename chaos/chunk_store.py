@@ -7,6 +7,8 @@ so that a bug can mix files from different checkpoints.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -21,8 +23,10 @@ from mesh.protocol.chunk_io import (
     MissingFound,
     ReadChunk,
     StoreChunk,
+    StoreDelta,
 )
 from mesh.storage.chunks import ChunkStore, MissingChunk, WrongChunk, chunks_of, missing
+from mesh.storage.deltas import pack_delta, unpack_delta
 from wire import cbor
 from wire.errors import DecodeError, StoreError
 from wire.manifest import VERSION, Entry, Kind, Root, read_page, read_root
@@ -53,8 +57,19 @@ class SimulatedChunks:
                 except StoreError as error:
                     return ChunkStored(peer=peer, root=root, name=name, error=str(error))
                 return ChunkStored(peer=peer, root=root, name=name)
-            case ReadChunk(peer=peer, root=root, name=name):
-                return ChunkRead(peer=peer, root=root, name=name, data=self._read(root, name))
+            case StoreDelta(peer=peer, delta=came, bases=bases, limit=limit):
+                stored = partial(ChunkStored, peer=peer, root=came.root, name=came.root)
+                try:
+                    return stored(unpacked=unpack_delta(came, bases, self._store, limit))
+                except DecodeError:
+                    return stored(wrong=True)
+                except StoreError as error:
+                    return stored(error=str(error))
+            case ReadChunk(peer=peer, root=root, name=name, bases=bases):
+                delta = None
+                with suppress(StoreError):
+                    delta = pack_delta(root, bases, self._store) if bases else None
+                return ChunkRead(peer=peer, root=root, name=name, data=self._read(root, name), delta=delta)
             case DeleteChunks():
                 return ChunksDeleted()  # the store's clock stands still, so every chunk would count as in use
         return None

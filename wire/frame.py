@@ -118,7 +118,7 @@ def decode_frame(body: bytes, limit: int = MAX_BODY) -> list[bytes]:
     """
     flag, content = body[:1], memoryview(body)[1:]
     if flag == _ZSTD:
-        content = memoryview(_decompress(body[1:], limit))
+        content = memoryview(decompress(body[1:], limit))
     elif flag != _PLAIN:
         raise DecodeError("unknown frame flag")
     if len(content) > limit:
@@ -172,11 +172,11 @@ def _declared(content: bytes, limit: int) -> int:
     return declared
 
 
-def _decompress(content: bytes, limit: int) -> bytes:
+def decompress(content: bytes, limit: int, dictionary: zstandard.ZstdCompressionDict | None = None) -> bytes:
     """Decompress at most `limit` bytes of zstd. The declared size is checked first, and zstd then enforces it."""
     _declared(content, limit)
     try:
         # Without a size in the header the library would need max_output_size; with one, it allocates exactly that.
-        return zstandard.ZstdDecompressor().decompress(content, allow_extra_data=False)
+        return zstandard.ZstdDecompressor(dictionary).decompress(content, allow_extra_data=False)
     except zstandard.ZstdError as error:
         raise DecodeError(f"not zstd: {error}") from error

@@ -90,6 +90,7 @@ class MessageType(IntEnum):
     BOOKING_RELEASE = 94
     CHUNK_REQUEST = 96
     CHUNK = 97
+    DELTA = 98
     TASK = 112
     TASK_PROGRESS = 113
     TASK_RESULT = 114
@@ -219,6 +220,7 @@ REGISTRY: dict[MessageType, Spec] = {
     MessageType.BOOKING_RELEASE: Spec((Channel.MESH,), 1 * KIB, _LINK),
     MessageType.CHUNK_REQUEST: Spec((Channel.MESH,), 4 * KIB, _LINK),
     MessageType.CHUNK: Spec((Channel.BULK,), 1 * MIB + 128, "its hash"),
+    MessageType.DELTA: Spec((Channel.BULK,), 1 * MIB + 64 * KIB, "the hash of each chunk"),
     MessageType.TASK: Spec((Channel.MESH,), 1 * MIB + 4 * KIB, _LINK),
     MessageType.TASK_PROGRESS: Spec((Channel.MESH,), 4 * KIB, _LINK),
     MessageType.TASK_RESULT: Spec((Channel.MESH,), 1 * MIB + 128 * KIB, _LINK),

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
+from wire.delta import Delta
 from wire.ids import PeerId
 from wire.manifest import MAX_SIZE
 
@@ -25,6 +26,7 @@ class MissingFound(msgspec.Struct, frozen=True, kw_only=True):
     names: tuple[bytes, ...] = ()
     error: str = ""
     size: int = 0  # bytes of its files, once it is whole
+    has_origin: bool = False  # it is whole, and a person's directory
 
 
 class StoreChunk(msgspec.Struct, frozen=True, kw_only=True):
@@ -36,6 +38,15 @@ class StoreChunk(msgspec.Struct, frozen=True, kw_only=True):
     data: bytes
 
 
+class StoreDelta(msgspec.Struct, frozen=True, kw_only=True):
+    """Store the chunks of `delta` that need only the directories `bases`. Ends with `ChunkStored` for its root."""
+
+    peer: PeerId
+    delta: Delta
+    bases: tuple[bytes, ...]
+    limit: int  # as in `FindMissing`
+
+
 class ChunkStored(msgspec.Struct, frozen=True, kw_only=True):
     """The chunk is stored. `wrong`: its hash did not match its name. `error`: the write failed."""
 
@@ -44,6 +55,7 @@ class ChunkStored(msgspec.Struct, frozen=True, kw_only=True):
     name: bytes
     wrong: bool = False
     error: str = ""
+    unpacked: int = 0  # bytes of the chunks of a delta
 
 
 class ReadChunk(msgspec.Struct, frozen=True, kw_only=True):
@@ -52,6 +64,7 @@ class ReadChunk(msgspec.Struct, frozen=True, kw_only=True):
     peer: PeerId
     root: bytes
     name: bytes
+    bases: tuple[bytes, ...] = ()  # if the chunk is the root, a delta against these may take its place
 
 
 class ChunkRead(msgspec.Struct, frozen=True, kw_only=True):
@@ -61,6 +74,8 @@ class ChunkRead(msgspec.Struct, frozen=True, kw_only=True):
     root: bytes
     name: bytes
     data: bytes | None
+    delta: Delta | None = None
+    has_origin: bool = False  # the chunk is the root of a person's directory
 
 
 class DropChunks(msgspec.Struct, frozen=True, kw_only=True):

@@ -63,6 +63,7 @@ class RecordKind(IntEnum):
     LENT_ACTIVITY = 51
     BLOCKED = 55
     RESTORED = 56
+    BASES = 60
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

@@ -199,6 +199,7 @@ class ChunkRequest(Struct, frozen=True, array_like=True):
 
     root: Bytes32
     names: Annotated[tuple[Bytes32, ...], Meta(min_length=1, max_length=MAX_CHUNKS)]
+    takes_delta: bool = False  # a DELTA may answer for the root
 
 
 class Chunk(Struct, frozen=True, array_like=True):

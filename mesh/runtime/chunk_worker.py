@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 
 import msgspec
@@ -24,10 +25,12 @@ from mesh.protocol.chunk_io import (
     MissingFound,
     ReadChunk,
     StoreChunk,
+    StoreDelta,
 )
 from mesh.protocol.work.messages import CONVERSATION_S
 from mesh.runtime.loop import Worker
 from mesh.storage.chunks import ChunkStore, MissingChunk, WrongChunk, chunks_of, chunks_of_all, missing
+from mesh.storage.deltas import pack_delta, unpack_delta
 from wire.errors import DecodeError, StoreError
 from wire.manifest import read_root
 
@@ -52,7 +55,8 @@ class ChunkWorker:
     @property
     def workers(self) -> Mapping[type[msgspec.Struct], Worker]:
         """Return the handler of each order type. None of them blocks."""
-        return dict.fromkeys((FindMissing, StoreChunk, ReadChunk, DropChunks, DeleteChunks), self._enter.send_nowait)
+        orders = FindMissing, StoreChunk, StoreDelta, ReadChunk, DropChunks, DeleteChunks
+        return dict.fromkeys(orders, self._enter.send_nowait)
 
     async def run(self) -> None:
         """Work until cancelled."""
@@ -80,6 +84,10 @@ class ChunkWorker:
                 except StoreError as error:
                     return stored(error=f"it cannot be stored: {error.detail}")
                 return stored()
+            case StoreDelta():
+                return self._store_delta(order)
+            case ReadChunk() if order.name == order.root:
+                return self._read_root(order)
             case ReadChunk(peer=peer, root=root, name=name):
                 return ChunkRead(peer=peer, root=root, name=name, data=self._read(root, name))
             case DropChunks(keep=keep):
@@ -96,13 +104,30 @@ class ChunkWorker:
             if names:
                 return MissingFound(root=root, names=names)
             self._store.settle()
-            return MissingFound(root=root, size=read_root(self._store.get(root)).size)
+            top = read_root(self._store.get(root))
+            return MissingFound(root=root, size=top.size, has_origin=bool(top.origin))
         except MissingChunk as error:
             return MissingFound(root=root, names=(error.name,))
         except DecodeError as error:
             return MissingFound(root=root, error=f"it is not a valid directory: {error}")
         except StoreError as error:
             return MissingFound(root=root, error=f"it cannot be stored: {error.detail}")
+
+    def _store_delta(self, order: StoreDelta) -> ChunkStored:
+        stored = partial(ChunkStored, peer=order.peer, root=order.delta.root, name=order.delta.root)
+        try:
+            return stored(unpacked=unpack_delta(order.delta, order.bases, self._store, order.limit))
+        except DecodeError:
+            return stored(wrong=True)
+        except StoreError as error:
+            return stored(error=f"it cannot be stored: {error.detail}")
+
+    def _read_root(self, order: ReadChunk) -> ChunkRead:
+        root, data, delta, has_origin = order.root, None, None, False
+        with suppress(MissingChunk, StoreError, DecodeError):
+            has_origin = bool(read_root(data := self._store.get(root)).origin)
+            delta = pack_delta(root, order.bases, self._store)
+        return ChunkRead(peer=order.peer, root=root, name=root, data=data, delta=delta, has_origin=has_origin)
 
     def _read(self, root: bytes, name: bytes) -> bytes | None:
         try:

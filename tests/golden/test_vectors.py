@@ -37,6 +37,7 @@ from tests.support.vectors import DIRECTORY, FILES
 from tests.support.vectors.discovery import heard
 from tests.support.vectors.form import notation
 from wire import cbor, cose, frame, keys
+from wire.delta import Delta
 from wire.errors import DecodeError, Offence, RemoteError, UsageError
 from wire.types import REGISTRY, ContentType, MessageType
 
@@ -86,6 +87,7 @@ BODIES: dict[int, type[msgspec.Struct]] = {
     MessageType.BOOKING_RELEASE: work_messages.BookingRelease,
     MessageType.CHUNK_REQUEST: messages.ChunkRequest,
     MessageType.CHUNK: messages.Chunk,
+    MessageType.DELTA: Delta,
     MessageType.TASK: work_messages.TaskOrder,
     MessageType.TASK_PROGRESS: work_messages.TaskProgress,
     MessageType.TASK_RESULT: work_messages.TaskResult,

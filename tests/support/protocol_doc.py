@@ -53,6 +53,7 @@ from tests.support.consensus_doc import CONSENSUS_TABLES
 from tests.support.details_doc import details
 from tests.support.protocol_examples import ABOUT, EXAMPLES
 from tests.support.protocol_tables import PROTOCOL_TABLES
+from wire import delta
 from wire.types import MIB
 from zenmesh import _manifest as manifest
 
@@ -64,6 +65,7 @@ TABLES = PROTOCOL_TABLES | CONSENSUS_TABLES | {"details": details, "releases": r
 _SPOKEN = (
     relay_credentials,
     exchange,
+    delta,
     *(messages, work_messages, migration_messages, manifest, sync, admission, blocks, certificates, genesis),
     *(snapshot, tickets, batch, ops, bft, proposals, accusations, permits, catalog, backup_messages),
 )

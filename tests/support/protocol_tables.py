@@ -124,6 +124,7 @@ _LAYOUTS: dict[str, dict[MessageType, str]] = {  # grouped by the page that desc
     "[Transfers](transfers.md)": {
         MessageType.CHUNK_REQUEST: "ChunkRequest",
         MessageType.CHUNK: "Chunk",
+        MessageType.DELTA: "Delta",
     },
 }
 

@@ -27,6 +27,7 @@ from mesh.protocol.work.transfers import Transfers
 from mesh.runtime.chunk_worker import ChunkWorker
 from mesh.storage.chunks import ChunkStore, missing
 from wire import cbor
+from wire.delta import Delta
 from wire.errors import RemoteError
 from wire.frame import unpack_message
 from wire.ids import PeerId
@@ -36,7 +37,7 @@ from wire.time import MILLISECOND, SECOND, Instant
 from wire.types import MessageType
 
 PLACE = Path("chunks")
-BODIES = {MessageType.CHUNK: Chunk, MessageType.CHUNK_REQUEST: ChunkRequest}
+BODIES = {MessageType.CHUNK: Chunk, MessageType.CHUNK_REQUEST: ChunkRequest, MessageType.DELTA: Delta}
 
 
 class Machine:

@@ -10,6 +10,9 @@ The receiver decides: it asks for what its store lacks, and for no more at once 
 link that breaks costs few chunks twice, and after a break or a restart a transfer goes on where it was. Each chunk is
 checked against its hash before it is stored. Disks are read and written by orders (`mesh.protocol.chunk_io`).
 
+If the two nodes have exchanged directories before (`bases.py`), DELTA takes the place of the first CHUNK. It has the
+root and the other new chunks, compressed against those that they replace. After a few edits, nothing else is needed.
+
 A sender serves a peer what it offered to that peer, at `PACE` at most.
 """
 
@@ -33,16 +36,19 @@ from mesh.protocol.chunk_io import (
     MissingFound,
     ReadChunk,
     StoreChunk,
+    StoreDelta,
 )
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import Departed
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.core.timers import Call
-from mesh.protocol.effects import Instruct
+from mesh.protocol.effects import Instruct, RecordKind
 from mesh.protocol.messages import MAX_CHUNKS, Chunk, ChunkRequest
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
+from mesh.protocol.work.bases import USED, Bases
 from mesh.protocol.work.files import Arrived
+from wire.delta import Delta
 from wire.errors import Offence, ProtocolViolation, StoreError
 from wire.ids import PeerId
 from wire.manifest import CHUNK, MAX_SIZE
@@ -78,6 +84,8 @@ class _Fetch:
     storing: int = 0
     listing: bool = False  # the disk is being searched for missing chunks
     refused: bool = False  # the source does not have it now; it is asked again at the next check
+    takes_delta: bool = True  # only one: it may need a base that is gone
+    root_from: PeerId | None = None
 
 
 @dataclass(slots=True)
@@ -117,6 +125,7 @@ class _Client:
     queue: deque[tuple[bytes, bytes]] = field(default_factory=deque)  # (root, name)
     reading: dict[tuple[bytes, bytes], None] = field(default_factory=dict)  # pending disk reads
     paced: Instant = 0  # the time at which the chunks sent so far are due at `PACE`
+    takes_delta: set[bytes] = field(default_factory=set)  # for these roots in `queue`
 
 
 @dataclass(slots=True)
@@ -135,6 +144,7 @@ class Transfers(Service):
         self._fetches: dict[bytes, _Fetch] = {}
         self._sources: dict[PeerId, _Source] = {}
         self._clients: dict[PeerId, _Client] = {}
+        self._bases = Bases()
         self._kept: dict[str, tuple[bytes, ...]] = {}
         self._finders: dict[str, Callable[[Instant], Iterable[bytes]]] = {}
         self._arrived = MissingFound(root=b"")  # the last directory that became whole
@@ -200,6 +210,7 @@ class Transfers(Service):
         return {
             MessageType.CHUNK_REQUEST: Inbound(ChunkRequest, self._on_request),
             MessageType.CHUNK: Inbound(Chunk, self._on_chunk),
+            MessageType.DELTA: Inbound(Delta, self._on_delta),
         }
 
     def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
@@ -210,6 +221,18 @@ class Transfers(Service):
             ChunksDeleted: self._on_deleted,
             Departed: self._on_departed,
         }
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        if kind is RecordKind.BASES:
+            self._bases.restore(body)
+        return kind is RecordKind.BASES
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        return [(RecordKind.BASES, record) for record in self._bases.records()]
+
+    def stop(self, now: Instant, out: Outbox) -> None:
+        for kind, body in self.records():
+            out.persist(kind, body)
 
     def begin(self, now: Instant, out: Outbox) -> None:
         self._sweep_later(now)
@@ -224,6 +247,7 @@ class Transfers(Service):
 
     def _on_departed(self, departed: Departed, now: Instant, out: Outbox) -> None:
         """End the transfers that only a former member could complete."""
+        self._bases.forget(departed.peers)
         for fetch in list(self._fetches.values()):
             if all(peer in departed.peers for peer in fetch.sources) and self._fetches.get(fetch.root) is fetch:
                 self._finish(fetch, f"the membership that linked this node to {departed.name} has ended", now, out)
@@ -241,6 +265,8 @@ class Transfers(Service):
         fetch.listing = False
         if found.error or not found.names:
             self._arrived = found
+            if fetch.root_from is not None and not found.error:
+                self._bases.add(fetch.root_from, fetch.root, has_origin=found.has_origin)
             self._finish(fetch, found.error, now, out)
             return
         fetch.wanted.extend(found.names)
@@ -268,41 +294,70 @@ class Transfers(Service):
             if not fetch.wanted:
                 fetches.remove(fetch)
         for root, names in asked.items():
-            out.send(peer, Channel.MESH, MessageType.CHUNK_REQUEST, ChunkRequest(root, tuple(names)))
+            takes_delta = root in names and self._fetches[root].takes_delta and bool(self._bases.of(peer))
+            out.send(peer, Channel.MESH, MessageType.CHUNK_REQUEST, ChunkRequest(root, tuple(names), takes_delta))
 
     def _on_chunk(self, link: Link, chunk: Chunk, now: Instant, out: Outbox) -> None:
-        source = self._sources.get(link.peer)
-        if source is None or not source.owed:
-            if now < link.since + PATIENCE:  # may be a late answer to a request from before our restart
-                self._context.counters["late_chunks"] += 1
-                return
-            raise ProtocolViolation("a chunk that nobody asked for")
-        source.owed -= 1
-        fetch = self._fetches.get(chunk.root)
-        if fetch is None or fetch.sources[0] != link.peer or chunk.name not in fetch.asked:
-            self._context.counters["late_chunks"] += 1
+        if (fetch := self._answered(link, chunk.root, chunk.name, len(chunk.data or b""), now)) is None:
             return
-        source.arrived(len(chunk.data or b""), fetch.asked.pop(chunk.name), now)
         if chunk.data is None:
             fetch.refused = True
             fetch.wanted.appendleft(chunk.name)
         else:
-            fetch.progress = now
-            fetch.received += len(chunk.data)
-            fetch.storing += 1
-            self._storing += 1
-            self._context.counters["chunk_bytes_received"] += len(chunk.data)
-            out.add(Instruct(order=StoreChunk(peer=link.peer, root=chunk.root, name=chunk.name, data=chunk.data)))
-            self._unswept += len(chunk.data)
-            if self._unswept >= SWEEP_BYTES:
-                self._sweep(now, out)
+            order = StoreChunk(peer=link.peer, root=chunk.root, name=chunk.name, data=chunk.data)
+            self._store(fetch, order, len(chunk.data), now, out)
         self._ask(link.peer, now, out)
+
+    def _on_delta(self, link: Link, delta: Delta, now: Instant, out: Outbox) -> None:
+        if (fetch := self._answered(link, delta.root, delta.root, delta.size, now)) is None:
+            return
+        if fetch.takes_delta:
+            fetch.takes_delta = False
+            order = StoreDelta(peer=link.peer, delta=delta, bases=self._bases.of(link.peer), limit=fetch.limit)
+            self._store(fetch, order, delta.size, now, out)
+        else:  # it may answer a request that was repeated, but it is no progress
+            fetch.refused = True
+            fetch.wanted.appendleft(delta.root)
+        self._ask(link.peer, now, out)
+
+    def _answered(self, link: Link, root: bytes, name: bytes, size: int, now: Instant) -> _Fetch | None:
+        """Count an answer, and return the fetch that waits for it. Raises ProtocolViolation."""
+        source = self._sources.get(link.peer)
+        if source is None or not source.owed:
+            if now < link.since + PATIENCE:  # may be a late answer to a request from before our restart
+                self._context.counters["late_chunks"] += 1
+                return None
+            raise ProtocolViolation("a chunk that nobody asked for")
+        source.owed -= 1
+        fetch = self._fetches.get(root)
+        if fetch is None or fetch.sources[0] != link.peer or name not in fetch.asked:
+            self._context.counters["late_chunks"] += 1
+            return None
+        source.arrived(size, fetch.asked.pop(name), now)
+        return fetch
+
+    def _store(self, fetch: _Fetch, order: StoreChunk | StoreDelta, size: int, now: Instant, out: Outbox) -> None:
+        fetch.progress = now
+        fetch.storing += 1
+        self._storing += 1
+        self._context.counters["chunk_bytes_received"] += size
+        out.add(Instruct(order=order))
+        self._count(fetch, size, now, out)
+
+    def _count(self, fetch: _Fetch, size: int, now: Instant, out: Outbox) -> None:
+        fetch.received += size
+        self._unswept += size
+        if self._unswept >= SWEEP_BYTES:
+            self._sweep(now, out)
 
     def _on_stored(self, stored: ChunkStored, now: Instant, out: Outbox) -> None:
         self._storing -= 1
         fetch = self._fetches.get(stored.root)
         if fetch is not None:
             fetch.storing -= 1
+            self._count(fetch, stored.unpacked, now, out)
+            if stored.name == fetch.root:
+                fetch.root_from = None if stored.wrong else stored.peer
             if stored.error:
                 self._finish(fetch, stored.error, now, out)
             elif stored.wrong:
@@ -341,6 +396,7 @@ class Transfers(Service):
             self._sources[peer].latest = None
         if peer in self._clients:
             self._clients[peer].queue.clear()
+            self._clients[peer].takes_delta.clear()
             self._clients[peer].reading.clear()
 
     def _check_later(self, fetch: _Fetch, now: Instant) -> None:
@@ -386,6 +442,8 @@ class Transfers(Service):
         if len(client.queue) + len(new) > MAX_QUEUE:
             raise ProtocolViolation(f"more than {MAX_QUEUE} chunks asked for at once")
         client.queue.extend(new)
+        if request.takes_delta and (request.root, request.root) in new:
+            client.takes_delta.add(request.root)
         self._serve(link.peer, client, now, out)
 
     def _serve(self, peer: PeerId, client: _Client, now: Instant, out: Outbox) -> None:
@@ -397,9 +455,11 @@ class Transfers(Service):
                 return
             client.paced = max(client.paced, now) + PACE
             root, name = client.queue.popleft()
+            bases = self._bases.of(peer, USED) if name == root and root in client.takes_delta else ()
+            client.takes_delta.discard(name)
             if self._is_offered(root, peer):
                 client.reading[root, name] = None
-                out.add(Instruct(order=ReadChunk(peer=peer, root=root, name=name)))
+                out.add(Instruct(order=ReadChunk(peer=peer, root=root, name=name, bases=bases)))
             else:
                 out.send(peer, Channel.BULK, MessageType.CHUNK, Chunk(root, name, None).encoded())
 
@@ -414,10 +474,17 @@ class Transfers(Service):
             return  # the requesting link has broken, and the peer may have restarted since
         del client.reading[read.root, read.name]
         data = read.data if self._is_offered(read.root, read.peer) else None
+        delta = None if data is None else read.delta
         if data is not None:
-            client.served[read.root] = client.served.get(read.root, 0) + len(data)
-        self._context.counters["chunk_bytes_sent"] += len(data or b"")
-        out.send(read.peer, Channel.BULK, MessageType.CHUNK, Chunk(read.root, read.name, data).encoded())
+            size = len(data) if delta is None else delta.size
+            client.served[read.root] = client.served.get(read.root, 0) + size
+            self._context.counters["chunk_bytes_sent"] += size
+            if read.name == read.root:
+                self._bases.add(read.peer, read.root, has_origin=read.has_origin)
+        if delta is None:
+            out.send(read.peer, Channel.BULK, MessageType.CHUNK, Chunk(read.root, read.name, data).encoded())
+        else:
+            out.send(read.peer, Channel.BULK, MessageType.DELTA, delta)
         self._serve(read.peer, client, now, out)
 
     # garbage collection

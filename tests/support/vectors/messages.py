@@ -104,6 +104,7 @@ from tests.support.protocol_examples import CREATED_MS, JOINER_NODE, NODE, QUEEN
 from tests.support.vectors.form import File, Section, Vector
 from tests.support.vectors.scene import AUTHOR, STAMP, SWARM, fork_proof, genesis, raw, ticket, written
 from wire import cbor, cose
+from wire.delta import Delta, DeltaPart, Slice
 from wire.errors import Offence
 from wire.frame import pack_message
 from wire.ids import peer_id_of, sha256
@@ -115,6 +116,7 @@ _RELAY = f"/ip4/192.0.2.7/tcp/4151/p2p/{peer_id_of(NODE.public)}/token/{bytes(ra
 _OTHER = bytes(range(1, 17))
 _CHUNK = b"the contents of small files"
 _CHUNK_NAME = sha256(_CHUNK)
+_ZSTD = bytes.fromhex("28b52ffd2003190000") + b"new"  # a frame with one raw block
 _MEMBER_NONCE, _NEWCOMER_NONCE = bytes(range(32)), bytes(range(32, 64))
 _PARTIES = Parties(
     federation=sha256(b"a genesis"),
@@ -327,6 +329,7 @@ def _agent_bodies() -> dict[MessageType, list[Struct]]:
         MessageType.BOOKING_RELEASE: [BookingRelease((_OTHER,)), BookingRelease(())],
         MessageType.CHUNK_REQUEST: [ChunkRequest(bytes(32), (bytes(32), bytes(range(32))))],
         MessageType.CHUNK: [Chunk(bytes(32), _CHUNK_NAME, _CHUNK), Chunk(bytes(32), bytes(32), None)],
+        MessageType.DELTA: [Delta(bytes(32), (bytes(range(32)),), (DeltaPart((Slice(_CHUNK_NAME, 0, 8),), _ZSTD),))],
         MessageType.TASK: [task],
         MessageType.TASK_PROGRESS: [TaskProgress(run, 400, "40 of 100 files")],
         MessageType.TASK_RESULT: [
