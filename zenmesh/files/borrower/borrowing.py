@@ -11,6 +11,7 @@ from pathlib import Path
 from zenmesh._manifest import shown
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.comparison import Comparison, begin_comparison
+from zenmesh.files.borrower.last_walk import Candidates
 from zenmesh.files.borrower.secret_files import looks_secret
 from zenmesh.files.borrower.spellings import respelled
 from zenmesh.files.borrower.stat_cache import pack_repository
@@ -75,26 +76,19 @@ def pack_allowed(
         _check_not_excluded(place, rules)
         choice = _WholeDirectory(survey, rules, report) if checkout is None else _Repository(survey, rules, report)
 
-        def chosen() -> Iterator[Found]:
+        def chosen(wanted: Filter | None = None) -> Iterator[Found]:
             for found in walk(top):
-                found.enter = found.path != staging and choice.takes(found)
+                found.enter = found.path != staging and choice.takes(found) and (wanted is None or wanted(found))
                 if found.enter:
                     yield found
 
-        listed: list[Found] = []
-
-        def total() -> int:
-            """Count the bytes for a progress bar. A repository is packed by path, so this walk serves it too."""
-            if checkout is not None:
-                listed.extend(chosen())
-            return sum([found.status.st_size for found in listed or chosen() if found.inner is None])
-
-        if isinstance(store, NodeChunks):
-            store.expect(total)
         digest = origins.digest_of(rules)
-        if checkout is not None:
-            root = pack_repository(place, top, listed or chosen(), store, report, checkout, comparison, rules=digest)
+        if checkout is not None and isinstance(choice, _Repository):
+            candidates = comparison and choice.candidates(survey, comparison)
+            root = pack_repository(place, top, chosen, store, report, checkout, candidates, digest)
         else:
+            if isinstance(store, NodeChunks):
+                store.expect(lambda: sum(found.status.st_size for found in chosen() if found.inner is None))
             reader = RelocatingReader(place, packer := Packer(store), report)
             for found in chosen():
                 reader.read(found)
@@ -153,6 +147,12 @@ class _Repository:
         self._directories = {path.rpartition(b"/")[0] for path in self._paths}
         self._directories.update([parent for path in self._directories for parent in parents(path)])
         self._untracked, self._secrets = self._paths.difference(known.tracked, tracked.values()), set[bytes]()
+
+    def candidates(self, survey: Survey, comparison: Comparison) -> Candidates:
+        files, directories = self._paths, self._directories - {b""}
+        return Candidates(
+            survey=survey, comparison=comparison, files=files, directories=directories, takes=self.takes
+        )
 
     def takes(self, found: Found) -> bool:
         if stat.S_ISDIR(found.status.st_mode):

@@ -1,7 +1,8 @@
 """Packs a repository without reading the files that have not changed since it was last sent.
 
 The walk is cut into sections, each with pages and chunks of its own. The cache names them by a hash of the paths,
-inodes, sizes and times in the section. The root is the same with and without the cache.
+inodes, sizes and times in the section. The root is the same with and without the cache. The sections that
+git shows to be unchanged are not even walked (`last_walk.py`).
 """
 
 from __future__ import annotations
@@ -9,12 +10,12 @@ from __future__ import annotations
 import os
 import time
 import zlib
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from hashlib import sha256
 from itertools import groupby
-from operator import attrgetter
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -23,8 +24,9 @@ from zenmesh._manifest import FILES, HASH_SIZE, MIB, Checkout, Entry, Kind, List
 from zenmesh._structs import prepare
 from zenmesh._waiting import pause
 from zenmesh.files.borrower import origins
-from zenmesh.files.borrower.comparison import Comparison
+from zenmesh.files.borrower.last_walk import STAMP, Candidates, LastWalk, Stamps, position, stamps_of
 from zenmesh.files.borrower.modes import kinds_in_git
+from zenmesh.files.git import git
 from zenmesh.files.trees.disk import REPLACED, Found, parent_of
 from zenmesh.files.trees.errors import Report
 from zenmesh.files.trees.node import NodeChunks
@@ -34,12 +36,27 @@ from zenmesh.files.trees.store import Chunks
 
 RACY_NS = 2 * 10**9  # a younger file can change without new timestamps, because some clocks tick only every 2 s
 SECTION_ENTRIES, SECTION_SIZE = 512, 16 * MIB  # a section ends after about this much
-_STAMP = attrgetter("st_mode", "st_ino", "st_size", "st_mtime_ns", "st_ctime_ns")
+
+Kinds = Mapping[bytes, Kind]
+Walk = Callable[[Callable[[Found], bool] | None], Iterable[Found]]  # yields the chosen entries that pass the filter
 
 
 class _Section(msgspec.Struct, array_like=True):
     listing: Listing
     chunks: bytes  # the hashes of its pages and contents
+
+
+class _Cache(msgspec.Struct, array_like=True):
+    sections: dict[bytes, _Section] = {}
+    last: LastWalk | None = None
+
+
+class _Walked(NamedTuple):
+    """A section of this walk."""
+
+    key: bytes
+    end: bytes  # the position of its last path
+    found: list[Found]  # empty if it was passed over
 
 
 def ends_section(path: bytes, size: int) -> bool:
@@ -50,29 +67,35 @@ def ends_section(path: bytes, size: int) -> bool:
 def pack_repository(
     directory: Path,
     top: int,
-    chosen: Iterable[Found],
+    walk: Walk,
     store: Chunks,
     report: Report,
     checkout: Checkout,
-    comparison: Comparison | None = None,
-    **more: object,
+    candidates: Candidates | None = None,
+    rules: bytes = b"",
 ) -> bytes:
-    """Store what a walk chooses below `directory`, which is open as `top`, and return the root.
+    """Store what `walk` chooses below `directory`, which is open as `top`, and return the root.
 
-    `comparison` becomes stale if a file may have changed since two seconds before it began.
+    The comparison of `candidates` becomes stale if a file may have changed since two seconds before it began.
     """
     origin = origins.name_of(directory)
     file = origins.state_directory() / "stat-cache" / origin.hex()
-    new, settled = dict[bytes, _Section](), (comparison.began_ns if comparison else time.time_ns()) - RACY_NS
+    settled = (candidates.comparison.began_ns if candidates else time.time_ns()) - RACY_NS
     kinds = kinds_in_git(directory)
-    sections = {_key_of(section, kinds): section for section in _sections(chosen)}
+    cache, old, new = _Cache(), dict[bytes, _Section](), dict[bytes, _Section]()
+    if isinstance(store, NodeChunks):
+        cache = _load(file)
+        sections, old, last = _walk_with_cache(top, walk, store, cache, candidates, rules, kinds)
+        unread = (one for section in sections if section.key not in old for one in section.found)
+        store.expect(lambda: sum(one.status.st_size for one in unread if one.inner is None))
+    else:
+        sections, last = _walked(walk(None), kinds), None
     is_top_recent = os.fstat(top).st_ctime_ns >= settled  # no section shows a deletion there
-    old = _load(file, sections, store) if isinstance(store, NodeChunks) else {}
     packer = Packer(noting := _NotingStore(store))
     reader = _SectionReader(directory, packer, report)
     reader.kinds = kinds
     try:
-        for key, section in sections.items():
+        for key, _, section in sections:
             if key in old:
                 packer.add_section(old[key].listing)
                 continue
@@ -81,31 +104,92 @@ def pack_repository(
             if as_listed and all(max(one.status.st_mtime_ns, one.status.st_ctime_ns) < settled for one in section):
                 new[key] = _Section(listing, b"".join(noting.names))
             pause()
-    finally:
-        if new and isinstance(store, NodeChunks):  # also after a stop: `_load` asks which chunks have arrived
-            data = msgspec.msgpack.encode(old | new)
+    finally:  # also after a stop: `_held` asks which chunks have arrived
+        if (new or last != cache.last) and isinstance(store, NodeChunks):
+            data = msgspec.msgpack.encode(_Cache(old | new, last))
             origins.write_note(file, sha256(data).digest() + data)
-    if comparison and (is_top_recent or len(old) + len(new) < len(sections)):
-        comparison.is_stale = True
-    return packer.finish(origin=origin, checkout=checkout, **more)
+    if candidates and (is_top_recent or len(old) + len(new) < len(sections)):
+        candidates.comparison.is_stale = True
+    return packer.finish(origin=origin, checkout=checkout, rules=rules)
 
 
-def _key_of(section: list[Found], kinds: Mapping[bytes, Kind]) -> bytes:
+def _walk_with_cache(
+    top: int, walk: Walk, store: NodeChunks, cache: _Cache, candidates: Candidates | None, rules: bytes, kinds: Kinds
+) -> tuple[list[_Walked], dict[bytes, _Section], LastWalk | None]:
+    """Return the sections, those of them that need not be read, and the note for the next walk."""
+    last = cache.last
+    candidates = None if kinds else candidates  # a disk without modes may have no ctimes either
+    if candidates and last and (last.index, last.rules) == (candidates.index(RACY_NS), rules):
+        stamps = candidates.look_at(unvouched := candidates.unvouched(last.unwatched), top)
+        same = _held(cache, {last.keys[number] for number in last.unchanged(stamps)}, store)
+        sections = _walked_between(same, last, walk)
+        count = sum(len(one.found) for one in sections) + sum(one.listing.entries for one in same.values())
+        if count == candidates.count(unvouched, stamps) and candidates.index(RACY_NS) == last.index:
+            old = same | _held(cache, {one.key for one in sections} - same.keys(), store)
+            return sections, old, _note(last.index, rules, last.unwatched, stamps, sections)
+    sections = _walked(walk(None), kinds)
+    old = _held(cache, {one.key for one in sections}, store)
+    return sections, old, _note_of_all(candidates, rules, sections) if candidates else last
+
+
+def _walked(chosen: Iterable[Found], kinds: Kinds) -> list[_Walked]:
+    return [_Walked(_key_of(one, kinds), position(one[-1].path) if one else b"", one) for one in _sections(chosen)]
+
+
+def _walked_between(same: Container[bytes], last: LastWalk, walk: Walk) -> list[_Walked]:
+    """Return all sections, and walk only where `last` has one that is not the `same`."""
+    changed = {number: list[Found]() for number, key in enumerate(last.keys) if key not in same}
+    for found in walk(lambda one: any(number in changed for number in last.sections_below(one.path))):
+        changed.get(last.section_of(found.path), []).append(found)
+    sections, waiting = list[_Walked](), list[Found]()
+    for number, (key, end) in enumerate(zip(last.keys, [*last.ends, b""], strict=True)):
+        if number in changed:
+            waiting += changed[number]
+        else:
+            sections += [
+                *_walked(waiting, {})[:-1],
+                _Walked(key, end, []),
+            ]  # the count shows if the rest was not empty
+            waiting = []
+    return sections + (_walked(waiting, {}) if len(last.ends) in changed else [])
+
+
+def _note_of_all(candidates: Candidates, rules: bytes, sections: list[_Walked]) -> LastWalk | None:
+    """Return the note of a whole walk, if it agrees with git, and git vouches for most of it."""
+    if candidates.index(RACY_NS) is None:
+        return None
+    unvouched = candidates.unvouched(unwatched := git.unwatched_in(candidates.survey.place))
+    stamps = stamps_of(one for section in sections for one in section.found if one.path in unvouched)
+    count, index = sum(len(section.found) for section in sections), candidates.index(RACY_NS)
+    if index is None or count != candidates.count(unvouched, stamps) or 2 * len(unvouched) > count:
+        return None
+    return _note(index, rules, unwatched, stamps, sections)
+
+
+def _note(index: int, rules: bytes, unwatched: list[bytes], stamps: Stamps, sections: list[_Walked]) -> LastWalk:
+    return LastWalk(
+        index, rules, unwatched, stamps, [one.key for one in sections], [one.end for one in sections[:-1]]
+    )
+
+
+def _key_of(section: list[Found], kinds: Kinds) -> bytes:
     pause()  # a walk takes long, and its caller may have given up
-    stamps = msgspec.msgpack.encode([(one.path, hash(_STAMP(one.status))) for one in section])
-    return sha256(
-        stamps + (msgspec.msgpack.encode([kinds.get(one.path) for one in section]) if kinds else b"")
-    ).digest()
+    stamps = [(one.path, hash(STAMP(one.status))) for one in section]
+    return sha256(msgspec.msgpack.encode((stamps, kinds and [kinds.get(one.path) for one in section]))).digest()
 
 
-def _load(file: Path, keys: Container[bytes], store: NodeChunks) -> dict[bytes, _Section]:
-    """Return the sections with these keys that the node still holds. A damaged cache is an empty one."""
-    sections: dict[bytes, _Section] = {}
+def _load(file: Path) -> _Cache:
+    """Read the cache. A damaged one is empty."""
     with suppress(OSError, msgspec.DecodeError):
         data = file.read_bytes()
         if sha256(data[HASH_SIZE:]).digest() == data[:HASH_SIZE]:
-            sections = msgspec.msgpack.decode(data[HASH_SIZE:], type=dict[bytes, _Section])
-    sections = {key: section for key, section in sections.items() if key in keys}  # the question keeps their chunks
+            return msgspec.msgpack.decode(data[HASH_SIZE:], type=_Cache)
+    return _Cache()
+
+
+def _held(cache: _Cache, keys: Container[bytes], store: NodeChunks) -> dict[bytes, _Section]:
+    """Return the sections with these keys that the node still holds. The question keeps their chunks."""
+    sections = {key: section for key, section in cache.sections.items() if key in keys}
     missing = store.missing(b"".join(section.chunks for section in sections.values()))
     return {key: section for key, section in sections.items() if missing.isdisjoint(hashes_of(section.chunks))}
 
@@ -121,7 +205,7 @@ def _sections(chosen: Iterable[Found]) -> Iterator[list[Found]]:
 
 
 class _SectionReader(Reader):
-    kinds: Mapping[bytes, Kind]  # they replace those of the disk
+    kinds: Kinds  # they replace those of the disk
     _plain: list[tuple[bytes, int | None]]
 
     def read_section(self, top: int, section: list[Found]) -> bool:
@@ -162,4 +246,4 @@ class _NotingStore:
         return self._store.get(name)
 
 
-prepare(_Section)
+prepare(_Cache)

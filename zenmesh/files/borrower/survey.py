@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
@@ -30,6 +31,7 @@ class Survey:
 
     def __init__(self, place: Path, *, repo: bool, note: bool = True, exclude: Sequence[str] = ()) -> None:
         self.place = place
+        self.began_ns = time.time_ns()
         self.checkout: Checkout | None = None
         self.known = git.Known()
         self.git: GitRules | None = None

@@ -210,6 +210,18 @@ def trusts_modes(directory: Path) -> bool:
     return _line(directory, "config", "--bool", "--default", "true", "core.fileMode") == "true"
 
 
+def index_of(directory: Path) -> Path:
+    """Return the index of the working tree that holds `directory`."""
+    return directory / _line(directory, "rev-parse", "--git-path", "index")
+
+
+def compares_ctimes(directory: Path) -> bool:
+    """Return True unless the user's settings make git overlook a file's new ctime or inode."""
+    pattern = r"^core\.(trustctime|checkstat)$"
+    rows = names(run(directory, "config", "-z", "--get-regexp", pattern, codes=(0, 1)).stdout)
+    return all(row.endswith((b"\ntrue", b"\ndefault")) for row in rows)
+
+
 def branch_of(directory: Path) -> str:
     """Return the branch that is checked out, or an empty text."""
     return _line(directory, "branch", "--show-current")

@@ -1,0 +1,116 @@
+"""A later send walks only where git or a status shows a change, and has the root that a full read gives."""
+
+from __future__ import annotations
+
+import mmap
+import os
+import random
+from functools import partial
+
+import pytest
+
+from mesh.api.files import carry_out
+from mesh.storage.chunks import ChunkStore, missing
+from tests.support.processes import patiently
+from tests.support.trees import MemoryChunks, repository, scramble, sh
+from zenmesh import files
+from zenmesh.files.borrower import borrowing, stat_cache
+from zenmesh.files.lender.inventory import await_tick
+from zenmesh.files.trees.disk import walk
+from zenmesh.files.trees.memo import remembering
+
+pytestmark = pytest.mark.long
+
+FILES = {f"part{number % 10}/{number}": "text" for number in range(100)}
+SAME_SIZE_AND_TIME = "cp -p {0} ../old; printf edit > {0}; touch -r ../old {0}".format
+
+
+class Sender:
+    def __init__(self, tmp_path, monkeypatch):
+        self.source, self.chunks = repository(tmp_path / "source", FILES), ChunkStore(tmp_path / "chunks")
+        self.told, self._walked = [], []
+        monkeypatch.setattr(stat_cache, "SECTION_ENTRIES", 4)
+        monkeypatch.setattr(stat_cache, "RACY_NS", 0)
+        monkeypatch.setattr(borrowing, "walk", lambda top: (self._walked.append(one) or one for one in walk(top)))
+
+    def begin(self, script="true"):
+        """Send for the first time, a second after the last change: git may compare whole seconds only."""
+        sh(self.source, f"touch -t 200101010000 */*; git status; {script}")
+        second = self._second()
+        assert any(self._second() > second for _ in patiently(60, 0.05))
+        self.send()
+
+    def _second(self):
+        os.utime(self.source.parent)
+        return int(self.source.parent.stat().st_ctime)
+
+    def send(self, script="true", **options):
+        """Run a script, send, and check the root. Return True if the walk passed over some files."""
+        sh(self.source, script)
+        assert await_tick(self.source.parent)
+        self.told, self._walked[:] = [], []
+        store = files.NodeChunks(partial(carry_out, self.chunks))
+        with remembering():
+            root = files.send_repository(self.source, store, self.told.append, **options)
+        walked, told = len(self._walked), []
+        assert root == files.send_repository(self.source, MemoryChunks(), told.append, **options), script
+        assert (missing(root, self.chunks), self.told) == ([], told)
+        return 2 * walked < len(self._walked)
+
+
+@pytest.fixture
+def sender(tmp_path, monkeypatch):
+    return Sender(tmp_path, monkeypatch)
+
+
+def test_edits_that_git_status_misses_are_sent_without_a_whole_walk(sender):
+    sender.begin(
+        "git init -q sub; echo text > sub/file; git -C sub add .; git -C sub commit -qm first; git add sub;"
+        "git update-index --assume-unchanged part1/11; git update-index --skip-worktree part2/22;"
+        "ln part3/33 ../outside; git status"
+    )
+    for script in (
+        "echo edit > part1/11",
+        "echo edit > part2/22",
+        "echo edit > ../outside",
+        "echo edit > sub/file",
+        "chmod 600 part4/44",
+        "touch part5/55",
+        SAME_SIZE_AND_TIME("part6/66"),
+        "echo again > part6/66",
+        "chmod 700 part7",
+        "mkdir -p a/b; echo new | tee a/b/c part5/new zz",
+        "mv part8 ../away",
+        "mv ../away part8; rm -r a zz part9/99",
+        "echo KEY=1 > part0/.env",
+        "true",
+    ):
+        assert sender.send(script), script
+    assert ".env" in sender.told[0]
+    with open(sender.source / "part0/50", "r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
+        mapped[:] = b"edit"
+        assert sender.send()
+
+
+def test_a_new_index_or_new_rules_or_lost_chunks_cause_one_whole_walk(sender):
+    sender.begin()
+    for script in ("chmod 600 part4/44; git status", "echo edit > part5/55; git commit -qam edit"):
+        assert [sender.send(script), sender.send()] == [False, True]
+    assert [sender.send(exclude=["66"]), sender.send()] == [False, False]
+    sender.chunks.drop((), 0)
+    assert [sender.send(), sender.send()] == [False, True]
+
+
+@pytest.mark.parametrize("setting", ["core.trustctime false", "core.checkStat minimal"])
+def test_a_git_that_overlooks_ctimes_vouches_for_nothing(sender, setting):
+    sender.begin()
+    assert not sender.send(f"git config {setting}; {SAME_SIZE_AND_TIME('part6/66')}")
+
+
+def test_any_edits(sender):
+    sender.begin()
+    draw, short = random.Random(1), 0
+    for _ in range(20):
+        scramble(sender.source, draw, 2, any_link=True)
+        short += sender.send()
+    assert short > 10

@@ -1,0 +1,115 @@
+"""Finds the sections of a repository that have not changed since its last walk, without walking them.
+
+Git has just compared each tracked file's inode, size, mtime and ctime with its index (`comparison.py`). If a file
+agreed with the index at the last walk and agrees with the same index now, it has not changed: git *vouches* for it.
+The status of all other paths is compared here:
+
+- directories, untracked files, and files that differ from the index or from the commit;
+- files that git does not look at: in submodules, or marked assume-unchanged or skip-worktree.
+
+`git status` would not do. It calls a file clean after `touch` or `chmod 600`, and it runs filters.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from bisect import bisect_left
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cached_property
+from operator import attrgetter
+
+import msgspec
+
+from zenmesh._structs import prepare
+from zenmesh.files.borrower.comparison import Comparison
+from zenmesh.files.borrower.survey import Survey
+from zenmesh.files.git import git
+from zenmesh.files.git.rules import under
+from zenmesh.files.trees.disk import Found
+
+STAMP = attrgetter("st_mode", "st_ino", "st_size", "st_mtime_ns", "st_ctime_ns")
+
+Stamps = dict[bytes, tuple[int, int]]  # the mode of each path, and a hash of its status
+
+
+class LastWalk(msgspec.Struct, array_like=True):
+    """What a walk has found. It holds for one index and one set of rules."""
+
+    index: int
+    rules: bytes
+    unwatched: list[bytes]
+    stamps: Stamps  # of the chosen paths that git did not vouch for
+    keys: list[bytes]  # of the sections
+    ends: list[bytes]  # the position of the last path of each section but the last
+
+    def section_of(self, path: bytes) -> int:
+        return bisect_left(self.ends, position(path))
+
+    def sections_below(self, directory: bytes) -> range:
+        return range(self.section_of(directory), self.section_of(directory + b"\1") + 1)
+
+    def unchanged(self, stamps: Stamps) -> set[int]:
+        """Return the numbers of the sections that a walk would find as they were."""
+        numbers = set(range(len(self.keys)))
+        for path in {path for path, _ in stamps.items() ^ self.stamps.items()}:
+            modes = {one.get(path, (0, 0))[0] for one in (stamps, self.stamps)}
+            is_other_directory = len(modes) > 1 and any(map(stat.S_ISDIR, modes))  # it may be unreadable now
+            first, last = self.section_of(path), self.section_of(path + (b"\1" if is_other_directory else b"\0"))
+            numbers.difference_update(range(first, last + 1))  # also the next section, if the path has ended its own
+        return numbers
+
+
+@dataclass(frozen=True, kw_only=True)
+class Candidates:
+    """The paths that a send may take, and git's comparison of them. Raises DirectoryError."""
+
+    survey: Survey
+    comparison: Comparison
+    files: set[bytes]
+    directories: set[bytes]
+    takes: Callable[[Found], bool]
+
+    def index(self, racy_ns: int) -> int | None:
+        """Return the stamp of git's index, or None if git can vouch for nothing now."""
+        with suppress(OSError):
+            status = os.stat(git.index_of(self.survey.place))
+            if status.st_ctime_ns < self.survey.began_ns - racy_ns and self._is_compared:
+                return hash(STAMP(status))
+        return None
+
+    @cached_property
+    def _is_compared(self) -> bool:
+        return bool(self.comparison.head) and git.compares_ctimes(self.survey.place)
+
+    def unvouched(self, unwatched: Iterable[bytes]) -> set[bytes]:
+        """Return the paths that git does not vouch for. This waits for git."""
+        known, files = self.survey.known, self.files
+        inner = under((top.rstrip(b"/") for top in known.submodules), files)
+        paths = self.directories.union(files - known.tracked, inner, files.intersection(unwatched))
+        return paths.union(files.intersection(self.comparison.changed()))
+
+    def look_at(self, paths: Iterable[bytes], top: int) -> Stamps:
+        found = []
+        for path in paths:
+            with suppress(OSError):
+                found.append(Found(path, top, path, os.lstat(path, dir_fd=top)))
+        return stamps_of(filter(self.takes, found))
+
+    def count(self, unvouched: set[bytes], stamps: Stamps) -> int:
+        """Return how many entries a walk must find."""
+        return len(self.files) - len(unvouched & self.files) + len(stamps)
+
+
+def position(path: bytes) -> bytes:
+    """Return the key by which a walk orders its paths."""
+    return path.replace(b"/", b"\0")
+
+
+def stamps_of(found: Iterable[Found]) -> Stamps:
+    return {one.path: (one.status.st_mode, hash(STAMP(one.status))) for one in found}
+
+
+prepare(LastWalk)
