@@ -658,9 +658,9 @@ class Run:
             took = trio.current_time() - began
 
     async def _disk_excess(self) -> str:
-        most = self._context.pool.disk_mib
+        most, space = self._context.pool.disk_mib, self._context.workspace
         with suppress(ZenmeshError, OSError):  # the agent moved directories under the measurement
-            if most and await in_thread(self._context.workspace.disk_usage) > most << 20:
+            if most and not space.is_empty and await in_thread(space.disk_usage) > most << 20:
                 return f"it used more than {most} MiB of disk"
         return ""
 

@@ -26,6 +26,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from copy import copy
 from enum import Enum, auto
+from itertools import islice
 from pathlib import Path
 
 from mesh.agents.workspaces import trees
@@ -214,6 +215,15 @@ class Workspace:
     def is_clean(self) -> bool:
         """Whether the directories of a task are usable and empty. This is quick."""
         return all(map(_is_untouched, self._of_task))
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the agent has no file at all, so that `disk_usage` need not count. This is quick."""
+        own = self.work, *self._of_task
+        if all(map(_is_untouched, (*own, self.tmp, self.shm))) and not os.path.lexists(self._other_tmp):
+            with suppress(OSError), os.scandir(self.top) as entries:
+                return next(islice(entries, len(own), None), None) is None
+        return False
 
     @property
     def has_state(self) -> bool:

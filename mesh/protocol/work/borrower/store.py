@@ -45,6 +45,8 @@ from wire.types import MIB
 
 SAVE_WITHIN = seconds(0.05)  # the longest delay for saving a change that nobody was told of
 ARCHIVE_WITHIN = seconds(0.5)
+ARCHIVE_TOGETHER = seconds(10)  # the same, while more ends are near: a write costs as much as a whole small task
+MANY_RUNNING, MANY_ENDED = 3, 50  # tasks that make it worth waiting, and that end the wait
 ARCHIVE_AT_BYTES = 2 * MIB  # with this many bytes of results in memory, archive them without delay
 RETRY_AFTER = seconds(5)
 EXPIRE_EVERY = seconds(3600)
@@ -407,7 +409,7 @@ class TaskStore(Service):
             self._live.pop(task.id, None)
             self._unarchived[task.id] = task
             self._unarchived_bytes += size
-            self._write_by(now + (1 if self._unarchived_bytes >= ARCHIVE_AT_BYTES else ARCHIVE_WITHIN))
+            self._write_by(now + (1 if self._unarchived_bytes >= ARCHIVE_AT_BYTES else self._archive_within()))
 
     def _uncount(self, id_: str) -> bool:
         if id_ not in self._counted:
@@ -422,7 +424,7 @@ class TaskStore(Service):
     def mark_fetched(self, task: Task, now: Instant) -> None:
         """Mark the result as fetched. A crash may lose the mark, which only keeps the result longer."""
         self._fetched[task.id] = None
-        self._write_by(now + ARCHIVE_WITHIN)
+        self._write_by(now + self._archive_within())
 
     def remove(
         self, searches: tuple[Search, ...], done: Removed, now: Instant, out: Outbox, erase: bool = False
@@ -433,6 +435,10 @@ class TaskStore(Service):
         else:
             self._removals.append((searches, erase, done))
             self._write(now, out)
+
+    def _archive_within(self) -> Instant:
+        waits = self._states[TaskState.RUNNING] >= MANY_RUNNING and len(self._unarchived) < MANY_ENDED
+        return ARCHIVE_TOGETHER if waits else ARCHIVE_WITHIN
 
     def _write_by(self, at: Instant) -> None:
         sooner = self._write_at is None or (at < self._write_at and not self._error)
@@ -475,7 +481,7 @@ class TaskStore(Service):
             self._write_by(now + RETRY_AFTER)
         else:
             self._hand_over(order, written, out)
-            self._write_by(now + (ARCHIVE_WITHIN if self._unarchived or self._fetched else EXPIRE_EVERY))
+            self._write_by(now + (self._archive_within() if self._unarchived or self._fetched else EXPIRE_EVERY))
         if (done := self._removed) is not None:
             done(written, now, out)
         if self._removals or (self._unarchived_bytes >= ARCHIVE_AT_BYTES and not written.error):

@@ -30,6 +30,7 @@ from zenmesh.images.names import lack_of
 
 HEAD_START = seconds(0.05)  # the delay of offers for each rank that a waiting borrower is behind
 OFFERS_PAUSE = seconds(2)  # between two reports of free agents to a member that does not wait
+DRIFT_PAUSE = seconds(15)  # the same, while a pool at work has about as many free agents as was told
 LISTINGS_BYTES = 24 * 1024  # of hosts, tools, models and images, in all offers together
 ABOUT_BYTES = 13 * 1024  # of the `about` texts, in all offers together
 LOOK_AT_CLOCK = seconds(60)  # while a pause lasts: the wall clock may be set, and the machine may sleep
@@ -134,8 +135,9 @@ class OwnOffers:
         if offers == last and not awaited:
             return
         urgent = awaited or peer == self._context.me.peer or _terms(offers) != _terms(last)
-        if not urgent and now < at + OFFERS_PAUSE:
-            self._context.timers.set(("offers", peer), at + OFFERS_PAUSE, again)
+        due = at + (DRIFT_PAUSE if all(map(_is_near, offers.offers, last.offers)) else OFFERS_PAUSE)
+        if not urgent and now < due:
+            self._context.timers.set(("offers", peer), due, again)
         elif self._direct.send(peer, MessageType.AGENT_OFFERS, offers, now, out):
             self._told[peer] = now, offers
             for type_ in self._waiting.pop(peer, ()):
@@ -162,3 +164,9 @@ def _listing(names: Sequence[str], room: int) -> tuple[str, ...]:
 
 def _terms(offers: AgentOffers) -> list[Offer]:
     return [replace(offer, free=0) for offer in offers.offers]
+
+
+def _is_near(offer: Offer, told: Offer) -> bool:
+    """Return True if the free agents have neither doubled nor halved, and some agent works in both."""
+    fewer, more = sorted((offer.free, told.free))
+    return fewer == more or more < min(2 * fewer, offer.total)
