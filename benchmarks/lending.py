@@ -12,7 +12,10 @@ from typing import Any
 
 from benchmarks.bare_echo import stream_trips
 from benchmarks.report import Figure, milliseconds, percentile
+from frontends.cli.lending.lend_change import LIMITS
 from tests.support.processes import Federation, Home
+
+AS_LENT = {"closed": True, **LIMITS}  # what `zenmesh lend` gives a new pool
 
 TASKS = 1000
 WARM_UP = 50
@@ -36,7 +39,8 @@ for line in sys.stdin:
 
 def echo_pool(count: int, nap_s: float = 0) -> dict[str, object]:
     """Return the fields of a pool whose agents return their input after `nap_s`."""
-    return {"type": "echo", "mode": "lines", "command": [sys.executable, "-c", ECHO, str(nap_s)], "count": count}
+    command = [sys.executable, "-c", ECHO, str(nap_s)]
+    return {"type": "echo", "mode": "lines", "command": command, "count": count, **AS_LENT}
 
 
 def run() -> Iterator[Figure]:

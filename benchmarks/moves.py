@@ -15,6 +15,7 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
+from benchmarks.lending import AS_LENT
 from benchmarks.report import Figure, milliseconds
 from tests.support.processes import Federation, Home
 from wire.types import MIB
@@ -48,7 +49,7 @@ for line in sys.stdin:
         break
 """
 COMMAND = [sys.executable, "-c", AGENT, str(LOAD_S), str(FILES)]
-POOL = {"type": "worker", "mode": "lines", "command": COMMAND, "standby": 1}
+POOL = {"type": "worker", "mode": "lines", "command": COMMAND, "standby": 1, **AS_LENT}
 
 
 class Move(NamedTuple):

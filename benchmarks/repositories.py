@@ -18,6 +18,7 @@ from pathlib import Path
 from statistics import median
 from unittest import mock
 
+from benchmarks.lending import AS_LENT
 from benchmarks.report import Figure, lacks, left_out
 from bootstrap.home.socket_path import find_socket
 from mesh.api.client import Client
@@ -36,7 +37,7 @@ PAUSE_S = 3.0  # between turns, as a person reads the answer
 def run() -> Iterator[Figure]:
     if why := lacks("rsync", "rsync"):
         yield left_out("a turn beside rsync", why)
-    pool = {"type": "editor", "command": ["sh", "-c", "echo more >> README"]}
+    pool = {"type": "editor", "command": ["sh", "-c", "echo more >> README"], **AS_LENT}
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
         home, lender = federation.form("alpha", "beta", agents={"beta": pool})
         home.wait_until(lambda _: home.call("agents")["offers"], "agents are offered")

@@ -1,6 +1,9 @@
 """The targets of the federation on real nodes, as the table that docs/reference/performance.md begins with.
 
-Five nodes give the cost at rest and the times. Then ten nodes with a hundred agents work for a minute.
+    ZENMESH_BENCH_SWARMS=10 python -m benchmarks targets
+
+Five nodes give the cost at rest and the times. Then ten nodes with a hundred agents work for a minute at the target's
+rate, and for a minute as fast as they can. The variable chooses one of the two federations.
 """
 
 from __future__ import annotations
@@ -11,7 +14,9 @@ import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
+from typing import NamedTuple
 
 import psutil
 
@@ -37,10 +42,9 @@ PATIENCE_S = 60
 def run() -> Iterator[Figure]:
     load = os.getloadavg()[0]
     print(f"\n{Target.HEAD}", flush=True)
-    with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
-        yield from _among_five(federation)
-    with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
-        yield from _at_scale(federation)
+    for size in os.environ.get("ZENMESH_BENCH_SWARMS", "5,10").split(","):
+        with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
+            yield from {"5": _among_five, "10": _at_scale}[size](federation)
     print(f"\nThe machine has {len(os.sched_getaffinity(0))} cores. Its load average was {load:.1f} at the start.\n")
 
 
@@ -82,7 +86,8 @@ def _free(home: Home) -> int:
 def _sync(late: Home, writers: Sequence[Home]) -> float:
     """Return the seconds in which `late` links to the writers, and gets all that they wrote while it was off.
 
-    The writers are paused while it starts, so that none of this happens before the clock runs.
+    The writers are paused while it starts, so that none of this happens before the clock runs. A writer's entries
+    arrive in order, so this polls for the last of each: a list of all would take the node a third of its time.
     """
 
     def write(number: int) -> None:
@@ -95,6 +100,8 @@ def _sync(late: Home, writers: Sequence[Home]) -> float:
     with ThreadPoolExecutor(16) as threads:
         list(threads.map(write, range(ENTRIES)))
     for writer in writers:
+        writer.put("last", True)
+    for writer in writers:
         writer.wait_until(lambda _, writer=writer: count(writer) == ENTRIES, "all entries")
     for writer in writers:
         writer.pause()
@@ -102,7 +109,8 @@ def _sync(late: Home, writers: Sequence[Home]) -> float:
     start = time.perf_counter()
     for writer in writers:
         writer.resume()
-    assert any(count(late) == ENTRIES for _ in patiently(PATIENCE_S, POLL_S)), late.log()
+    polls = patiently(PATIENCE_S, POLL_S)
+    assert any(len(late.get("last")) == len(writers) and count(late) == ENTRIES for _ in polls), late.log()
     return time.perf_counter() - start
 
 
@@ -149,31 +157,62 @@ class _Meter:
 
 
 def _at_scale(federation: Federation) -> Iterator[Target]:
-    """Keep one task open for each agent. Each swarm gives its tasks to all other swarms, and none to itself."""
+    """Measure ten swarms at work. Each gives its tasks to all other swarms, and none to itself."""
     names, each = [f"n{number}" for number in range(SWARMS)], AGENTS // SWARMS
     homes = federation.form(*names, agents=dict.fromkeys(names, lending.echo_pool(each, TASK_S)))
     for home in homes:
         home.wait_until(lambda _, home=home: _free(home) == AGENTS - each, "all agents of the others are free")
-    meters, end = [_Meter(home) for home in homes], time.monotonic() + LOAD_S
-
-    def client(number: int) -> list[tuple[str, str]]:
-        """Return the swarm and the agent of each task that was done in time."""
-        own, turn = divmod(number, each)
-        lender, done = names[(own + 1 + turn % (SWARMS - 1)) % SWARMS], []
-        while True:
-            task = lending.work(homes[own], len(done), swarm=lender)
-            if time.monotonic() > end:
-                return done
-            done.append((task["swarm"], task["agent"]))
-
-    with ThreadPoolExecutor(AGENTS) as threads:
-        done = [where for of_client in threads.map(client, range(AGENTS)) for where in of_client]
-    cores, memory = map(max, zip(*(meter.read() for meter in meters), strict=True))
-    rate, agents = len(done) * 60 / LOAD_S, len(set(done))
+    paced, highest = _load(homes, 60 * AGENTS / TASKS_A_MINUTE), _load(homes, 0)
     yield Target(
         name=f"{SWARMS} swarms with {AGENTS} agents, on tasks of {TASK_S} s",
         aim=f"{TASKS_A_MINUTE:,} tasks a minute",
-        value=f"{rate:,.0f}, on {agents} agents",
-        met=rate >= TASKS_A_MINUTE and agents == AGENTS,
+        value=f"{highest.rate:,.0f}, on {highest.agents} agents",
+        met=highest.rate >= TASKS_A_MINUTE and highest.agents == AGENTS,
     )
-    yield from _cost("the most that one of those swarms takes", cores, memory)
+    cpu, memory = _cost("the most that one of those swarms takes", paced.cores, max(paced.memory, highest.memory))
+    rates = f"{cpu.value} at {paced.rate:,.0f} a minute ({highest.cores * 100:.1f} % at {highest.rate:,.0f})"
+    yield replace(cpu, value=rates, met=cpu.met and paced.rate >= TASKS_A_MINUTE)
+    yield memory
+
+
+class _Load(NamedTuple):
+    """The tasks a minute, how many agents did them, and the most that one swarm took."""
+
+    rate: float
+    agents: int
+    cores: float
+    memory: int
+
+
+def _load(homes: Sequence[Home], period_s: float) -> _Load:
+    """Run one client for each agent, which submits a task every `period_s`, or as soon as its last is done.
+
+    The clients are spread evenly over the period. The measurement begins when all of them are at work.
+    """
+    each, began = AGENTS // SWARMS, time.monotonic()
+    start = began + max(period_s, TASK_S)
+
+    def client(number: int) -> list[tuple[str, str]]:
+        """Return the swarm and the agent of each task that began during the measurement."""
+        turn, own = divmod(number, len(homes))
+        lender, done = homes[(own + 1 + turn % (len(homes) - 1)) % len(homes)].name, []
+        due = began + (start - began) * (number + 0.5) / (each * len(homes))
+        while (due := max(due, time.monotonic())) < start + LOAD_S:
+            _sleep_until(due)
+            task = lending.work(homes[own], len(done), swarm=lender)
+            done += [(task["swarm"], task["agent"])] * (due >= start)
+            due += period_s
+        return done
+
+    with ThreadPoolExecutor(each * len(homes)) as threads:
+        clients = threads.map(client, range(each * len(homes)))
+        _sleep_until(start)
+        meters = [_Meter(home) for home in homes]
+        _sleep_until(start + LOAD_S)
+        cores, memory = map(max, zip(*(meter.read() for meter in meters), strict=True))
+        done = [where for of_client in clients for where in of_client]
+    return _Load(len(done) * 60 / LOAD_S, len(set(done)), cores, memory)
+
+
+def _sleep_until(moment: float) -> None:
+    time.sleep(max(0, moment - time.monotonic()))
