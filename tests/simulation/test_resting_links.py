@@ -146,8 +146,22 @@ def test_borrower_and_lender_watch_each_other_while_they_work() -> None:
     ends = context(lender).links.get(borrower.peer), context(borrower).links.get(lender.peer)
     perform(world, Task(at_ms=0, host=borrower.name))
     world.run(world.now + SECOND)
-    assert not within(world, 10, lambda: any(link.resting for link in ends))
+    assert not context(borrower).counters["tasks_done"]
+    assert within(world, 90, lambda: any(link.resting for link in ends))
+    assert context(borrower).counters["tasks_done"]
     assert within(world, 90, lambda: all(link.resting for link in ends))
+
+
+def test_the_end_of_a_task_replaces_pings_for_a_while_and_a_cut_is_still_noticed() -> None:
+    world, hosts = at_rest(agents=("s1",))
+    lender = world.hosts["s1"]
+    borrower = hosts[hosts.index(lender) - 7]
+    link = context(borrower).links.get(lender.peer)
+    perform(world, Task(at_ms=0, host=borrower.name))
+    assert within(world, 90, lambda: context(borrower).counters["tasks_done"] == 1)
+    assert within(world, 4, lambda: link.resting)
+    cut(world, [borrower], [lender])
+    assert within(world, 9, lambda: link.missed > 0)
 
 
 def test_overloaded_nodes_calm_down_and_then_notice_a_failure_as_soon_as_before() -> None:

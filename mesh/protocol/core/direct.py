@@ -27,6 +27,8 @@ Handle = Callable[[PeerId, Any, Instant, Outbox], None]
 
 _TO_ALL = (MessageType.AGENT_OFFERS, MessageType.MOVE_OFFERS)  # sent to all, so they imply no shared work
 _WATCHED = seconds(15)  # any other message keeps its link probed this long: more than a lease renewal interval
+_ENDS = (MessageType.TASK_RESULT, MessageType.TASK_ACK)
+_PROVEN = seconds(5)  # such a message replaces pings this long. They would be half of a busy swarm's messages
 
 
 class Heard(NamedTuple):
@@ -49,7 +51,7 @@ class Direct:
     def table(self, heard: Mapping[MessageType, Heard]) -> dict[MessageType, Inbound]:
         """Return a service's message table, and register it for local messages."""
         self._local |= {kind: row.handle for kind, row in heard.items()}
-        return {kind: Inbound(row.body, _by_peer(row.handle)) for kind, row in heard.items()}
+        return {kind: Inbound(row.body, _by_peer(row.handle, kind)) for kind, row in heard.items()}
 
     def send(self, peer: PeerId, kind: MessageType, body: msgspec.Struct, now: Instant, out: Outbox) -> bool:
         """Send a message and return True. Return False without a link, or if the receiver would refuse it."""
@@ -117,8 +119,10 @@ class ToBorrowers(Wrapped):
         return super().reaches(self._context.heir_of(peer))
 
 
-def _by_peer(handle: Handle) -> Callable[[Link, Any, Instant, Outbox], None]:
+def _by_peer(handle: Handle, kind: MessageType) -> Callable[[Link, Any, Instant, Outbox], None]:
     def handle_link(link: Link, body: Any, now: Instant, out: Outbox) -> None:
         handle(link.peer, body, now, out)
+        if kind in _ENDS:
+            link.proven_until = now + _PROVEN
 
     return handle_link

@@ -91,7 +91,7 @@ class Watchlist(Service):
         context = self._context
         if not self._ring or link.peer in self._ring or Feature.RESTING_LINKS not in link.features:
             return True
-        if now < link.watched_until or link.swarm == context.me.swarm:
+        if link.is_watched(now) or link.swarm == context.me.swarm:
             return True
         if context.links.slow and not context.links.fenced:
             return False  # other links are not probed while answers are slow

@@ -95,12 +95,17 @@ class Link:
     woken: Instant = 0  # when it last stopped resting
     presumed_until: Instant = 0  # a link that stops resting counts as reachable until then, without a pong
     watched_until: Instant = 0  # it does not rest before this time
+    proven_until: Instant = 0  # but it may until then: a task has just ended over it
     alarmed: bool = False  # we told all others that it does not answer
     missed_elsewhere: bool = False  # a PROBE_ALARM reported a missed ping, which counts in addition to ours
     rtt: int | None = None  # microseconds
     clock_offsets_ms: list[int] = field(default_factory=list)
     unanswered: tuple[int, Instant] = (0, 0)  # nonce and time of the first ping since the last answer
     judged: Instant = 0  # when its timeout last began
+
+    def is_watched(self, now: Instant) -> bool:
+        """Return True if work depends on this link, and only pings can show that it still carries."""
+        return self.proven_until <= now < self.watched_until
 
     @property
     def established(self) -> bool:
@@ -354,7 +359,7 @@ class Links:
         """Probe the established link to `peer` every period until `until`."""
         link = self._established[peer]
         link.watched_until = until
-        if link.resting:
+        if link.resting and link.is_watched(now):
             self.ask(peer, now)
 
     def forget_clocks(self) -> None:
