@@ -57,7 +57,10 @@ def run() -> Iterator[Figure]:
             return
         with ScriptedModel(KEY) as model, Federation(Path(directory)) as federation:
             alice, bob = federation.form("alice", "bob")
-            without_pool, options = _memory(alice), ("--preset", "claude", "--to", "bob", "--warm-s", str(WARM_S))
+            without_pool, options = (
+                memory_at_rest(alice),
+                ("--preset", "claude", "--to", "bob", "--warm-s", str(WARM_S)),
+            )
             lend(alice, model, "coder", *options, path=npm.coding_agents())
             yield _at_rest("all processes of a lender at rest", alice, without_pool, 1.15)
             yield from _turns(alice, bob, model, Path(directory))
@@ -106,7 +109,7 @@ def wait_quiet(home: Home) -> None:
         time.sleep(0.3)
 
 
-def _memory(home: Home) -> int:
+def memory_at_rest(home: Home) -> int:
     """Return the bytes that a node takes at rest: its own RSS, and the PSS of its other processes."""
     wait_at_rest(home)
     node = psutil.Process(home.status()["pid"])
@@ -114,7 +117,7 @@ def _memory(home: Home) -> int:
 
 
 def _at_rest(name: str, home: Home, without_pool: int, limit: float) -> Figure:
-    memory = _memory(home)
+    memory = memory_at_rest(home)
     return Figure(name=name, value=f"{memory / 1e6:.0f} MB", ratio=memory / without_pool, aim="100 MB", limit=limit)
 
 

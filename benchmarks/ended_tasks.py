@@ -5,7 +5,6 @@ All tasks really run, as batches on two agents of another swarm. That also gives
 
 from __future__ import annotations
 
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -14,7 +13,7 @@ from statistics import median
 from uuid import uuid4
 
 import zenmesh
-from benchmarks.lending import ECHO
+from benchmarks.lending import echo_pool
 from benchmarks.report import Figure, milliseconds
 from tests.support.processes import Federation, Home
 
@@ -25,7 +24,7 @@ MAX_RSS = 100_000_000
 
 
 def run(most: int = MANY) -> Iterator[Figure]:
-    pool = {"type": "echo", "mode": "lines", "command": [sys.executable, "-c", ECHO, "0"], "count": 2}
+    pool = echo_pool(2)
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
         home, _ = federation.form("alpha", "beta", agents={"beta": pool})
         _map(home, FEW)

@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.bare_echo import stream_trips
-from benchmarks.report import Figure, milliseconds, percentile
+from benchmarks.report import Figure, lacks, milliseconds, percentile
 from frontends.cli.lending.lend_change import LIMITS
 from tests.support.processes import Federation, Home
 
-AS_LENT = {"closed": True, **LIMITS}  # what `zenmesh lend` gives a new pool
+AS_LENT = {"closed": not lacks("bwrap", "bubblewrap"), **LIMITS}  # what `zenmesh lend` gives a new pool
 
 TASKS = 1000
 WARM_UP = 50

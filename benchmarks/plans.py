@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from benchmarks.lending import ECHO
+from benchmarks.lending import echo_pool
 from benchmarks.report import Figure
 from tests.support.processes import Federation
 from zenmesh import Client
@@ -21,7 +20,7 @@ NOISE = 1.5  # each limit is its aim times this factor
 
 
 def run(steps: int = STEPS) -> Iterator[Figure]:
-    pool = {"type": "echo", "mode": "lines", "command": [sys.executable, "-c", ECHO, "0"], "count": AGENTS}
+    pool = echo_pool(AGENTS)
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
         alpha, _ = federation.form("alpha", "beta", agents={"beta": pool})
         alpha.wait_until(lambda _: alpha.call("agents")["offers"], "agents are offered")

@@ -10,14 +10,13 @@ from __future__ import annotations
 import json
 import os
 import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
 import zenmesh
 from benchmarks import other_queues
-from benchmarks.lending import ECHO
+from benchmarks.lending import echo_pool
 from benchmarks.other_queues import BATCH, WORKERS, Times, measure
 from benchmarks.report import Figure, lacks, left_out, milliseconds
 from tests.support import pypi
@@ -31,7 +30,7 @@ PATIENCE_S = 300
 
 
 def run(batch: int = BATCH) -> Iterator[Figure]:
-    pool = {"type": "echo", "mode": "lines", "command": [sys.executable, "-c", ECHO, "0"], "count": WORKERS}
+    pool = echo_pool(WORKERS)
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
         home, _ = federation.form("alpha", "beta", agents={"beta": pool})
         home.wait_until(lambda _: home.call("agents")["offers"], "agents are offered")

@@ -18,9 +18,10 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from benchmarks.coding import lacks_agents, wait_at_rest
+from benchmarks.coding import lacks_agents, memory_at_rest, wait_at_rest
 from benchmarks.report import Figure, left_out
 from benchmarks.repositories import make_repository
+from mesh.runtime.allocator import TRIM_PERIOD_S
 from tests.support import npm
 from tests.support.coding import KEY, git, lend
 from tests.support.processes import Federation, Home, zenmesh
@@ -105,12 +106,17 @@ def turns_on(count: int, rounds: int = ROUNDS) -> Generator[Figure, None, float]
             (person.turn(continues=True), person.next_turn_after_commit(), person.turn(continues=False))
             for _ in range(rounds)
         ]
+        alice.cli("lend", "coder", "--warm-s", "0")  # or its agent would rest only much later
+        wait_at_rest(alice)
+        time.sleep(TRIM_PERIOD_S)
+        memory = memory_at_rest(alice)
     next_, after_commit, new = (median(times.start for times in kind) for kind in zip(*later, strict=True))
     yield _figure("the next turn", next_, 2 * status + 0.5, "1 × (2 × git status + 0.5 s)", 5)
     yield _figure("the next turn after a commit", after_commit, next_, "1.5 × the next turn", 2)
     yield _figure("a new conversation at the same lender", new, next_, "2 × the next turn", 4)
     end = median(times.end for one in later for times in one)
     yield _figure("from the model's answer to the applied change", end, 2 * status + 0.5, "", 4)
+    yield Figure(name="the lender at rest afterwards", value=f"{memory / 1e6:.0f} MB", aim="under 100 MB")
     return first
 
 

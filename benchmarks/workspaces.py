@@ -21,6 +21,7 @@ from unittest import mock
 import psutil
 
 import zenmesh
+from benchmarks.lending import AS_LENT
 from benchmarks.report import Figure, lacks, left_out, over
 from benchmarks.repositories import make_repository
 from tests.support.coding import wait_idle
@@ -74,7 +75,7 @@ def run() -> Iterator[Figure]:
         yield left_out("a turn with installed packages", why)
         return
     pool = {"type": "shell", "command": ["sh"], "closed": True, "runs_code": True, "lend_to": ["bob"]}
-    pool["disk_mib"] = 10_240  # as `zenmesh lend` sets it: the lender then measures the files
+    pool |= AS_LENT
     with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
         bob, alice = federation.form("bob", "alice", agents={"alice": pool})
         bob.wait_until(lambda _: bob.call("agents")["offers"], "agents are offered")

@@ -1,0 +1,90 @@
+"""A slow line between two ends on loopback, which counts its bytes and round trips.
+
+It forwards TCP's data, so it knows neither the headers of packets nor slow start.
+"""
+
+from __future__ import annotations
+
+import socket
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from queue import SimpleQueue
+from random import Random
+from threading import Thread
+from typing import NamedTuple
+
+from bootstrap.live_chaos.conditions import Line, LinkConditions
+
+UP, DOWN = 0, 1
+QUIET_S = 1.0  # before a measurement, so that the last one's messages have arrived
+
+
+class Cost(NamedTuple):
+    """What some work took. Round trips are the longest chain of data that left after other data had come."""
+
+    seconds: float
+    up: int  # bytes
+    down: int
+    round_trips: float
+
+
+class SlowLine(ExitStack):
+    """Carries connections under the conditions `up` and `down`, until its block ends."""
+
+    def __init__(self, up: LinkConditions, down: LinkConditions) -> None:
+        super().__init__()
+        self._conditions = up, down
+        self._bytes = [0, 0]
+        self._chain = [0, 0]  # the longest chain that has reached the sender of each direction
+
+    def to(self, port: int, direction: int) -> int:
+        """Return a port whose connections lead to `port`, in this direction."""
+        listener = self.enter_context(socket.create_server(("127.0.0.1", 0)))
+        self.callback(listener.shutdown, socket.SHUT_RDWR)
+        _start(self._accept, listener, port, direction)
+        return listener.getsockname()[1]
+
+    def measure(self, work: Callable[[], object]) -> Cost:
+        time.sleep(QUIET_S)
+        self._bytes, self._chain = [0, 0], [chain := max(self._chain)] * 2
+        began = time.perf_counter()
+        work()
+        return Cost(time.perf_counter() - began, *self._bytes, (max(self._chain) - chain) / 2)
+
+    def _accept(self, listener: socket.socket, port: int, direction: int) -> None:
+        while True:
+            _start(self._connect, self.enter_context(listener.accept()[0]), port, direction)
+
+    def _connect(self, near: socket.socket, port: int, direction: int) -> None:
+        time.sleep(sum(way.delay_ms for way in self._conditions) / 1000)  # TCP's handshake
+        self._chain[direction] += 2
+        far = self.enter_context(socket.create_connection(("127.0.0.1", port)))
+        for source, sink, way in ((near, far, direction), (far, near, 1 - direction)):
+            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            _start(self._read, source, queue := SimpleQueue(), way)
+            _start(self._write, sink, queue, way)
+
+    def _read(self, source: socket.socket, queue: SimpleQueue, way: int) -> None:
+        line = Line(Random(0))
+        try:
+            while data := source.recv(1 << 14):
+                self._bytes[way] += len(data)
+                queue.put((data, line.due(len(data), time.monotonic(), self._conditions[way]), self._chain[way] + 1))
+        finally:
+            queue.put(None)
+
+    def _write(self, sink: socket.socket, queue: SimpleQueue, way: int) -> None:
+        for data, due, chain in iter(queue.get, None):
+            time.sleep(max(0, due - time.monotonic()))
+            self._chain[1 - way] = max(self._chain[1 - way], chain)
+            sink.sendall(data)
+        sink.shutdown(socket.SHUT_WR)
+
+
+def _start(work: Callable[..., None], *arguments: object) -> None:
+    def until_closed() -> None:
+        with suppress(OSError):
+            work(*arguments)
+
+    Thread(target=until_closed, daemon=True).start()
