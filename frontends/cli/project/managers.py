@@ -98,7 +98,7 @@ def _python(here: Directory) -> Manager | None:
     if not wanted:
         return None
     files = [*lists, *filter(here.has, ("pyproject.toml", "setup.py"))]
-    check = tests(".venv/bin/python", *files)
+    check = tests(". .venv/bin/activate && python", *files)  # tests may start the project's own programs
     install = ".venv/bin/pip install"
     if "pytest" in check and not (extra or any(_PYTEST.search(here.text(name)) for name in lists)):
         wanted.append(f"--group {group}" if group else "pytest")

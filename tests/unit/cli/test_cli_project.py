@@ -15,7 +15,7 @@ from zenmesh.errors import UsageError
 
 TESTS = '{"scripts": {"test": "vitest run"}}'
 VENV = "python3 -m venv .venv && .venv/bin/pip install"
-PYTEST = ".venv/bin/python -m pytest -q"
+PYTEST = ". .venv/bin/activate && python -m pytest -q"
 
 
 def proposed(top, files):
