@@ -10,14 +10,14 @@ import re
 import shlex
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 from urllib.parse import quote, urlencode
 
 from zenmesh.conversation.pulls.programs import Programs
-from zenmesh.conversation.pulls.remotes import Remote
+from zenmesh.conversation.pulls.remotes import Remote, parse_url
 from zenmesh.errors import OperationFailed
 
 KNOWN = {"github.com": "gh", "gitlab.com": "glab"}
@@ -136,14 +136,27 @@ class GitLab(Forge):
         """
         remotes = {one.path: one for one in (self._source, self._target)}
         try:
-            rows = {path: self._api("GET", "projects/:fullpath", remote=one.url) for path, one in remotes.items()}
+            rows = {path: self._project(one, ":fullpath", one.url) for path, one in remotes.items()}
             url = self._target.url
         except OperationFailed as error:
             if "HTTP " in str(error):  # the server has answered
                 raise
             # With a token from the environment, glab has no login to match the URL with.
-            rows, url = {path: self._api("GET", f"projects/{quote(path, safe='')}") for path in remotes}, ""
+            rows, url = {path: self._project(one, quote(path, safe="")) for path, one in remotes.items()}, ""
         return int(rows[self._source.path]["id"]), int(rows[self._target.path]["id"]), url
+
+    def _project(self, remote: Remote, name: str, url: str = "") -> Any:
+        """Return a remote's project. With both a port and a subfolder, glab takes the subfolder for a group."""
+        try:
+            return self._api("GET", f"projects/{name}", remote=url)
+        except OperationFailed as error:
+            path = remote.path
+            while "HTTP 404" in str(error) and "/" in (path := path.partition("/")[2]):
+                with suppress(OperationFailed):
+                    row = self._api("GET", f"projects/{quote(path, safe='')}", remote=url)
+                    if parse_url(row["web_url"])[1] == remote.path:  # else it is a project of another group
+                        return row
+            raise
 
     def _list(self) -> list[Found]:
         source, target, url = self._projects
