@@ -7,12 +7,13 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from msgspec import structs
+from msgspec import Struct, structs
 
 from chaos.canaries.voting import VoteBeforeFsync
 from chaos.chunk_store import SimulatedChunks
 from chaos.host import Running
 from chaos.rules import Rules
+from mesh.protocol.chunk_io import StoreDelta
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.work.migration.target import Arrivals
 from mesh.storage.chunks import MissingChunk
@@ -47,6 +48,11 @@ class _Stale(SimulatedChunks):
     """Does not fetch the last missing file, and uses the previous version of that file instead."""
 
     _before: Mapping[bytes, Entry] = {}
+
+    def carry_out(self, order: Struct) -> Struct | None:
+        if isinstance(order, StoreDelta):
+            order = structs.replace(order, delta=structs.replace(order.delta, parts=order.delta.parts[:-1]))
+        return super().carry_out(order)
 
     def missing(self, root: bytes) -> list[bytes]:
         names = super().missing(root)

@@ -84,7 +84,7 @@ def pack_allowed(
 
         digest = origins.digest_of(rules)
         if checkout is not None and isinstance(choice, _Repository):
-            candidates = comparison and choice.candidates(survey, comparison)
+            candidates = choice.candidates(survey, comparison) if comparison else None
             root = pack_repository(place, top, chosen, store, report, checkout, candidates, digest)
         else:
             if isinstance(store, NodeChunks):
