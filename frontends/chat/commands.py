@@ -42,7 +42,11 @@ async def _shared(command: shared.Command, talk: Talk, line: str) -> None:
     if had_turns and talk.conversation.id is None:
         await talk.begin_again()
     if prompt:
-        await talk.send(prompt)
+        attach, talk.wishes.attach = talk.wishes.attach, []  # they wait for her own words
+        try:
+            await talk.send(prompt)
+        finally:
+            talk.wishes.attach = attach
 
 
 async def _model(talk: Talk, value: str) -> None:

@@ -192,7 +192,8 @@ class Follower:
         self._show_end(
             task.info, with_result=not (transcript.has_words or transcript.open_plan), ran=transcript.has_check
         )
-        if not (is_done or transcript.has_begun or transcript.has_check) and task.info.get("repo"):
+        is_kept = task.info.get("repo") and "start_in" in task.info and task.info["summary"] != "/check"
+        if is_kept and not (is_done or transcript.has_begun or transcript.has_check):
             self._view.tell("The agent gets this prompt with your next words, such as “try again”. /rewind drops it")
         if not is_done and (lost := transcript.unread(task.info)):
             self._view.give_back(as_words("\n".join(lost)))  # another client may have sent them

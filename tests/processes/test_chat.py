@@ -396,6 +396,9 @@ def test_a_prompt_outlives_a_failed_set_up_with_its_files(bob: Home, shop: Path)
             chat.enter(answer)
         chat.shows("try again")
         (shop / "ready").touch()
+        chat.enter("/check")
+        chat.shows("This project has no check")
+        chat.is_idle()
         turn(chat, bob, "try again")
         heard = typed(bob, "task", "wait", turn(chat, bob, "Thanks.")["id"]).out
     assert [heard.count(text) for text in ("Explain @open.log", "line of open", "line of private")] == [1, 1, 0]

@@ -11,7 +11,7 @@ import pytest
 
 from frontends.cli.first_steps import handover
 from tests.support.coding import repository
-from tests.support.transcripts import ID, OTHER, claude_file, said
+from tests.support.transcripts import ID, OTHER, claude_file, codex_file, item, said
 from zenmesh import Rejected, UsageError
 from zenmesh.conversation.offers import Offer
 from zenmesh.conversation.opening import Wishes
@@ -153,3 +153,48 @@ def test_codex_takes_over_if_no_claude_is_on_offer(shop, monkeypatch):
     assert agreed(shop, monkeypatch, "y\n", "gemini", "codex").first["handover"].preset == "codex"
     with pytest.raises(Rejected, match="and not: gemini-coder"):
         agreed(shop, monkeypatch, "y\n", "gemini")
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("secrets.yml", "host: shop.example\nsecret_key_base: horse-battery\n"),
+        ("local_settings.py", "DB = {'HOST': 'shop.example', 'PASSWORD': 'horse-battery'}\n"),
+        ("appsettings.Development.json", '{"Host": "shop.example", "ClientSecret": "horse-battery"}'),
+        ("wp-config.php", "define('DB_PASSWORD', 'horse-battery');\n"),
+        (".npmrc", "//shop.example/:_authToken=horse-battery\n"),
+        (".netrc", "machine shop.example login bob password horse-battery\n"),
+        ("prod.tfvars", 'db_password = "horse-battery"\n'),
+        ("master.key", "horse-battery\n"),
+    ],
+)
+def test_the_keys_in_ignored_settings_are_masked_and_their_other_values_are_not(shop, name, text):
+    (shop / "private").mkdir()
+    (shop / "private" / name).write_text(text)
+    talk(shop, said("user", "At shop.example, try horse-battery"))
+    assert leaving(shop)[0].startswith("At shop.example, try [masked: ")
+
+
+def test_a_paste_leaves_and_each_record_that_stays_is_shown(shop, capsys):
+    paste = '<pasted_content id="7"><my-cart></pasted_content id="7"> is empty'
+    talk(
+        shop,
+        said("user", "Before the gap."),
+        said("user", [{"type": "image"}, {"type": "text", "text": paste}], parentUuid="lost"),
+        said("user", "<bash-input>ls</bash-input>"),
+    )
+    assert leaving(shop) == ["<my-cart> is empty"]
+    handover.show_all(prepare("claude", shop))
+    shown = capsys.readouterr().out
+    assert "a prompt before a gap in the file (1), an image (1), text in a program's tags (1)" in shown
+    assert "Before the gap." in shown
+
+
+@pytest.mark.parametrize(("heading", "typed"), [("## My request:", ["Round."]), ("## Another heading:", [])])
+def test_the_selection_of_an_editor_stays_under_any_heading(shop, monkeypatch, heading, typed):
+    monkeypatch.setenv("CODEX_HOME", str(home := shop.with_name("codex")))
+    prompt = f"# Context from my IDE setup:\nSALARIES\n{heading}\nRound."
+    codex_file(home, item("UserMessage", prompt), item("AgentMessage", "Done."))
+    outbound = prepare("codex", shop, ID)
+    assert [text for _, text in outbound.messages] == [*typed, "Done."]
+    assert [kind for kind, _ in outbound.kept] == ["an editor's context"]

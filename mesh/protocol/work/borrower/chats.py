@@ -42,11 +42,11 @@ def _whole(id_: str, store: TaskStore) -> Task | None:
 
 def _unheard(turn: Task | None, store: TaskStore, now: Instant) -> Iterator[Words]:
     """Yield the prompts that no model has answered, the newest first. The adapter drops those that its agent got."""
-    while turn is not None and turn.may_be_unheard:
+    if turn is not None and turn.prompt == CHECK and turn.check is not None and turn.check.exit_status:
+        yield Words(turn.id, f"I have run the project's check, and it failed. Its output:\n{turn.check.output}")
+    while turn is not None and (turn.may_be_unheard or turn.prompt == CHECK):
         if turn.prompt != CHECK:
             yield Words(turn.id, turn.prompt, turn.attachments if store.has_files(turn, now) else ())
-        elif turn.check is not None:
-            yield Words(turn.id, f"I have run the project's check, and it failed. Its output:\n{turn.check.output}")
         turn = _whole(turn.continues, store)
 
 
