@@ -37,6 +37,7 @@ MANIFEST = "MANIFEST"
 _KIND = "home archive"
 _LEFT_OUT = re.compile(
     r"lock|restored|access|service\.env|lost\+found|control\..*|.*\.damaged|[^/]*\.tar"
+    r"|node\.log(\.1)?|(claude|codex|gemini)\.key"  # the API key of a first chat, like those in service.env
     r"|(?!agents/)(.*/)?\..*"  # hidden files: unfinished writes, and files of editors and desktops
     r"|agents/(\.private|[^/]+(/(work|task|out)|-standby/\d+|\.log(\.1)?))"
 )

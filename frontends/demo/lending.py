@@ -33,7 +33,7 @@ class _Variant:
 
 _IN_SANDBOX = _Variant(
     agent="a scripted coding agent, in a closed sandbox. `--preset claude` lends Claude Code",
-    lend=SCRIPTED,
+    lend=f"--count 1 {SCRIPTED}",  # the story moves coder-1
     # No branch yet: after a move, the lender cannot name the files that it has checked.
     first=f'--repo . --history --check "{shop.CHECK}" --wait',
     second="--continue {} --branch fix",

@@ -84,10 +84,10 @@ async def test_the_next_turns_get_the_same_process_with_the_edits_of_both_sides(
         assert (await talk.turn()).startswith("5 person agent lib The files")  # her commit replaces the agent's
         assert OTHER_COMMIT in talk.last[1].value.decode()
         (talk.source / "CLAUDE.md").write_text("Be brief.\n")
-        assert (await talk.turn()).startswith("6 ")
+        assert (await talk.turn()).startswith("1 ")  # only a new process reads them
         git(talk.source, "add", "CLAUDE.md")
         git(talk.source, "commit", "-qm", "instructions")
-        assert (await talk.turn()).startswith("1 person agent lib The files")  # only a new process reads them
+        assert (await talk.turn()).startswith("2 person agent lib The files")
     assert not paused()
 
 
