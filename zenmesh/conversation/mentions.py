@@ -59,7 +59,8 @@ async def attached(
     for path, asks in (await in_thread(lambda: missing_files(conversation, directory, text))).items():
         if path.resolve() in map(Path.resolve, files):
             continue
-        question = f"{path.name} does not travel with the repository. Attach it? The lender can read it then"
+        beside = f" beside {', '.join(one.name for one in files)}" * bool(files)
+        question = f"{path.name} does not travel with the repository. Attach it{beside}? The lender can read it then"
         if len(files) >= MAX_ATTACHMENTS:
             user.tell(f"{path.name} stays here: a prompt takes {MAX_ATTACHMENTS} files", warning=True)
         elif asks and await user.choose(question, ["Yes"], careful=True) is None:
