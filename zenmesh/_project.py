@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 from zenmesh._command_text import BACKSLASH, check_commands
 from zenmesh._needs import HOST, MAX_NEEDS, TOOL, are_names, are_variables, entries_of
 from zenmesh._services import services_in
+from zenmesh._version import node_too_old
 from zenmesh.errors import UsageError
 from zenmesh.images.choosing import check_setting
 
@@ -135,7 +136,7 @@ def known_to_node(fields: dict[str, object], session: Session) -> dict[str, obje
     if rest == fields or session.has(NEEDS):
         return fields
     if fields.get("env"):
-        raise UsageError("your node is too old for `env`: restart it with this version of zenmesh")
+        raise node_too_old("`env`")
     return rest
 
 

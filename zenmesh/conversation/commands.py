@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from typing import NamedTuple
 
 from zenmesh._text import counted, shortened
+from zenmesh._version import node_too_old
 from zenmesh.conversation.conversation import Conversation
 from zenmesh.conversation.offers import coding_offers
 from zenmesh.conversation.user import User, waiting
@@ -75,7 +76,7 @@ async def _check(user: User, conversation: Conversation, line: str) -> str | Non
     def require() -> None:
         client = conversation._client
         if not client._session.has("chats"):
-            raise UsageError("your node is too old for /check: restart it with this version of zenmesh")
+            raise node_too_old("/check")
         if not any(offer.preset and not offer.works_on for offer in coding_offers(client, conversation.type)):
             raise UsageError("/check needs a coding agent that works on your own files")
         if conversation.id is not None and not line:

@@ -9,9 +9,9 @@ from zenmesh._session import Session
 from zenmesh._settings import TaskOptions
 from zenmesh._submission import data_fields, new_key, option_fields
 from zenmesh._task import Task
+from zenmesh._version import node_too_old
 from zenmesh.conversation.project import Project
 from zenmesh.conversation.settings import restricted
-from zenmesh.errors import UsageError
 
 
 def submit_trial(session: Session, type_: str, title: str, options: TaskOptions) -> Task:
@@ -23,6 +23,6 @@ def submit_trial(session: Session, type_: str, title: str, options: TaskOptions)
     elif session.has(NEEDS):
         fields["trial"] = True
     else:
-        raise UsageError("your node is too old for a check at a lender: restart it with this version of zenmesh")
+        raise node_too_old("a check at a lender")
     fields |= Project(session, [type_], options).fields | option_fields(session, options)
     return Task(session, listing.submit(session, fields))
