@@ -201,6 +201,8 @@ class ChunkRequest(Struct, frozen=True, array_like=True):
     names: Annotated[tuple[Bytes32, ...], Meta(min_length=1, max_length=MAX_CHUNKS)]
     takes_delta: bool = False  # a DELTA may answer for the root
 
+    EARLIER_FIELDS = 2
+
 
 class Chunk(Struct, frozen=True, array_like=True):
     """A chunk of a directory, by its SHA-256; without data when the sender does not offer it, or lacks it."""

@@ -22,6 +22,7 @@ import trio
 from mesh.protocol.core.timers import Timers
 from mesh.protocol.effects import Effect, Trust
 from mesh.protocol.events import InEvent, MessageReceived, Notice, PeerDown, PeerUp
+from mesh.protocol.features import FEATURES
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.transfers import Transfers
 from mesh.runtime.chunk_worker import ChunkWorker
@@ -54,7 +55,7 @@ class TransferMachine:
         context: Any = SimpleNamespace(
             me=SimpleNamespace(peer=peer),
             name_of_peer=str,
-            links=SimpleNamespace(stands=self.links.__contains__),
+            links=SimpleNamespace(get=_link, stands=self.links.__contains__),
             timers=self.timers,
             counters=self.counters,
             swarm_of=lambda peer: None,
@@ -165,7 +166,7 @@ async def until(holds: Callable[[], object]) -> None:
 
 
 def _link(peer: PeerId) -> Any:
-    return SimpleNamespace(peer=peer)
+    return SimpleNamespace(peer=peer, features=FEATURES)
 
 
 def random_file(path: Path, size: int) -> None:

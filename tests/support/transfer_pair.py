@@ -21,6 +21,7 @@ from chaos.disk import SimulatedDisk
 from mesh.protocol.chunk_io import StoreChunk
 from mesh.protocol.core.timers import Timers
 from mesh.protocol.effects import Instruct, Send
+from mesh.protocol.features import FEATURES
 from mesh.protocol.messages import Chunk, ChunkRequest
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.transfers import Transfers
@@ -59,7 +60,7 @@ class Machine:
         context: Any = SimpleNamespace(
             me=SimpleNamespace(peer=self.peer),
             name_of_peer=str,
-            links=SimpleNamespace(stands=lambda peer: self._nodes.linked(self.peer, peer)),
+            links=SimpleNamespace(get=_link, stands=lambda peer: self._nodes.linked(self.peer, peer)),
             timers=self.timers,
             counters=self.counters,
             swarm_of=lambda peer: None,
@@ -199,4 +200,4 @@ class Nodes:
 
 
 def _link(peer: str) -> Any:
-    return SimpleNamespace(peer=PeerId(peer))
+    return SimpleNamespace(peer=PeerId(peer), features=FEATURES)

@@ -40,9 +40,11 @@ from mesh.protocol.chunk_io import (
 )
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import Departed
+from mesh.protocol.core.sendable import for_earlier_versions
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.core.timers import Call
 from mesh.protocol.effects import Instruct, RecordKind
+from mesh.protocol.features import Feature
 from mesh.protocol.messages import MAX_CHUNKS, Chunk, ChunkRequest
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -295,7 +297,10 @@ class Transfers(Service):
                 fetches.remove(fetch)
         for root, names in asked.items():
             takes_delta = root in names and self._fetches[root].takes_delta and bool(self._bases.of(peer))
-            out.send(peer, Channel.MESH, MessageType.CHUNK_REQUEST, ChunkRequest(root, tuple(names), takes_delta))
+            request, link = ChunkRequest(root, tuple(names), takes_delta), self._context.links.get(peer)
+            is_early = link is not None and Feature.CHECKPOINTS not in link.features
+            body = for_earlier_versions(request) if is_early else request
+            out.send(peer, Channel.MESH, MessageType.CHUNK_REQUEST, body)
 
     def _on_chunk(self, link: Link, chunk: Chunk, now: Instant, out: Outbox) -> None:
         if (fetch := self._answered(link, chunk.root, chunk.name, len(chunk.data or b""), now)) is None:
