@@ -47,7 +47,10 @@ _SETTINGS: dict[str, tuple[str, Callable[[object], bool]]] = {
     "check_rounds": ("a number from 0 to 20", lambda value: type(value) is int and 0 <= value <= 20),
     "services": ("a table for each service, such as [services.db]", lambda value: isinstance(value, dict)),
     "image": ('a name in quotes, such as "ruby:3.3": zenmesh builds no images', lambda value: isinstance(value, str)),
-    "hosts": (f'up to {MAX_NEEDS} hosts in lower case, such as ["packages.example.org"]', lambda value: are_names(value, HOST)),
+    "hosts": (
+        f'up to {MAX_NEEDS} hosts in lower case, such as ["example.org"]',
+        lambda value: are_names(value, HOST),
+    ),
     "tools": (f'up to {MAX_NEEDS} names of programs, such as ["uv"]', lambda value: are_names(value, TOOL)),
     "env": (
         f'up to {MAX_NEEDS} short texts, such as {{ TZ = "UTC" }}, and none for PATH, HOME, TMPDIR, LD_* or a proxy',

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from mesh.agents.gateway.mirrors.names import NPM, PYPI
 from tests.support import npm, pypi
 from tests.support.cases import in_soak
 from tests.support.coding import KEY, git, last_task, lend, repository, submit, typed
@@ -35,8 +36,8 @@ INSTALLS = {
 }
 PROJECT = r"""printf '[project]\nname = "shop"\nversion = "1"\ndependencies = ["greet"]\n' > pyproject.toml"""
 LOCKS = {
-    "uv": (f"{PROJECT} && uv lock && uv sync --locked --no-cache", 'registry = "https://packages.example.org/simple"'),
-    "npm": ("npm install wave && npm ci --cache /tmp/new", "https://npm.example.org/wave/-/wave-1.0.0.tgz"),
+    "uv": (f"{PROJECT} && uv lock && uv sync --locked --no-cache", f'registry = "https://{PYPI}/simple"'),
+    "npm": ("npm install wave && npm ci --cache /tmp/new", f"https://{NPM}/wave/-/wave-1.0.0.tgz"),
     "yarn": (f"{YARN} && yarn cache clean --all && yarn install --immutable", 'resolution: "wave@npm:1.0.0"'),
 }
 

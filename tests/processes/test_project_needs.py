@@ -9,6 +9,7 @@ import sys
 
 import pytest
 
+from mesh.agents.gateway.mirrors.names import PYPI
 from tests.support import small_acp_agent
 from tests.support.coding import repository, submit, typed
 from tests.support.indexes import Index
@@ -17,10 +18,10 @@ from tests.support.processes import Federation
 pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
 
 FETCH = f"#!/bin/sh\nexec {shlex.quote(sys.executable)} -c 'import urllib.request as w; w.urlopen(input())'\n"
-SETTINGS = """
-setup = "echo https://packages.example.org/simple/greet/ | fetch-it"
+SETTINGS = f"""
+setup = "echo https://{PYPI}/simple/greet/ | fetch-it"
 check = "test $EDITION = first"
-hosts = ["packages.example.org"]
+hosts = ["{PYPI}"]
 tools = ["fetch-it"]
 env.EDITION = "first"
 """

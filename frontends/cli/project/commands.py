@@ -120,8 +120,6 @@ def _show_proposal(result: Result) -> None:
 
 def _show_outcome(task: Task, settings: Result) -> None:
     info, short = task.info, task.id[:8]
-    for warning in info.get("warnings", ()):
-        warn(warning)
     if info["state"] != "DONE":
         show_text(log := "\n".join(f"    {line}" for line in task.logs().splitlines()[-LOG_LINES:]))
         warn((info["error"] or "it was cancelled") + f"; `zenmesh task logs {short}` shows more" * bool(log))

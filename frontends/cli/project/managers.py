@@ -14,6 +14,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from mesh.agents.gateway.mirrors.names import NPM, PYPI, PYPI_FILES
+
 MAX_BYTES = 8 << 20  # that are read of a file
 WORD = re.compile(r"\w[\w.-]*", re.ASCII)
 
@@ -182,8 +184,8 @@ _LANGUAGES: dict[str, Callable[[Directory], Manager | None]] = {
     "python": _python, "node": _node, "rust": _rust, "go": _go, "ruby": _ruby, "php": _php, "java": _java,
 }  # fmt: skip
 _REGISTRIES = {
-    "python": ("packages.example.org", "files.example.org"),
-    "node": ("npm.example.org",),
+    "python": (PYPI, PYPI_FILES),
+    "node": (NPM,),
     "rust": ("index.crates.io", "static.crates.io"),
     "go": ("proxy.golang.org", "sum.golang.org"),
     "ruby": ("rubygems.org", "index.rubygems.org"),

@@ -109,6 +109,8 @@ def _parts(top: Path) -> Iterator[_Part]:
 
 def _hosts(here: Directory, part: _Part) -> Iterator[str]:
     yield from part.manager.hosts
+    if re.search(r'"(?:version|resolved)": "(?:github:|git\+ssh://git@github\.com)', here.text(part.file)):
+        yield from ("github.com", "codeload.github.com")  # npm fetches such a commit as an archive
     for name in (part.manager.file, ".npmrc", ".yarnrc.yml"):
         if name not in ("setup.py", "pyproject.toml"):  # there `url` is the project's own page
             found = _DOWNLOAD.findall(here.text(f"{part.directory}/{name}"))

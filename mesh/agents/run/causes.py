@@ -22,7 +22,7 @@ def cause_of(output: str, refused: Sequence[str]) -> str:
     lines = [line for line in map(str.strip, output.splitlines()) if not _NOISE.search(line)]
     errors = [line for line in lines[:-LAST_LINES] if _ERROR.search(line)]
     chosen = dict.fromkeys(shortened(line, MAX_LINE) for line in (*errors[:FIRST_ERRORS], *lines[-LAST_LINES:]))
-    text = f": {' | '.join(chosen)}" if chosen else ""
+    text = f": {' | '.join(chosen)}".rstrip(".") if chosen else ""
     if _SYSTEM.search(output):
         return f"{text}. A set-up cannot install system packages: in .zenmesh.toml, name an `image` that has them"
     if refused:

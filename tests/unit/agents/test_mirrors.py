@@ -11,6 +11,7 @@ from pathlib import Path
 import httpx
 import pytest
 
+from mesh.agents.gateway.mirrors.names import NPM, PYPI, PYPI_FILES
 from mesh.agents.gateway.private.tokens import BUNDLE, IndexToken
 from tests.support.gateways import gateway
 from tests.support.indexes import Index
@@ -19,7 +20,7 @@ pytestmark = pytest.mark.long
 
 TOKEN = "made-up-token"
 JSON = "application/vnd.pypi.simple.v1+json"
-FILES, NPM = "https://files.example.org/packages", "https://npm.example.org"
+FILES, REGISTRY = f"https://{PYPI_FILES}/packages", f"https://{NPM}"
 BY_HASH, WHEEL = f"ab/cd/{'e' * 60}", "greet-1.0-py3-none-any.whl"
 
 
@@ -54,17 +55,17 @@ def get(run, address, **headers):
 
 def test_all_pages_of_pypi_name_a_public_file_that_can_be_fetched(run):
     public = f"{FILES}/py3/g/greet/{WHEEL}"
-    assert f'href="{public}#sha256=' in get(run, "https://packages.example.org/simple/Greet/").text
-    assert get(run, "https://packages.example.org/simple/greet/", accept=JSON).json()["files"][0]["url"] == public
-    assert get(run, "https://packages.example.org/pypi/greet/1.0.0/json").json()["urls"][0]["url"] == public
+    assert f'href="{public}#sha256=' in get(run, f"https://{PYPI}/simple/Greet/").text
+    assert get(run, f"https://{PYPI}/simple/greet/", accept=JSON).json()["files"][0]["url"] == public
+    assert get(run, f"https://{PYPI}/pypi/greet/1.0.0/json").json()["urls"][0]["url"] == public
     assert get(run, public).content[:2] == get(run, f"{FILES}/{BY_HASH}/{WHEEL}").content[:2] == b"PK"
-    assert get(run, "https://packages.example.org/pypi/greet/2/json").status_code == 404
+    assert get(run, f"https://{PYPI}/pypi/greet/2/json").status_code == 404
 
 
 def test_a_path_with_the_hash_of_pypi_is_kept_with_what_the_link_says(run, index):
     link = f'<a href="../../cache/{BY_HASH}/old-1.tar.gz#sha256=00" data-yanked data-requires-python="&gt;=3">'
     index.add_page("/simple/old/", link.encode())
-    (file,) = get(run, "https://packages.example.org/simple/old/", accept=JSON).json()["files"]
+    (file,) = get(run, f"https://{PYPI}/simple/old/", accept=JSON).json()["files"]
     assert (file["url"], file["yanked"], file["requires-python"]) == (f"{FILES}/{BY_HASH}/old-1.tar.gz", True, ">=3")
 
 
@@ -75,13 +76,15 @@ def test_a_link_of_the_mirror_opens_no_other_host(run, index):
 
 def test_npm_gets_public_tarballs_and_a_lock_file_needs_no_page(run, index):
     path = "/@shop/wave/-/wave-1.0.0.tgz"
-    version = get(run, f"{NPM}/@shop%2fwave").json()["versions"]["1.0.0"]
-    assert version["dist"]["tarball"] == NPM + path
-    assert get(run, f"{NPM}/@shop/wave/1.0.0").json() == get(run, f"{NPM}/@shop/wave/latest").json() == version
+    version = get(run, f"{REGISTRY}/@shop%2fwave").json()["versions"]["1.0.0"]
+    assert version["dist"]["tarball"] == REGISTRY + path
+    assert (
+        get(run, f"{REGISTRY}/@shop/wave/1.0.0").json() == get(run, f"{REGISTRY}/@shop/wave/latest").json() == version
+    )
     index.authorized.clear()
     assert get(run, f"https://registry.yarnpkg.com{path}").status_code == 200
     for other in ("/-/npm/v1/tokens", "/%2e%2e/admin", "//admin"):
-        assert get(run, NPM + other).status_code == 404
+        assert get(run, REGISTRY + other).status_code == 404
     assert index.authorized == [f"GET /npm{path}"]
 
 
@@ -89,9 +92,9 @@ def test_a_tarball_at_another_path_is_found_and_a_broken_page_is_an_error(run, i
     index.add_page("/npm/odd", json.dumps({"versions": {"1.0.0": {"dist": {"tarball": "/moved"}}}}).encode())
     index.redirects["/moved"] = "/blobs/7"
     index.add_page("/blobs/7", b"odd")
-    assert get(run, f"{NPM}/odd/-/odd-1.0.0.tgz").text == "odd"
+    assert get(run, f"{REGISTRY}/odd/-/odd-1.0.0.tgz").text == "odd"
     index.add_page("/npm/broken", b"<html>")
-    assert get(run, f"{NPM}/broken").status_code == 502
+    assert get(run, f"{REGISTRY}/broken").status_code == 502
 
 
 def test_the_address_of_an_index_may_name_a_view_but_no_password():

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from mesh.agents.gateway.mirrors.names import PYPI
 from mesh.agents.run.causes import cause_of
 from mesh.agents.sandbox.needs import equipped
 from mesh.protocol.agent_io import Project
@@ -75,7 +76,7 @@ def test_a_failure_has_its_cause_and_a_remedy():
 
 def test_a_project_opens_no_address_to_its_own_check_but_her_mirror_serves_it(monkeypatch):
     monkeypatch.setenv("PIP_INDEX_URL", "https://mirror.test/simple/")
-    hosts = "packages.example.org", "packages.test", "localhost:8080", "127.0.0.1:8080", "192.0.2.1", "0x7f.1"
+    hosts = PYPI, "packages.test", "localhost:8080", "127.0.0.1:8080", "192.0.2.1", "0x7f.1"
     pool = equipped(POOL, Project(hosts=hosts))
     assert (pool.allow_hosts, pool.indexes) == (
         ("mirror.test", "packages.test"),

@@ -9,6 +9,7 @@ import re
 import pytest
 
 from frontends.cli.project.proposal import propose
+from mesh.agents.gateway.mirrors.names import NPM
 from tests.support.commands import command, conforms
 from zenmesh._project import FILE, settings_in
 from zenmesh.errors import UsageError
@@ -142,7 +143,7 @@ def test_a_lock_file_names_hosts_and_services_and_no_password(tmp_path):
     lock = '"node_modules/pg": {"resolved": "https://npm.test/pg.tgz", "funding": {"url": "https://coins.test/"}},\n'
     lock += '"node_modules/redis": {"resolved": "https://bob:secret@other.test/redis.tgz"}'
     proposal = proposed(tmp_path, {"package-lock.json": lock})
-    assert (proposal.hosts, "services" in settings_of(proposal.text)) == (["npm.example.org", "npm.test"], False)
+    assert (proposal.hosts, "services" in settings_of(proposal.text)) == ([NPM, "npm.test"], False)
     uncommented = re.sub(r"(?m)^# (?![A-Z])", "", proposal.text)
     assert [one["name"] for one in settings_of(uncommented)["services"]] == ["db", "cache"]
 

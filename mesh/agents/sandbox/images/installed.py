@@ -48,11 +48,12 @@ def variables(image: Root, home: Path, own: Mapping[str, str]) -> dict[str, str]
     given, found = image.variables, {name: str(home / _STORES[name].own) for name, _ in _stores(image)}
     if gems := given.get("GEM_HOME"):
         found["GEM_PATH"] = f"{gems}:{given.get('GEM_PATH', '')}"  # a colon at the end adds Ruby's own places
-    modules = f"{given.get('GOMODCACHE') or given.get('GOPATH', '/root/go') + '/pkg/mod'}/cache/download"
+    of_go = given.get("GOPATH", f"{_home_of(image)}/go")
+    modules = given.get("GOMODCACHE", f"{of_go}/pkg/mod") + "/cache/download"
     if image.has(modules):
         further = own.get("GOPROXY") or given.get("GOPROXY") or "https://proxy.golang.org,direct"
         found |= {"GOPROXY": f"file://{modules},{further}", "GOMODCACHE": ""}
-    if image.has(maven := "/root/.m2/repository"):
+    if image.has(maven := f"{_home_of(image)}/.m2/repository"):
         found["MAVEN_OPTS"] = f"{own.get('MAVEN_OPTS', '')} -Dmaven.repo.local.tail={maven}"
     return found
 
@@ -66,6 +67,10 @@ def link_command(image: Root, home: Path) -> tuple[str, ...]:
 
 def _stores(image: Root) -> Iterator[tuple[str, str]]:
     for name, store in _STORES.items():
-        usual = f"{image.variables.get('HOME', '/root')}/{store.usual}"
+        usual = f"{_home_of(image)}/{store.usual}"
         if (place := image.variables.get(name) or usual * bool(store.usual and image.has(usual))).startswith("/"):
             yield name, place
+
+
+def _home_of(image: Root) -> str:
+    return image.variables.get("HOME", "/root")
