@@ -181,7 +181,7 @@ class Setup:
     def missing(self, dependencies: Iterable[str]) -> tuple[str, ...]:
         """Return those of "program:NAME" and "variable:NAME" that an agent of this pool would not find."""
         variables = {*self._inherited(), *launch_of(self.pool).environment}
-        shown = (*SYSTEM, *self._readable, *self._links) if self._closed else ("/",)
+        shown = (*SYSTEM, *self._readable, *map(str, self._links)) if self._closed else ("/",)
 
         def is_here(kind: str, name: str) -> bool:
             # a peer must not probe for arbitrary paths
