@@ -66,7 +66,7 @@ def note_restore(home: Home) -> None:
     store, found = Store.open(home.state, expected=True)
     mark = None
     try:
-        store.append([Record(RecordKind.RESTORED, b"")])
+        store.append([Record(RecordKind.RESTORED, cbor.encode(True))])
         mark = found.clean_body if found.clean else None
     finally:
         store.close(mark)

@@ -69,6 +69,7 @@ from mesh.protocol.work.commands import PRIORITIES, TaskState
 from mesh.protocol.work.files import Files
 from mesh.protocol.work.messages import MAX_AHEAD, LeaseRefusal, Proposal, ReviewState, TaskCancel, TaskResult
 from mesh.protocol.work.permits import with_permit
+from wire import cbor
 from wire.errors import StoreError
 from wire.ids import PeerId
 from wire.time import MILLISECOND, SECOND, Instant, seconds
@@ -124,7 +125,7 @@ class Tasks(Service):
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
         """Mark the open tasks before a RESTORED record. A lender may still deliver them, but they get no new run."""
-        if kind is RecordKind.RESTORED:
+        if kind is RecordKind.RESTORED and cbor.decode(body):
             for task in self._store.all_active():
                 task.restored = True
         return kind is RecordKind.RESTORED
