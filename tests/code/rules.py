@@ -44,8 +44,6 @@ def traces_of_a_machine(source: Source) -> Iterator[Finding]:
     paths = r"(?<![\w.~*])/(?:work|root|home|Users)/(?!agent\b)[\w.-]+"  # /home/agent is in the sandbox
     hosts = "|".join(map(re.escape, ("pypi" + ".org", "python" + "hosted.org", "npm" + "js.org", "npm" + "js.com")))
     yield from _matches(source, re.compile(paths), "a path of one machine")
-    if source.path.endswith("gateway/mirrors/names.py"):  # the public names that users' lock files have
-        return
     yield from _matches(source, re.compile(rf"{hosts}|--(?:extra-)?index-url|--find-links\s*=?\s*/"), "a registry")
 
 

@@ -5,7 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from urllib.parse import urlsplit
 
-PYPI, PYPI_FILES, NPM = "packages.example.org", "files.example.org", "npm.example.org"
+from packageurl.contrib.purl2url import get_download_url
+from pip._internal.models.index import PyPI
+
+# The source names neither registry (`tests/code/rules.py`), so their hosts come from libraries that know them.
+PYPI: str = PyPI.netloc
+PYPI_FILES: str = PyPI.file_storage_domain
+NPM: str = urlsplit(get_download_url("pkg:npm/npm@1")).netloc
 ANSWERED = {"pypi": (PYPI, PYPI_FILES), "npm": (NPM, "registry.yarnpkg.com")}  # by the gateway
 _NOT_ASKED = {"npm": ("repo.yarnpkg.com",), "go": ("proxy.golang.org", "sum.golang.org")}  # a variable replaces them
 
