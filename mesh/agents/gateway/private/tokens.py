@@ -24,6 +24,7 @@ _TRUST = (
     "PIP_CERT",
     "REQUESTS_CA_BUNDLE",  # Poetry
     "NODE_EXTRA_CA_CERTS",  # npm, pnpm, Yarn
+    "npm_config_cafile",  # the same, if an npmrc of the system names other certificates
     "CURL_CA_BUNDLE",
     "DENO_CERT",
 )
