@@ -92,6 +92,11 @@ def test_edits_that_git_status_misses_are_sent_without_a_whole_walk(sender):
         assert sender.send()
 
 
+def test_a_deletion_that_a_sparse_checkout_hides_from_git_is_sent(sender):
+    sender.begin("git config core.sparseCheckout true; git update-index --skip-worktree part6/66")
+    assert sender.send("rm part6/66")
+
+
 def test_a_new_index_or_new_rules_or_lost_chunks_cause_one_whole_walk(sender):
     sender.begin()
     for script in ("chmod 600 part4/44; git status", "echo edit > part5/55; git commit -qam edit"):

@@ -158,7 +158,7 @@ def _note_of_all(candidates: Candidates, rules: bytes, sections: list[_Walked]) 
     """Return the note of a whole walk, if it agrees with git, and git vouches for most of it."""
     if candidates.index(RACY_NS) is None:
         return None
-    unvouched = candidates.unvouched(unwatched := git.unwatched_in(candidates.survey.place))
+    unvouched = candidates.unvouched(unwatched := git.unwatched_in(candidates.survey.place, as_stored=True))
     stamps = stamps_of(one for section in sections for one in section.found if one.path in unvouched)
     count, index = sum(len(section.found) for section in sections), candidates.index(RACY_NS)
     if index is None or count != candidates.count(unvouched, stamps) or 2 * len(unvouched) > count:

@@ -242,9 +242,14 @@ def id_of(blob: Blob | None) -> bytes:
     return digest.hexdigest().encode()
 
 
-def unwatched_in(directory: Path) -> list[bytes]:
-    """Return the tracked files whose edits git does not see: those marked skip-worktree or assume-unchanged."""
-    rows = names(run(directory, "ls-files", "-z", "-v").stdout)
+def unwatched_in(directory: Path, *, as_stored: bool = False) -> list[bytes]:
+    """Return the tracked files whose edits git does not see: those marked skip-worktree or assume-unchanged.
+
+    A sparse checkout disregards the first mark while the file exists, so it misses only the file's deletion.
+    `as_stored` returns such files too.
+    """
+    options = ("-c", "sparse.expectFilesOutsideOfPatterns=true") if as_stored else ()
+    rows = names(run(directory, *options, "ls-files", "-z", "-v").stdout)
     return [row[2:] for row in rows if row.startswith(b"S") or row[:1].islower()]
 
 
