@@ -17,6 +17,7 @@ from frontends.chat.user import ChatUser
 from zenmesh import UsageError
 from zenmesh._submission import MAX_ATTACHMENTS
 from zenmesh.conversation import commands as shared
+from zenmesh.conversation.mentions import file_named
 
 EXITS = ("/exit", "/quit")
 KEYS = {
@@ -91,19 +92,12 @@ async def _attach(talk: Talk, name: str) -> None:
         talk.wishes.attach = []
         talk.view.tell("Nothing is attached. `/attach FILE` sends a file with your next words")
         return
-    path = _file(name)
+    if (path := file_named(name, Path())) is None:
+        raise UsageError(f"{name} is not a file")
     if len(talk.wishes.attach) >= MAX_ATTACHMENTS:
         raise UsageError(f"at most {MAX_ATTACHMENTS} files can be attached")
     talk.wishes.attach.append(path)
     talk.view.tell(f"{path.name} goes with your next words")
-
-
-def _file(name: str) -> Path:
-    """Return the path of a typed file name. A terminal adds quotes or escapes if a file is dropped on it."""
-    for spelling in (name, name.strip("'\""), name.replace("\\ ", " ")):
-        if (path := Path(spelling).expanduser()).is_file():
-            return path
-    raise UsageError(f"{name} is not a file")
 
 
 async def _new(talk: Talk, text: str) -> None:

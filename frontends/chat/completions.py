@@ -44,7 +44,10 @@ class Completions(Completer):
         elif word.startswith("@") and text.startswith(("/apply ", "/diff ")):  # these name files from the top
             yield from _matches(_files(self._directory, period), word[1:], "")
         elif word.startswith("@"):
-            yield from _paths(self._nearby, part := word[1:], complete_event)
+            part = word[1:]
+            for found in _paths(self._nearby, part, complete_event):
+                whole = Completion(f'"{part}{found.text}"', -len(part), found.display)
+                yield whole if " " in found.text else found
             yield from _matches(_files(self._here(), period), part, part) if part else ()
         elif text == word and text.startswith("/"):
             helps = {**{name: one.help for name, one in COMMANDS.items()}, EXITS[0]: "leave"}

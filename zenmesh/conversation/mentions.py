@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 from urllib.parse import unquote
 
@@ -23,19 +25,42 @@ from zenmesh.files.trees.paths import in_git
 
 _IMAGES = (".png", ".jpg", ".jpeg", ".gif", ".webp")
 _INSTRUCTIONS = ("CLAUDE.local.md", "CLAUDE.md", "AGENTS.override.md", "AGENTS.md", "GEMINI.md")
-# A terminal writes a dropped file in quotes, with backslashes, or as a URL. Names of screenshots have odd spaces.
-_WORD = re.compile(r"""(?<![^\s(])(@?)(?:'((?:'\\''|[^'\n])+)'|"([^"\n]+)"|((?:\\.|[^\s\\])+))""", re.ASCII)
+_DROPPABLE = "|".join(map(re.escape, (*_IMAGES, ".pdf")))
+_ABSOLUTE = r"(?:~?/|file://)"
+_QUOTED = r"""'(?:'\\''|'"'"'|[^'\n])+'|"[^"\n]+["]"""
+# Each looks ahead, so that words which name no file hide no later name. A screenshot's name has odd spaces.
+_MENTION = re.compile(rf"(?<![\w/])@(?=({_QUOTED}|(?:\\.|[^\s\\]){{1,1000}}))", re.ASCII)
+_DROP = re.compile(
+    rf"""(?<!=)(?=['"]{_ABSOLUTE})(?=({_QUOTED}))"""
+    rf"|(?<![^\s(])(?=({_ABSOLUTE}.{{,1000}}?(?:{_DROPPABLE}))(?!\.?[\w/-]))",
+    re.ASCII | re.IGNORECASE,
+)
+_END_OF_NAME = re.compile(r"(?!\.?[\w/-])", re.ASCII)  # as in "@a.log:12" or "@a.log's end"
+_MAX_ENDS = 20
+
+
+def file_named(typed: str, here: Path) -> Path | None:
+    """Return the file of a name. A terminal writes a dropped one as it is, quoted as for a shell, or as a URL."""
+    names = [typed]
+    with suppress(ValueError):
+        names += words if len(words := shlex.split(typed)) == 1 else ()
+    for name in names:
+        url = re.fullmatch("file://(?:localhost)?(/.*)", name)
+        if "\0" not in name and os.path.isfile(path := here / os.path.expanduser(unquote(url[1]) if url else name)):
+            return path
+    return None
 
 
 def named_files(text: str, here: Path) -> Iterator[tuple[Path, bool]]:
     """Yield each file after an @, and each dropped image or PDF, and whether its name means nothing at a lender."""
-    for at, single, double, bare in _WORD.findall(text):
-        name = single.replace("'\\''", "'") or double or re.sub(r"\\(.)", r"\1", bare).rstrip(".,;:!?)")
-        name = unquote(name[7:]) if name.startswith("file:///") else re.sub(r"#L[\d-]+$", "", name)
-        is_absolute = name.startswith(("/", "~/"))
-        is_dropped = is_absolute and name.lower().endswith((*_IMAGES, ".pdf"))
-        if (at or is_dropped) and os.path.isfile(path := here / os.path.expanduser(name)):
-            yield path, is_absolute
+    for word in _MENTION.findall(text):
+        ends = [found.start() for found in islice(_END_OF_NAME.finditer(word), _MAX_ENDS)]
+        names = dict.fromkeys([word, *(word[:end] for end in reversed(ends))])
+        if path := next(filter(None, (file_named(name, here) for name in names)), None):
+            yield path, bool(re.match(_ABSOLUTE, word.lstrip("'\"")))
+    for quoted, bare in _DROP.findall(text):
+        if (path := file_named(quoted or bare, here)) and re.fullmatch(_DROPPABLE, path.suffix.lower()):
+            yield path, True
 
 
 def missing_files(conversation: Conversation, directory: Path, text: str) -> dict[Path, bool]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 
 import pytest
@@ -11,7 +12,7 @@ from prompt_toolkit.document import Document
 from frontends.chat.completions import Completions
 from tests.support.coding import repository
 from zenmesh import Client, Conversation
-from zenmesh.conversation.mentions import include_instructions, missing_files, named_files
+from zenmesh.conversation.mentions import file_named, include_instructions, missing_files, named_files
 
 NAMES = "src/shop/Cart.py", "docs/to do.md", ".claude/commands/db/reset.md", "CLAUDE.local.md", "scan.png", "a.log"
 
@@ -22,11 +23,27 @@ def shop(tmp_path_factory):
     return repository(tmp_path_factory.mktemp("shop"), files)
 
 
-def test_a_dropped_file_is_found_as_each_terminal_writes_it(tmp_path):
-    (shot := tmp_path / "Shot at 9.41\u202fAM.PNG").touch()
-    for dropped in (shlex.quote(str(shot)), f'"{shot}"', str(shot).replace(" ", "\\ "), shot.as_uri()):
-        assert list(named_files(f"What's in {dropped}?", tmp_path)) == [(shot, True)]
-    assert not list(named_files(f"Mail bob@a.log about {__file__}, @{'x' * 5000} or @\0", tmp_path))
+@pytest.mark.parametrize("name", ["Shot at 9.41\u202fAM.PNG", "Bob's dog (1).png"])
+def test_a_dropped_file_is_found_as_each_terminal_writes_it(tmp_path, name):
+    (shot := tmp_path / name).touch()
+    quoted, url = shlex.quote(str(shot)), shot.as_uri()
+    for_shells = quoted, quoted.replace('"\'"', "\\'"), f'"{shot}"', re.sub("[ '()]", r"\\\g<0>", str(shot))
+    for dropped in (str(shot), *for_shells, url, url.replace("://", "://localhost")):
+        assert list(named_files(f"What's /health in {dropped}?", tmp_path)) == [(shot, True)]
+        assert file_named(dropped, tmp_path) == shot
+    assert list(named_files(f"Compare:{quoted}{quoted}", tmp_path)) == [(shot, True)] * 2
+    assert not list(named_files(f'{shot}.bak, host:{shot} and <img src="{shot}">', tmp_path))
+
+
+def test_a_file_after_an_at_is_found_among_punctuation(shop):
+    for text in ("@a.log:12", "@a.log#L1-3", "@a.log's end", "`@a.log`", '"see @a.log."', "看@a.log。"):
+        assert list(named_files(text, shop)) == [(shop / "a.log", False)]
+    assert not list(named_files(f"Mail bob@a.log about '{__file__}', @a.log.1, @{'x' * 5000} or @~\0", shop))
+
+
+def test_tab_quotes_a_name_with_a_space(shop):
+    [found] = Completions(shop).get_completions(Document("@docs/t"), CompleteEvent())
+    assert (found.text, found.start_position) == ('"docs/to do.md"', -len("docs/t"))
 
 
 def test_only_a_screenshot_from_elsewhere_leaves_unasked(shop, tmp_path):
