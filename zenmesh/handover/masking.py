@@ -33,6 +33,7 @@ _SETTING = re.compile(
 _WITH_KEYS = re.compile(
     rb"(.*[._-])?(secrets?|credentials?|local|service[_-]?account)"
     rb"(([._-].*)?\.(json|ya?ml|toml|ini|txt|py|php|exs))?"
+    rb"|(.*[._-])?(api)?(key|token|password)(\.txt)?"
     rb"|.*\.(key|tfvars(\.json)?)|(application.*|gradle|local|secrets)\.properties"
     rb"|\.(npmrc|pypirc|netrc|dev\.vars)|(wp-)?config\.php|local\w*\.py"
     rb"|(appsettings|application|auth|config|database|settings|token)([._-].*)?\.(json|ya?ml|toml|ini)",
@@ -44,6 +45,7 @@ _NAMED = re.compile(
     r""" *(?:"((?:[^"\\\n]|\\.)*)"|'([^'\n]*)'|([^\s"'(\[{<]+)(?!\S))""",
     re.IGNORECASE,
 )
+_ALONE = re.compile(rf"\A[!-~]{{{_SHORT},}}\Z(?<![\]}}])")  # all of a file such as master.key, unless it is JSON
 # The next three are searched in lines of JSON too, where quotes and line ends have backslashes.
 _ASSIGNED = re.compile(
     rf"""(?:{_KINDS})[\\"']{{0,4}} {{0,20}}[=:] {{0,20}}[\\"']{{0,4}}([\w+/=.~!@#%^&*-]{{8,500}}+)(?![(\[])""",
@@ -129,7 +131,7 @@ class Secrets:
         for name, *forms in _NAMED.findall(text):
             if len(value := "".join(forms)) >= 4 and not _ORDINARY.fullmatch(value):
                 self._add(value, name)
-        for value in (*_IN_URL.findall(text), *filter(_WORD.fullmatch, [text.strip()])):  # as in master.key
+        for value in (*_IN_URL.findall(text), *_ALONE.findall(text.strip())):
             self._add(value, f"a secret of {file}")
         self.add_seen(text)
 
@@ -160,7 +162,8 @@ def _secret_files(directory: Path) -> Iterator[bytes]:
 
 def _has_secrets(folder: bytes, name: bytes) -> bool:
     """The settings of a library have examples, whose words must stay readable."""
-    return looks_secret(name, 0, bytes) or (bool(_WITH_KEYS.fullmatch(name)) and b"/vendor/" not in folder)
+    has_keys = bool(_WITH_KEYS.fullmatch(name)) or folder.endswith((b"/secrets", b"/.secrets"))
+    return looks_secret(name, 0, bytes) or (has_keys and b"/vendor/" not in folder)
 
 
 def _is_random(value: str) -> bool:

@@ -166,13 +166,28 @@ def test_codex_takes_over_if_no_claude_is_on_offer(shop, monkeypatch):
         (".netrc", "machine shop.example login bob password horse-battery\n"),
         ("prod.tfvars", 'db_password = "horse-battery"\n'),
         ("master.key", "horse-battery\n"),
+        ("api_key.txt", "horse-battery\n"),
+        ("secrets/database", "horse-battery\n"),
     ],
 )
 def test_the_keys_in_ignored_settings_are_masked_and_their_other_values_are_not(shop, name, text):
-    (shop / "private").mkdir()
+    (shop / "private" / name).parent.mkdir(parents=True)
     (shop / "private" / name).write_text(text)
     talk(shop, said("user", "At shop.example, try horse-battery"))
     assert leaving(shop)[0].startswith("At shop.example, try [masked: ")
+
+
+def test_a_password_with_punctuation_is_masked_if_it_is_a_whole_file(shop):
+    (shop / "private").mkdir()
+    (shop / "private/db_password.txt").write_text("horse.bat!\n")
+    talk(shop, said("user", "Try horse.bat!"))
+    assert leaving(shop) == ["Try [masked: a secret of db_password.txt]"]
+
+
+def test_a_line_separator_or_half_an_emoji_loses_no_message(shop):
+    file = talk(shop, said("user", "one\u2028two"), said("assistant", "three\ud83d"))
+    file.write_text(file.read_text().replace("\\u2028", "\u2028"))  # as JavaScript writes it
+    assert leaving(shop) == ["one\u2028two", "three"]
 
 
 def test_a_paste_leaves_and_each_record_that_stays_is_shown(shop, capsys):
