@@ -144,7 +144,8 @@ class Chat:
 
     async def _command(self, line: str, command: Command, argument: str) -> None:
         self._commands.remove(line)
-        if not (line.startswith(("/plan", "/new", "/clear")) and argument):  # else it is shown as the turn's prompt
+        is_turn = line.startswith(("/plan", "/new", "/clear")) if argument else line == "/check"
+        if not is_turn:  # a turn shows its own prompt
             self._view.print(BLANK, prompt(line))
         await command.run(self._talk, argument)
 

@@ -47,11 +47,14 @@ def wait_of(talk: Talk) -> Wait | None:
 
 def wait_of_turn(turn: TaskInfo, transcript: Transcript) -> Wait:
     """Return what a turn that has not ended waits for."""
+    from mesh.agents.gateway.failures import BAD_KEY
     from mesh.protocol.task_events import FETCHING
 
     since, reason, lender = turn["submitted_ms"] / 1000, turn["reason"] or "", turn["swarm"]
     if turn["state"] == "QUEUED":
         expected = f": at worst, the next is free by {time_text(at_ms)}" if (at_ms := turn.get("expected_ms")) else ""
+        if BAD_KEY.reason in reason:
+            reason += f". If you are the lender, {BAD_KEY.remedy}, which `zenmesh lend {turn['type']}` names"
         return Wait(f"Waiting for an agent{expected}", since, reason)
     if fetching := re.fullmatch(FETCHING + _PERCENT, turn["note"] or ""):
         return Wait(f"Sending your files to {lender}", since, reason, int(fetching[1] or 0) / 100)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
@@ -139,6 +140,15 @@ def test_a_chat_offers_a_node_first(tmp_path: Path, shop: Path) -> None:
                 chat.shows("Which agent")
                 chat.press("n" + ENTER)
                 assert chat.exit_status() == 2
+            tools = repository(tmp_path / "tools", {"claude-agent-acp": "#!/bin/sh\n"})
+            (tools / "claude-agent-acp").chmod(0o755)
+            variables = f"PATH={tools}:{os.environ['PATH']}", "ANTHROPIC_BASE_URL=http://127.0.0.1:9"
+            with Terminal(home, shop, "chat", within=["env", *variables], columns=1000) as chat:
+                for question, answer in ("Which agent", "claude"), ("Paste your", "sk-ant-oat01"), ("you alone", "y"):
+                    chat.shows(question)
+                    chat.press(answer + ENTER)
+                chat.shows("use an API key. The key is not kept")
+            assert not (home.directory / "claude.key").exists()
             assert home.call("agents")["agents"] == []
         finally:
             stopped = [typed(home, "down", "--json").json["stopped"] for _ in range(2)]
@@ -364,6 +374,7 @@ def test_only_changes_are_checked_and_a_pass_outlives_a_question(bob: Home, shop
         chat.enter("/check")
         chat.shows("The turn failed")
         chat.is_idle()
+        assert chat.text.count("› /check") == 1
         assert outcome("Mend that.\n$ touch ok") == ("DONE", "passed")
         assert "> SAW-42" in typed(bob, "task", "wait", last_task(bob)["id"]).out
         assert outcome("Why?") == outcome("Sure?") == ("DONE", "passed")
@@ -382,6 +393,8 @@ def test_only_changes_are_checked_and_a_pass_outlives_a_question(bob: Home, shop
         chat.enter("/check off")
         assert outcome("$ rm ok") == ("DONE", "not_run")
         assert "check off" in chat.footer
+        chat.enter("/check on")
+        assert outcome("Why is your work red?") == ("DONE", "not_run")
 
 
 def test_a_prompt_outlives_a_failed_set_up_with_its_files(bob: Home, shop: Path) -> None:

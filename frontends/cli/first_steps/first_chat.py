@@ -64,9 +64,12 @@ def offer_agent(option: str | None, type_: str | None) -> None:
     _require(f"Keep the key in {file}, and lend {name} to you alone, with the model at {url}?")
     _write_private(file, key)
     say("Trying the agent in its sandbox. That spends no tokens.")
-    _, lent = change_pool(
-        home, type_ or "coder", {"preset": name, "key_file": str(file), "model_url": url, "lend_to": [""]}
-    )
+    given = {"preset": name, "key_file": str(file), "model_url": url, "lend_to": [""]}
+    try:
+        _, lent = change_pool(home, type_ or "coder", given)
+    except UsageError as error:
+        file.unlink()  # it may hold a login or an admin key
+        raise UsageError(f"{error}. The key is not kept, and `zenmesh chat` asks again") from None
     for warning in lent["warnings"]:
         warn(warning)
     say(f"It is ready. `zenmesh lend {lent['type']} --add NAME` would share it with a teammate.")

@@ -22,6 +22,7 @@ from frontends.chat.status import above, wait_parts
 from frontends.chat.transcript import Transcript
 from frontends.chat.view import View
 from frontends.chat.waits import wait_of_turn
+from mesh.agents.gateway.failures import BAD_KEY
 from mesh.protocol.task_events import FETCHING
 
 COLOUR = re.compile(r"\x1b\[[0-9;]*m")
@@ -137,6 +138,11 @@ def test_no_event_or_patch_steers_the_terminal_or_leaves_its_width(width: int) -
 def waiting(transcript: Transcript, **fields: object) -> str:
     turn: Any = {"state": "RUNNING", "submitted_ms": 0, "swarm": "alice", "reason": None, "note": "", **fields}
     return drawn(wait_parts(wait_of_turn(turn, transcript), 0), 79)
+
+
+def test_a_wait_for_a_valid_key_says_where_the_key_is() -> None:
+    shown = waiting(Transcript(), state="QUEUED", type="coder", reason=f"alice: {BAD_KEY.reason}")
+    assert "key file, which `zenmesh lend coder` names" in " ".join(shown.split())
 
 
 def test_each_step_of_a_turn_is_named() -> None:
