@@ -653,6 +653,10 @@ class _Alias(SourceFileLoader):
         super().__init__(old, __file__)
         self._new = new
 
+    def spec(self) -> ModuleSpec:
+        """`python -m` makes the origin `__file__`. Without one, a hook of setuptools breaks the import of pip."""
+        return ModuleSpec(self.name, self, origin=self.path)
+
     def exec_module(self, module: ModuleType) -> None:
         sys.modules[self.name] = import_module(self._new)
 
@@ -696,7 +700,7 @@ class _Finder:
     @staticmethod
     def find_spec(name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
         if (moved := in_new_folder(name)) != name:
-            return ModuleSpec(name, _Alias(name, moved)) if find_spec(moved) else None
+            return _Alias(name, moved).spec() if find_spec(moved) else None
         if (name in NAMES or name in ATTRIBUTES) and (spec := PathFinder.find_spec(name, path)) and spec.origin:
             spec.loader = _Renaming(name, spec.origin)
             return spec
@@ -704,7 +708,7 @@ class _Finder:
             return None
         package = PathFinder.find_spec(name, path)
         if package is None or package.origin is None or package.submodule_search_locations is None:
-            return ModuleSpec(name, _Alias(name, MODULES[name]))
+            return _Alias(name, MODULES[name]).spec()
         package.loader = _Package(name, package.origin)
         return package
 
