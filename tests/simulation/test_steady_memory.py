@@ -27,7 +27,7 @@ BOUNDS = (
     "migration.source.KEEP",
     "plans.plans.KEPT",
 )
-WARM_ROUNDS, ROUNDS = 8, 12
+WARM_ROUNDS, ROUNDS = 20, 12
 BYTES_A_ROUND = 200
 
 
