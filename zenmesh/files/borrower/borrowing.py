@@ -14,7 +14,7 @@ from zenmesh.files.borrower.comparison import Comparison, begin_comparison
 from zenmesh.files.borrower.last_walk import Candidates
 from zenmesh.files.borrower.secret_files import looks_secret
 from zenmesh.files.borrower.spellings import respelled
-from zenmesh.files.borrower.stat_cache import pack_repository
+from zenmesh.files.borrower.stat_cache import pack_walk
 from zenmesh.files.borrower.survey import Survey
 from zenmesh.files.borrower.switching import current_branch
 from zenmesh.files.git import git
@@ -85,7 +85,7 @@ def pack_allowed(
         digest = origins.digest_of(rules)
         if checkout is not None and isinstance(choice, _Repository):
             candidates = choice.candidates(survey, comparison) if comparison else None
-            root = pack_repository(place, top, chosen, store, report, checkout, candidates, digest)
+            root = pack_walk(place, top, chosen, store, report, checkout, candidates, digest)
         else:
             if isinstance(store, NodeChunks):
                 store.expect(lambda: sum(found.status.st_size for found in chosen() if found.inner is None))

@@ -15,7 +15,7 @@ from contextlib import suppress
 from hashlib import sha256
 from itertools import groupby
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -64,7 +64,7 @@ def ends_section(path: bytes, size: int) -> bool:
     return zlib.crc32(path) * SECTION_SIZE < (SECTION_SIZE // SECTION_ENTRIES + size) << 32
 
 
-def pack_repository(
+def pack_walk(
     directory: Path,
     top: int,
     walk: Walk,
@@ -247,3 +247,10 @@ class _NotingStore:
 
 
 prepare(_Cache)
+
+
+def pack_repository(
+    directory: Path, top: int, chosen: Iterable[Found], store: Chunks, report: Report, checkout: Checkout, **more: Any
+) -> bytes:
+    """Like `pack_walk`, for programs of earlier releases, which walk by themselves."""
+    return pack_walk(directory, top, lambda _: chosen, store, report, checkout, **more)
