@@ -33,7 +33,8 @@ INSTALLS = {
     ),
 }
 ALL_THAT_IT_SEES = (
-    "cat /proc/[0-9]*/environ /proc/[0-9]*/cmdline; find /task /home/agent /tmp /run/gateway -type f -exec cat {} +"
+    "cat /proc/[0-9]*/environ /proc/[0-9]*/cmdline; "  # a clone below /tmp would add all of its libraries
+    "find /task /home/agent /tmp /run/gateway -path '/tmp/*/.venv' -prune -o -type f -exec cat {} +"
 )
 
 
