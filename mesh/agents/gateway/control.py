@@ -57,8 +57,8 @@ _STOPPED = UpstreamError(reason="the lender's model gateway stopped")
 
 
 def uses_gateway(pool: Pool) -> bool:
-    """Return True if the agents of `pool` have a model or hosts to reach."""
-    return bool(pool.model_api or pool.allow_hosts)
+    """Return True if the agents of `pool` have a model, hosts or mirrors to reach."""
+    return bool(pool.model_api or pool.allow_hosts or pool.indexes)
 
 
 def key_problem(pool: Pool) -> str:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from urllib.parse import urlsplit
 
 from mesh.agents.gateway.hosts import names_for
-from mesh.agents.gateway.mirrors.names import public_hosts, replaced_by
+from mesh.agents.gateway.mirrors.names import mirrors_in, public_hosts, replaced_by
 from mesh.agents.sandbox.own_indexes import own_indexes
 from mesh.agents.sandbox.packages import index_host
 from mesh.agents.sandbox.program import Setup
@@ -51,7 +51,7 @@ def equipped(pool: Pool, project: Project) -> Pool:
     """Return the checker's pool with the project's tools and hosts, and the user's own mirrors. This blocks.
 
     A cloned project must not reach her machine or her network. So addresses are left out, and the gateway refuses a
-    name that leads there.
+    name that leads there. The host of a mirror for which the gateway answers stays closed too.
     """
     tools, wanted = list(pool.tools), set(_closed_hosts(pool, project))
     for name in () if project.image else project.tools:
@@ -59,7 +59,8 @@ def equipped(pool: Pool, project: Project) -> Pool:
             tools += find_tools([name])
     mirrors = [f"{kind}={url}" for kind, url in own_indexes().items() if wanted.intersection(public_hosts(kind))]
     pool = replace(pool, tools=tuple(dict.fromkeys(tools)), indexes=(*pool.indexes, *mirrors))
-    hosts = *map(index_host, mirrors), *filter(_is_domain, _closed_hosts(pool, project))
+    direct = (index_host(mirror) for mirror in mirrors if not mirrors_in([mirror]))
+    hosts = *direct, *filter(_is_domain, _closed_hosts(pool, project))
     return replace(pool, allow_hosts=(*pool.allow_hosts, *hosts))
 
 

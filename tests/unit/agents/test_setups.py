@@ -79,6 +79,6 @@ def test_a_project_opens_no_address_to_its_own_check_but_her_mirror_serves_it(mo
     hosts = PYPI, "packages.test", "localhost:8080", "127.0.0.1:8080", "192.0.2.1", "0x7f.1"
     pool = equipped(POOL, Project(hosts=hosts))
     assert (pool.allow_hosts, pool.indexes) == (
-        ("mirror.test", "packages.test"),
+        ("packages.test",),
         ("pypi=https://mirror.test/simple/",),
     )
