@@ -101,3 +101,34 @@ def test_the_address_of_an_index_may_name_a_view_but_no_password():
     assert IndexToken.parse("npm=https://feeds.test/shop@Local/npm/,/token").host == "feeds.test"
     with pytest.raises(ValueError, match="npm=URL"):
         IndexToken.parse("npm=https://ada:secret@feeds.test/npm/,/token")
+
+
+def test_links_start_from_the_base_that_their_page_names(run, index):
+    index.add_page("/simple/based/", b'<base href="/store/"><a href="based-1.zip">')
+    index.add_page("/store/based-1.zip", b"based")
+    assert get(run, f"{FILES}/{BY_HASH}/based-1.zip").text == "based"
+
+
+def test_a_page_in_html_keeps_any_hash_and_the_date_and_invents_no_reason(run, index):
+    said = '#sha512=00" data-yanked="" data-upload-time="2020-01-01T00:00:00Z">'
+    index.add_page("/simple/dated/", f'<a href="dated-1.zip{said}'.encode())
+    assert said in get(run, f"https://{PYPI}/simple/dated/").text
+
+
+def test_a_page_may_move_to_an_allowed_host_unless_its_mirror_has_a_token(index, tmp_path):
+    (file := tmp_path / "token").write_text(TOKEN)
+    pool = {"indexes": (f"pypi={index.pypi}", f"npm={index.npm}"), "index_tokens": (f"npm={index.npm},{file}",)}
+    with Index() as other, gateway(allow_hosts=(index.host, other.host), **pool) as open_run:
+        other.add_wheel("gone")
+        index.redirects |= {"/simple/gone/": f"{other.pypi}gone/", "/npm/gone": f"{other.npm}gone"}
+        assert f"{FILES}/py3/g/gone/" in get(run := open_run(), f"https://{PYPI}/simple/gone/").text
+        assert get(run, f"{REGISTRY}/gone").status_code == 404
+    assert other.requests == ["/simple/gone/"]
+
+
+def test_a_page_that_has_moved_to_another_host_is_refused_with_its_name(run, index):
+    with Index() as other:
+        index.redirects["/simple/gone/"] = f"{other.pypi}gone/"
+        answer = get(run, f"https://{PYPI}/simple/gone/")
+    assert (answer.status_code, other.requests) == (403, [])
+    assert other.host in answer.text

@@ -51,11 +51,14 @@ class _Links(HTMLParser):
     def __init__(self, text: str) -> None:
         super().__init__()
         self.files: list[_File] = []
+        self.base = ""
         self.feed(text)
 
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
         named = dict(attrs)
-        if tag == "a" and (link := named.get("href")):
+        if tag == "base":
+            self.base = self.base or named.get("href") or ""
+        elif tag == "a" and (link := named.get("href")):
             url, fragment = urldefrag(link)
             file = _File(
                 filename=unquote(urlsplit(url).path.rpartition("/")[2]),
@@ -95,11 +98,12 @@ async def _files(source: Source, name: str, only: str = "") -> list[_File]:
     """Return the files of a package, or `only` those of that name, with their addresses at the mirror."""
     if (page := await source.page(source.url.join(f"{name}/"), f"{_JSON}, text/html;q=0.1")) is None:
         return []
+    base = str(page.url)
     if "json" in page.type:
         files = msgspec.json.decode(page.body, type=_Listing).files
     else:
-        files = _Links(page.body.decode(errors="replace")).files
-    base = str(page.url)
+        links = _Links(page.body.decode(errors="replace"))
+        files, base = links.files, urljoin(base, links.base)
     return [replace(one, url=urljoin(base, one.url).partition("#")[0]) for one in files if only in ("", one.filename)]
 
 
@@ -112,9 +116,14 @@ def _public(name: str, file: _File) -> _File:
 
 
 def _link(file: _File) -> str:
-    digest = f"#sha256={file.hashes['sha256']}" if "sha256" in file.hashes else ""
-    named = {"href": file.url + digest, "data-requires-python": file.requires_python, "data-yanked": file.yanked}
-    attributes = " ".join(f'{name}="{html.escape(str(value))}"' for name, value in named.items() if value)
+    digests = (f"#{kind}={file.hashes[kind]}" for kind in ("sha256", *file.hashes) if kind in file.hashes)
+    named = {
+        "href": file.url + next(digests, ""),
+        "data-requires-python": file.requires_python,
+        "data-yanked": "" if file.yanked is True else file.yanked or None,  # its value is the reason
+        "data-upload-time": file.upload_time,
+    }
+    attributes = " ".join(f'{name}="{html.escape(value)}"' for name, value in named.items() if value is not None)
     return f"<a {attributes}>{html.escape(file.filename)}</a>"
 
 

@@ -15,6 +15,7 @@ import trio
 
 from mesh.agents.gateway.client import client_for
 from mesh.agents.gateway.connection import Refused
+from mesh.agents.gateway.hosts import Proxy
 from mesh.agents.gateway.messages import PrivateIndex
 from mesh.agents.gateway.mirrors.pages import Page
 from mesh.agents.gateway.private.routes import KINDS, file_of
@@ -30,9 +31,12 @@ Headers = list[tuple[bytes, bytes]]
 
 
 class Index:
-    """One index, with the files that its pages have named during this run."""
+    """One index, with the files that its pages have named during this run.
 
-    def __init__(self, index: PrivateIndex, blank: Callable[[bytes], bytes]) -> None:
+    Without a token, its pages may move to the hosts that `proxy` allows. With one, those could direct the token.
+    """
+
+    def __init__(self, index: PrivateIndex, blank: Callable[[bytes], bytes], proxy: Proxy) -> None:
         self.url = httpx.URL(index.url.rstrip("/") + "/")
         self.address = address_of(self.url)
         client_for(_server_of(self.url))  # wrong settings of TLS or of a proxy show when the run opens
@@ -44,7 +48,7 @@ class Index:
         self.secrets = (
             {basic, index.secret.encode(), quote(index.secret, safe="").encode()} if index.secret else set()
         )
-        self._kind, self._blank = KINDS[index.kind], blank
+        self._kind, self._blank, self._proxy = KINDS[index.kind], blank, proxy
         self._files: dict[str, str] = {}  # each target, by what a client sees of it. Clients quote in different ways
         self._reading = trio.CapacityLimiter(PAGES_AT_ONCE)
 
@@ -114,18 +118,29 @@ class Index:
                         raise Refused(f"the package's page has more than {MAX_PAGE >> 20} MiB", 502)
             if answer.is_server_error or answer.status_code == httpx.codes.TOO_MANY_REQUESTS:
                 raise Refused(f"the index answers with status {answer.status_code}", 502)  # clients try again
-            if not (answer.has_redirect_location and (moved := self.note(url, answer.headers["location"]))):
+            if not (answer.has_redirect_location and (moved := self._moved(url, answer.headers["location"]))):
                 break
             url = moved
         if answer.status_code == httpx.codes.UNAUTHORIZED:
             raise Refused("the lender's index demands a token: she can add one with --index-token", 403)
         return Page(url, answer.headers.get("content-type", ""), bytes(body)) if answer.is_success else None
 
+    def _moved(self, page: httpx.URL, location: str) -> httpx.URL | None:
+        """Return where a page's redirect leads, if it is followed. Raises Refused."""
+        if self.login or self.is_here(url := page.join(location)):
+            return self.note(page, location)
+        self._proxy.demand(url.host, _port_of(url))
+        return url
+
 
 def address_of(url: httpx.URL) -> str:
     """Return HOST:PORT, as a request for a tunnel names it."""
     host = f"[{url.host}]" if ":" in url.host else url.host
-    return f"{host}:{url.port or (443 if url.scheme == 'https' else 80)}"
+    return f"{host}:{_port_of(url)}"
+
+
+def _port_of(url: httpx.URL) -> int:
+    return url.port or (443 if url.scheme == "https" else 80)
 
 
 async def send(method: str, url: httpx.URL, headers: Headers) -> httpx.Response:

@@ -43,13 +43,13 @@ class Relay:
     """The indexes of one run, whose socket is in `directory`. Raises OSError and ValueError."""
 
     def __init__(self, access: Access, directory: bytes, proxy: Proxy, on_reached: Callable[[str], None]) -> None:
-        self._indexes = [Index(index, self._blank) for index in access.indexes]
+        self._indexes = [Index(index, self._blank, proxy) for index in access.indexes]
         self._secrets = sorted({secret for index in self._indexes for secret in index.secrets}, key=len, reverse=True)
         self._proxy, self._on_reached = proxy, on_reached
         self._mirrors: dict[str, tuple[Mirror, Index]] = {}  # by each public HOST:PORT
         for kind, url in access.mirrors.items():
             private = (one for one in access.indexes if (one.kind, one.url.rstrip("/")) == (kind, url.rstrip("/")))
-            index = Index(next(private, PrivateIndex(kind=kind, url=url, user=None, secret="")), self._blank)
+            index = Index(next(private, PrivateIndex(kind=kind, url=url, user=None, secret="")), self._blank, proxy)
             self._mirrors |= {f"{host}:443": (_MIRRORS[kind], index) for host in ANSWERED[kind]}
         self._servers = {address: httpx.URL(f"https://{address}") for address in self._mirrors}
         self._servers |= {index.address: index.url for index in self._indexes}
