@@ -202,6 +202,11 @@ class Project(msgspec.Struct, frozen=True, array_like=True):
     env: Variables = ()  # NAME=VALUE, for the commands and the agent
     trial: bool = False  # only the commands run, and no agent
 
+    @property
+    def has_commands(self) -> bool:
+        """False if it only names needs. A pool that runs no commands takes such a task, and ignores them."""
+        return bool(self.setup or self.check or self.services or self.image or self.trial)
+
 
 class Lack(msgspec.Struct, frozen=True):
     """The needs of a project that a pool does not meet."""

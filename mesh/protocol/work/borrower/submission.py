@@ -427,8 +427,7 @@ def _project(draft: Task, options: TaskOptions) -> Project | None:
             raise Refused(FailureKind.USAGE, "two services have the same name")
         given["services"] = tuple(one.packed() for one in options.services)
     project = replace(draft.project or Project(), **given)
-    needs = project.hosts or project.tools or project.env
-    if not (project.setup or project.check or project.services or project.image or project.trial or needs):
+    if not (project.has_commands or project.hosts or project.tools or project.env):
         return None
     if not draft.repo:
         raise Refused(FailureKind.USAGE, "a set-up or a check needs a repository: add --repo DIR")

@@ -272,6 +272,7 @@ class Runs(Service):
         chat = Chat() if order.chat is None or order.works_on else order.chat  # no borrower skips an owner's check
         if run.checkpoint is not None:  # it has moved here, and its permit does not cover the other fields
             chat = Chat(chat.checks, chat.start_in)
+        project = order.project if run.pool.runs_commands and order.repo else None  # a variable can run code
         task = RunTask(
             agent=agent.name,
             run=run.name,
@@ -299,7 +300,7 @@ class Runs(Service):
             saves_meanwhile=turn is not None and not turn.private,
             changes=start.changes or changes_of(order.after),
             after=order.after,
-            project=Project(image=draft.start.image) if draft and draft.start.image else order.project,
+            project=Project(image=draft.start.image) if draft and draft.start.image else project,
             model=choices.model,
             effort=choices.effort or next(iter(run.pool.efforts), ""),
             plan=choices.plan,
@@ -469,7 +470,7 @@ class Runs(Service):
             return TaskResult(order.run, None, absent.reason) if absent.gone else later(absent.reason)
         if order.checkpoint is not None and order.checkpoint.coding_agent != (pool.coding_agent or None):
             return later("its work so far is that of another coding agent")
-        if order.project is not None and not (pool.runs_commands and order.repo):
+        if order.project and order.project.has_commands and not (pool.runs_commands and order.repo):
             why = f"agents of type {pool.type} run no commands of a project: give --setup '' and --check ''"
             return TaskResult(order.run, None, why)
         if lack := unmet_by(pool, order):  # another lender may allow its image

@@ -309,7 +309,7 @@ class Arrivals(Service):
                 return why
         if pool.works_on or request.order.works_on:
             return f"its agents of type {pool.type} take no work on another project"
-        if request.order.project is not None and not pool.runs_commands:
+        if request.order.project and request.order.project.has_commands and not pool.runs_commands:
             return f"its agents of type {pool.type} run no commands of a project"
         if lack := unmet_by(pool, request.order):
             return lack

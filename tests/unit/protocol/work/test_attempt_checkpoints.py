@@ -437,6 +437,13 @@ def test_only_pools_that_run_any_command_run_those_of_a_project(make: Callable[[
     assert ("run no commands of a project" in (task["error"] or "")) != runs
 
 
+def test_a_program_that_runs_no_commands_takes_a_task_without_its_needs() -> None:
+    sim, agents = lenders(beta=pool(closed=True))
+    agents.takes = SECOND
+    task = ended(sim, submit(sim, setup="", check="", tools=["uv"], env=["BASH_ENV=run.sh"], **REPO))
+    assert (task["error"], [run.order.project for run in agents.runs]) == (None, [None])
+
+
 def test_commands_go_only_to_nodes_that_know_them() -> None:
     sim, agents = lenders(beta=coder(), gamma=coder(cost_milli=1000))
     forget_feature(sim, "beta", Feature.PROJECT_COMMANDS)
