@@ -19,7 +19,9 @@ from zenmesh.images.names import parse
 
 _LIFECYCLE = ("onCreateCommand", "updateContentCommand", "postCreateCommand")  # in the order in which they run
 _VARIABLE = re.compile(r"\$\{(\w+)(?::?-([^}]*))?\}|\$(\w+)")
-_CANNOT_RUN = re.compile(r"\b(sudo|apt|apt-get|docker)\b|\$\{(local|container)")
+_CANNOT_RUN = re.compile(r"(?<![\w.-])(sudo|apt(-get|-key)?|docker(-compose)?)(?![\w./-])|\$\{(local|container)")
+_CHANGES_SHELL = re.compile(r"\b(cd|exit|exec|set)(?![\w./-])")
+_HERE_DOCUMENT = re.compile(r"""(?ms)<<-?["']?(\w+)\b.*?^\t*\1\r?$""")
 
 
 @dataclass(slots=True)
@@ -57,7 +59,7 @@ def container_in(here: Directory) -> Container:
         if _CANNOT_RUN.search(command) or not command.replace("\n", "").isprintable():
             found.missing.append(f"a command that a sandbox cannot run: {command}")
         else:
-            found.commands.append(f"({command})" if re.search(r"\bcd ", command) else command)
+            found.commands.append(_on_its_own(command))
     for variable, value in (_table(settings, "containerEnv") | _table(settings, "remoteEnv")).items():
         if are_variables({variable: value}) and "${" not in value and value.isprintable():
             found.env[variable] = value
@@ -75,6 +77,13 @@ def _commands(value: object) -> Iterator[str]:
     for one in value.values() if isinstance(value, dict) else [value]:
         if one and isinstance(one, str | list):
             yield one if isinstance(one, str) else shlex.join(map(str, one))
+
+
+def _on_its_own(command: str) -> str:
+    """Keep a command from moving or ending the set-up's shell: a dev container starts one for each."""
+    if not _CHANGES_SHELL.search(command):
+        return command
+    return f"({command}\n)" if re.search(r"#|<<", command) else f"({command})"
 
 
 def _base_image(beside: Directory, settings: dict[str, Any], missing: list[str]) -> str:
@@ -109,6 +118,7 @@ def _service(compose: str, name: str) -> dict[str, Any]:
 def _stage(dockerfile: str, given: dict[str, Any], target: str) -> tuple[str, int]:
     """Return the base image of the stage `target`, or of the last one, and the number of steps on top of it."""
     stages, name, arguments = {"": ("", 0)}, "", dict(given)
+    dockerfile = _HERE_DOCUMENT.sub("<<", dockerfile)
     for verb, rest in re.findall(r"(?im)^ *(ARG|FROM|RUN|COPY|ADD|ENV) +(\S.*)", re.sub(r"\\\r?\n", " ", dockerfile)):
         words = [word for word in _expanded(rest, arguments).split() if not word.startswith("--")] or [""]
         if verb.upper() == "ARG":

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import subprocess
 
 import pytest
 
@@ -137,6 +138,21 @@ def test_a_container_that_needs_a_build_offers_its_base(tmp_path, container, ima
 def test_needs_are_plain_words(line):
     with pytest.raises(UsageError, match=r"must be|move it"):
         settings_of(line)
+
+
+@pytest.mark.parametrize("first", ["cd / # a remark", "test -e absent || exit 0", "exec true", "cd"])
+def test_a_command_of_a_dev_container_does_not_disturb_the_next(tmp_path, first):
+    container = {"image": "debian", "onCreateCommand": first, "postCreateCommand": "cp .env.docker .env"}
+    proposed(tmp_path, {".devcontainer.json": json.dumps(container), ".env.docker": "A=b"})
+    setup = settings_of(propose(tmp_path, on_image=True).text)["setup"]
+    subprocess.run(["sh", "-ec", setup], cwd=tmp_path, env={"HOME": "/"}, check=True)
+    assert (tmp_path / ".env").read_text() == "A=b"
+
+
+def test_a_script_in_a_dockerfile_names_no_image(tmp_path):
+    dockerfile = "FROM python:3\nRUN python <<'EOF'\nfrom os import path\nEOF\n"
+    files = {".devcontainer.json": '{"build": {"dockerfile": "Dockerfile"}}', "Dockerfile": dockerfile}
+    assert proposed(tmp_path, files).image == "python:3"
 
 
 def test_a_lock_file_names_hosts_and_services_and_no_password(tmp_path):
