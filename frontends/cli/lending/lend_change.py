@@ -249,7 +249,8 @@ def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
         yield f"the node must have been started with {pool.key_env} in its environment{unset}"
     for host in filter(is_loopback, pool.allow_hosts):
         if not is_bridged(host):
-            yield f"agents cannot reach {host}: it needs a port from {FIRST_FREE_PORT} on, but not {GATEWAY_PORT}"
+            ports = f"a port from {FIRST_FREE_PORT} on, but not {GATEWAY_PORT}"
+            yield f"agents can reach your {host}, but only through their proxy: most programs need {ports}"
     yield from price_warnings(pool)
     yield from index_hints(pool)
     if pool.vendor_tools:
