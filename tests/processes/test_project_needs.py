@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import subprocess
 import sys
 
 import pytest
@@ -52,6 +53,13 @@ def test_the_own_sandbox_needs_no_command_and_keeps_nothing_open(swarms, tmp_pat
     assert "the check has passed" in typed(swarms[1], "project", "check", shop).out
     (shop / ".zenmesh.toml").write_text('check = "! command -v fetch-it; test -z $EDITION$HTTPS_PROXY"')
     assert "the check has passed" in typed(swarms[1], "project", "check", shop).out
+
+
+def test_a_build_that_needs_tags_is_led_to_the_history(swarms, tmp_path):
+    files = {".zenmesh.toml": 'setup = "git describe --tags"', "pyproject.toml": "[tool.setuptools_scm]"}
+    subprocess.run(["git", "tag", "v1"], cwd=(shop := repository(tmp_path / "shop", files)), check=True)
+    assert "--history sends them" in typed(swarms[1], "project", "check", shop, check=False).err
+    assert "the set-up has passed" in typed(swarms[1], "project", "check", shop, "--history").out
 
 
 def test_a_lender_sees_the_request_and_allows_it_once(swarms, tmp_path):

@@ -14,6 +14,7 @@ import typer
 from frontends.cli.asking import Result, hand_over, node_of, warn, write_new
 from frontends.cli.console import say, show_text
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.project.managers import Directory, has_version_from_git
 from frontends.cli.project.proposal import propose
 from frontends.cli.work import task_options as shared
 from frontends.cli.work.task_changes import has_changes
@@ -75,6 +76,7 @@ def check(
         str | None, typer.Option("--type", metavar="TYPE", help="Try it at a lender of this type of agent.")
     ] = None,
     to: Annotated[str | None, typer.Option("--to", metavar="SWARM", help="Try it at this lender.")] = None,
+    history: shared.HistoryOption = False,
 ) -> int:
     """Try the project's set-up and check without a model.
 
@@ -87,7 +89,7 @@ def check(
         raise UsageError(f"{top} has no set-up and no check: `zenmesh project init` proposes a {FILE}")
     with Bar() as bar:
         node = node_of(home, credentials, bar.transfer)
-        options: TaskOptions = {"repo": top, "setup": setup, "check": command, "to": to or ()}
+        options: TaskOptions = {"repo": top, "setup": setup, "check": command, "to": to or (), "history": history}
         type_ = type_ or (_type_at(node, to) if to else CHECKER)
         task = submit_trial(node._session, type_, f"check {top.resolve().name}", options)
     try:
@@ -105,6 +107,8 @@ def check(
     if unnamed and not (as_json or check_ran):
         lines = " and ".join(f"{name} = {json.dumps(getattr(proposal, name))}" for name in unnamed)
         warn(f"{FILE} does not say what the project needs. It may be {lines}")
+    if not (as_json or history) and has_version_from_git(Directory(top)):
+        warn("its version comes from git's tags. Only --history sends them, with all commits, here and in a task")
     return int(FailureKind.REJECTED)
 
 

@@ -64,6 +64,12 @@ class Directory:
         return value if isinstance(value, dict) else {}
 
 
+def has_version_from_git(here: Directory) -> bool:
+    """Return True if the project's build takes its version from git's tags."""
+    builders = r"setuptools[-_]scm|hatch-vcs|dynamic-versioning|versioneer|git describe"
+    return any(re.search(builders, here.text(name)) for name in ("pyproject.toml", "setup.py", "Makefile"))
+
+
 def _with_pytest(here: Directory, *keys: str) -> str:
     """Return the name of a list in `pyproject.toml` that has pytest: the one called `dev`, or else the first."""
     lists = here.table("pyproject.toml", *keys)
