@@ -654,7 +654,7 @@ class _Alias(SourceFileLoader):
         self._new = new
 
     def spec(self) -> ModuleSpec:
-        """`python -m` makes the origin `__file__`. Without one, a hook of setuptools breaks the import of pip."""
+        """`python -m` makes the origin `__file__`. Some libraries read that of each frame."""
         return ModuleSpec(self.name, self, origin=self.path)
 
     def exec_module(self, module: ModuleType) -> None:

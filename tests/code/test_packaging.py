@@ -124,7 +124,7 @@ def test_what_is_imported_is_declared(folders: tuple[str, ...], extras: tuple[st
 def test_what_is_declared_is_imported() -> None:
     distributions = packages_distributions()
     used = {normal(one) for name in imported(*PACKAGES) for one in distributions.get(name, ())}
-    assert declared() - used == set()
+    assert declared() - used == {"pip"}  # mirrors/names.py runs one of its files
 
 
 def test_a_wheel_holds_every_file_of_the_packages(tmp_path: Path) -> None:

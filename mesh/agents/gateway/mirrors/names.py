@@ -3,14 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from importlib.machinery import PathFinder
+from pathlib import Path
+from runpy import run_path
 from urllib.parse import urlsplit
 
 from packageurl.contrib.purl2url import get_download_url
-from pip._internal.models.index import PyPI
+
+
+def _hosts_of_pypi() -> tuple[str, str]:
+    """Ask one file of pip. Importing the package would change the logging and the setuptools of this process."""
+    pip = PathFinder.find_spec("pip")
+    if pip is None or pip.origin is None:
+        raise ModuleNotFoundError("No module named 'pip'", name="pip")
+    index = run_path(str(Path(pip.origin).with_name("_internal") / "models/index.py"))["PyPI"]
+    return index.netloc, index.file_storage_domain
+
 
 # The source names neither registry (`tests/code/rules.py`), so their hosts come from libraries that know them.
-PYPI: str = PyPI.netloc
-PYPI_FILES: str = PyPI.file_storage_domain
+PYPI, PYPI_FILES = _hosts_of_pypi()
 NPM: str = urlsplit(get_download_url("pkg:npm/npm@1")).netloc
 ANSWERED = {"pypi": (PYPI, PYPI_FILES), "npm": (NPM, "registry.yarnpkg.com")}  # by the gateway
 _NOT_ASKED = {"npm": ("repo.yarnpkg.com",), "go": ("proxy.golang.org", "sum.golang.org")}  # a variable replaces them
