@@ -162,7 +162,7 @@ def test_workers_are_announced_and_only_the_lent_role_is_offered(hives):
 
     def announced(status):
         told = next(row["capabilities"] for row in status["members"] if row["swarm"] == "alice")
-        return told and (told["worker_types"], told["max_workers"]) == (["coder", "tester"], 3)
+        return told and (told["worker_types"], told["max_workers"]) == (["coder", "tester"], 4)  # two are lent
 
     bob.home.wait_until(announced, "the workers of alice")
     bob.wait_for("federation:agents", "alice:coder")

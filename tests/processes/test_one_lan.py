@@ -84,7 +84,7 @@ def test_a_newcomer_may_found_its_own_and_ask_later(tmp_path: Path) -> None:
         with Terminal(bob, tmp_path, "up", "--swarm", "bob", columns=200, within=lan.argv(1, ())) as terminal:
             terminal.shows("alice is on this LAN, in the federation shop.")
             terminal.press("n" + ENTER)
-            terminal.shows("OPERATIONAL: in step with 0 of 0")
+            terminal.shows("OPERATIONAL: the only member so far")
             with asking(bob, "alice") as join:
                 alice.cli("federation", "admit", "bob", "--code", code_at(alice))
                 assert join.wait(120) == 0, bob.log()
