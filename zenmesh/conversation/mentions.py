@@ -53,13 +53,14 @@ def file_named(typed: str, here: Path) -> Path | None:
 
 def named_files(text: str, here: Path) -> Iterator[tuple[Path, bool]]:
     """Yield each file after an @, and each dropped image or PDF, and whether its name means nothing at a lender."""
-    for word in _MENTION.findall(text):
-        ends = [found.start() for found in islice(_END_OF_NAME.finditer(word), _MAX_ENDS)]
-        names = dict.fromkeys([word, *(word[:end] for end in reversed(ends))])
-        if path := next(filter(None, (file_named(name, here) for name in names)), None):
-            yield path, bool(re.match(_ABSOLUTE, word.lstrip("'\"")))
-    for quoted, bare in _DROP.findall(text):
-        if (path := file_named(quoted or bare, here)) and re.fullmatch(_DROPPABLE, path.suffix.lower()):
+    for match in sorted((*_MENTION.finditer(text), *_DROP.finditer(text)), key=lambda one: one.start()):
+        word = match[1] or match[2]
+        if match.re is _MENTION:
+            ends = [found.start() for found in islice(_END_OF_NAME.finditer(word), _MAX_ENDS)]
+            names = dict.fromkeys([word, *(word[:end] for end in reversed(ends))])
+            if path := next(filter(None, (file_named(name, here) for name in names)), None):
+                yield path, bool(re.match(_ABSOLUTE, word.lstrip("'\"")))
+        elif (path := file_named(word, here)) and re.fullmatch(_DROPPABLE, path.suffix.lower()):
             yield path, True
 
 

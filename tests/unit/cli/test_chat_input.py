@@ -41,6 +41,11 @@ def test_a_file_after_an_at_is_found_among_punctuation(shop):
     assert not list(named_files(f"Mail bob@a.log about '{__file__}', @a.log.1, @{'x' * 5000} or @~\0", shop))
 
 
+def test_files_come_in_the_order_of_her_words(shop):
+    found = named_files(f"Explain '{shop}/scan.png' and @a.log", shop)
+    assert [path.name for path, _ in found] == ["scan.png", "a.log"]
+
+
 def test_tab_quotes_a_name_with_a_space(shop):
     [found] = Completions(shop).get_completions(Document("@docs/t"), CompleteEvent())
     assert (found.text, found.start_position) == ('"docs/to do.md"', -len("docs/t"))
