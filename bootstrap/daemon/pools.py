@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import trio
 from msgspec import Struct
@@ -41,7 +42,9 @@ from mesh.storage.chunks import ChunkStore
 from wire.errors import ConfigError, ZenmeshError
 from zenmesh import files
 from zenmesh.images.names import ANY
-from zenmesh.results import PoolImages, PoolStatus
+
+if TYPE_CHECKING:  # the module takes nearly 1 MB
+    from zenmesh.results import PoolImages, PoolStatus
 
 CALL_SERVER = CallServer(sockets.listen, serve_calls)
 # The checker pool: its program does nothing, so only the set-up and check run. `zenmesh lend` may change its limits.

@@ -102,18 +102,22 @@ class Lane:
                 await self._news.wait()
             if stream is None:
                 stream = await open_stream()
-            messages, self._writing = self._take(), True
-            if len(messages[0]) < LARGE:
-                frame = encode_frame(messages, compress=self._policy.compress)
-            else:  # compressing it is slow, so the node keeps running meanwhile
-                frame = await trio.to_thread.run_sync(partial(encode_frame, messages, compress=self._policy.compress))
-            await stream.write(frame)
+            self._writing = True
+            await self._write_frame(stream)
             if not self._policy.keep and not self._queue:
                 await stream.close()
                 stream = None
             self._writing = False
-            self._stats["frames_sent"] += 1
-            self._stats["bytes_sent"] += len(frame)
+
+    async def _write_frame(self, stream: Any) -> None:
+        """Write the oldest messages. As variables of `run`, they would stay in memory while the lane is idle."""
+        messages = self._take()
+        encode = partial(encode_frame, messages, compress=self._policy.compress)
+        # Compressing a large message is slow, so the node keeps running meanwhile.
+        frame = encode() if len(messages[0]) < LARGE else await trio.to_thread.run_sync(encode)
+        await stream.write(frame)
+        self._stats["frames_sent"] += 1
+        self._stats["bytes_sent"] += len(frame)
 
     def _take(self) -> list[bytes]:
         taken: list[bytes] = []
