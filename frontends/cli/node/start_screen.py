@@ -21,11 +21,14 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
-from frontends.cli.asking import Result, client_of, print_json
+from bootstrap.home.socket_path import find_socket
+from frontends.cli.asking import Result, print_json
 from frontends.cli.console import clean, on_terminal, rich_console
 from frontends.cli.node.status_text import pairing_text
 from mesh.protocol.peers.reach import Reach, reach_of
 from wire.errors import ZenmeshError
+from zenmesh._session import result_of
+from zenmesh._transport import SocketTransport
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -256,10 +259,11 @@ class StartScreen:
 
     def _watch(self) -> None:
         assert self._view is not None, "somebody watches"
+        node = SocketTransport(lambda: find_socket(self._home.path))  # a whole client would stay in the node's memory
         pause: float | None = _STARTING_S
         while pause is not None and not self._ended.wait(pause):
             try:
-                status = client_of(self._home).call("status")
+                status = result_of(*node.request("POST", "/v1/status", b"{}"))
                 pause = self._view.tell(status)
                 if pause is not None:  # a status costs the node more with each member
                     pause = max(pause, len(status["members"]) * _PER_MEMBER_S)
