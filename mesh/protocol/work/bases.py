@@ -6,7 +6,7 @@ only what the other one has had anyway.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 
 from msgspec import Struct
 
@@ -44,12 +44,18 @@ class Bases:
                 found.append(root)
         return tuple(found)
 
+    def discard(self, peer: PeerId, root: bytes) -> None:
+        self._roots.get(peer, {}).pop(root, None)
+
     def forget(self, peers: Iterable[PeerId]) -> None:
         for peer in peers:
             self._roots.pop(peer, None)
 
-    def records(self) -> list[bytes]:
-        return [cbor.encode_struct(_Shared(peer, tuple(roots.items()))) for peer, roots in self._roots.items()]
+    def records(self, without: Container[tuple[PeerId, bytes]] = ()) -> list[bytes]:
+        return [
+            cbor.encode_struct(_Shared(peer, tuple(row for row in roots.items() if (peer, row[0]) not in without)))
+            for peer, roots in self._roots.items()
+        ]
 
     def restore(self, record: bytes) -> None:
         shared = cbor.decode_as(record, _Shared)

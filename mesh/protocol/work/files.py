@@ -27,8 +27,8 @@ class Files(Protocol):
         """Let `peer` fetch the directory, until every such `offer` is withdrawn."""
         ...
 
-    def withdraw(self, root: bytes, peer: PeerId) -> None:
-        """Take back one `offer`."""
+    def withdraw(self, root: bytes, peer: PeerId, *, arrived: bool = True) -> None:
+        """Take back one `offer`. Unless the directory has `arrived`, no later delta may build on it."""
         ...
 
     def size(self, root: bytes) -> int:

@@ -174,13 +174,15 @@ class Transfers(Service):
         offered = self._clients.setdefault(peer, _Client()).offered
         offered[root] = offered.get(root, 0) + 1
 
-    def withdraw(self, root: bytes, peer: PeerId) -> None:
+    def withdraw(self, root: bytes, peer: PeerId, *, arrived: bool = True) -> None:
         client = self._clients.get(peer)
         if client is None or root not in client.offered:
             return
         client.offered[root] -= 1
         if not client.offered[root]:
             del client.offered[root]
+            if not arrived:
+                self._drop_base(root)
             client.served.pop(root, None)
 
     def size(self, root: bytes) -> int:
@@ -230,7 +232,8 @@ class Transfers(Service):
         return kind is RecordKind.BASES
 
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:
-        return [(RecordKind.BASES, record) for record in self._bases.records()]
+        under_way = {(peer, root) for peer, client in self._clients.items() for root in client.served}
+        return [(RecordKind.BASES, record) for record in self._bases.records(without=under_way)]
 
     def stop(self, now: Instant, out: Outbox) -> None:
         for kind, body in self.records():
@@ -472,6 +475,12 @@ class Transfers(Service):
         """Return True if the directory is offered to `peer`, or to a queen that it has replaced."""
         clients = map(self._clients.get, (peer, *self._context.speaks_for(peer)[1:]))
         return any(client is not None and root in client.offered for client in clients)
+
+    def _drop_base(self, root: bytes) -> None:
+        """Keep deltas from telling the rest of a directory to a peer that began to fetch it, and no longer may."""
+        for peer, client in self._clients.items():
+            if root in client.served and not self._is_offered(root, peer):
+                self._bases.discard(peer, root)
 
     def _on_read(self, read: ChunkRead, now: Instant, out: Outbox) -> None:
         client = self._clients[read.peer]

@@ -102,6 +102,32 @@ def test_what_came_from_one_peer_is_no_base_for_another(nodes: Nodes) -> None:
     assert send(nodes, EDIT, "alice", "carol", origin=b"") > SIZE
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_directory_that_was_withdrawn_on_its_way_is_no_base(nodes: Nodes, restarts: bool) -> None:
+    alice, bob = nodes["alice"], nodes["bob"]
+    secret = {"secret": Random(7).randbytes(CHUNK // 2)}
+    bob.transfers.offer(root := hold(bob, FILES | secret), alice.peer)
+    alice.fetch(root, "bob")
+    nodes.run(lambda: bob.transfers.served(root, alice.peer))
+    if restarts:
+        records = bob.transfers.records()
+        bob.start()
+        for record in records:
+            bob.transfers.restore(*record)
+    bob.transfers.withdraw(root, alice.peer, arrived=False)
+    nodes.run(lambda: alice.ended)
+    assert alice.ended.pop() == "bob does not offer it any more"
+    assert not any(root in body for _, body in bob.transfers.records())
+    assert send(nodes, FILES | EDIT) < SIZE / 2, "it builds on the directory before"
+
+
+def test_a_directory_that_had_arrived_stays_a_base_when_a_later_task_is_cancelled(nodes: Nodes) -> None:
+    alice, bob = nodes["alice"], nodes["bob"]
+    bob.transfers.offer(root := hold(bob, FILES), alice.peer)
+    bob.transfers.withdraw(root, alice.peer, arrived=False)
+    assert send(nodes, FILES | EDIT) < SIZE / 2
+
+
 @pytest.fixture
 def delta(nodes: Nodes) -> Delta:
     bob = nodes["bob"]

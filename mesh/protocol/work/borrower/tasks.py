@@ -522,8 +522,9 @@ class Tasks(Service):
         """Move the task to `state`, and release the resources of its old state."""
         if task.state is TaskState.RUNNING:
             self._store.live(task).warning = ""
+            arrived = state is TaskState.DONE or (state is TaskState.FAILED and task.check is not None)
             for root in task.sent_roots:
-                self._files.withdraw(root, PeerId(task.lender))
+                self._files.withdraw(root, PeerId(task.lender), arrived=arrived)
         self.queue.discard(task)
         self._context.timers.cancel(("queue", task.id))
         self._cut_off.pop(task.id, None)

@@ -506,7 +506,7 @@ class Moves(Service):
         self._context.timers.cancel(("move", move.id))
         for root in move.offered:
             if move.destination is not None:
-                self._files.withdraw(root, move.destination)
+                self._files.withdraw(root, move.destination, arrived=move.state is not MoveState.ABORTED)
         move.offered.clear()
         self._answer_waiters(move, out)
         over = [one.id for one in self._moves.values() if one.state in (MoveState.DONE, MoveState.ABORTED)]
