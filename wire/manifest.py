@@ -51,6 +51,7 @@ __all__ = [
     "read_page",
     "read_root",
     "shown",
+    "start_of_page",
     "stays_inside",
 ]
 
@@ -65,6 +66,7 @@ def _decoding() -> Iterator[None]:
 
 read_root = _decoding()(_manifest.read_root)
 read_page = _decoding()(_manifest.read_page)
+start_of_page = _decoding()(_manifest.start_of_page)
 chunks_of_page = _decoding()(_manifest.chunks_of_page)
 check_size = _decoding()(_manifest.check_size)
 

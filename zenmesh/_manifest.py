@@ -17,6 +17,7 @@ This module is pure. Clients read manifests too, so it lives here; `wire.manifes
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from enum import IntEnum
@@ -45,6 +46,8 @@ _PAGE = 128 * KIB  # bytes of entries after which a page ends at the latest
 _PAGE_ENDS = 1024  # on average, one path in this many ends a page
 _SHARED_ENDS = 512 * KIB  # a shared chunk ends after about this many bytes
 
+# The CBOR heads of three arrays (a page, its entries, the first of them), and of a byte string: RFC 8949, section 3.
+_BEFORE_FIRST_PATH = re.compile(rb"(?:[\x81-\x97]|\x98.|\x99..|\x9a....){3}([\x41-\x57]|\x58.|\x59..)", re.DOTALL)
 _NO_NAMES = frozenset((b"", b".", b".."))
 
 Natural = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
@@ -198,6 +201,14 @@ def read_page(chunk: bytes) -> tuple[Entry, ...]:
     for entry in entries:
         _check(entry)
     return entries
+
+
+def start_of_page(chunk: bytes) -> bytes:
+    """Return the `order` of a page's first entry, for a search. The rest is not read. Raises ManifestError."""
+    if (heads := _BEFORE_FIRST_PATH.match(chunk)) is None:
+        raise ManifestError("a page of its list of files is empty or damaged")
+    size = int.from_bytes(heads[1][1:]) or heads[1][0] - 0x40
+    return order(Entry(chunk[heads.end() : heads.end() + size], Kind.FILE))
 
 
 def chunks_of_page(chunk: bytes) -> list[bytes]:

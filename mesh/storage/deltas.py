@@ -28,7 +28,7 @@ from wire.delta import (
     unpacked,
 )
 from wire.errors import DecodeError
-from wire.manifest import CHUNK, Entry, Kind, Root, hashes_of, read_page, read_root
+from wire.manifest import CHUNK, Entry, Kind, Root, hashes_of, read_page, read_root, start_of_page
 from wire.types import KIB
 from zenmesh._manifest import FILES, order
 
@@ -119,8 +119,8 @@ class _Earlier:
         self._bases: dict[bytes, Root] = {}
         self._known: set[bytes] = set()  # chunks that the receiver has, or gets
         self._by_size: dict[int, Entry] = {}  # a renamed file, or a version in git's data, has only its size left
-        self._page = page = lru_cache(_PAGES)(lambda name: {one.path: one for one in read_page(store.get(name))})
-        self._start = cache(lambda name: next(map(order, page(name).values()), b""))
+        self._page = lru_cache(_PAGES)(lambda name: {one.path: one for one in read_page(store.get(name))})
+        self._start = cache(lambda name: start_of_page(store.get(name)))
         self._hashes = cache(hashes_of)
 
     def new_chunks(self, root: bytes, bases: Sequence[bytes]) -> Iterator[tuple[bytes, tuple[Slice, ...], bool]]:

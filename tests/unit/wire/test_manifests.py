@@ -23,6 +23,7 @@ from wire.manifest import (
     in_order,
     read_page,
     read_root,
+    start_of_page,
     stays_inside,
 )
 
@@ -98,3 +99,16 @@ def test_a_page_is_plain_deterministic_cbor(chunk: bytes) -> None:
 def test_any_bytes_are_a_root_or_a_decode_error(tail: bytes) -> None:
     with suppress(DecodeError):
         assert read_root(b"\x85\x01\x00\x00\x40" + tail).entries == 0
+
+
+@pytest.mark.parametrize("count", [1, 23, 24, 256])
+@pytest.mark.parametrize("length", [1, 21, 22, 253, 254, 4000])
+def test_the_start_of_a_page_is_found_with_each_size_of_cbor_head(count, length):
+    entries = Entry(b"a/" + b"\n" * length, Kind.FILE), *[Entry(b"b", Kind.FILE)] * (count - 1)
+    assert start_of_page(cbor.encode_struct(Page(entries))) == b"a\0" + b"\n" * length
+
+
+@pytest.mark.parametrize("chunk", [b"", b"text", cbor.encode_struct(Page(()))])
+def test_only_a_page_with_entries_has_a_start(chunk):
+    with pytest.raises(DecodeError, match="empty or damaged"):
+        start_of_page(chunk)

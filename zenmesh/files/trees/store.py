@@ -26,6 +26,7 @@ from zenmesh._manifest import (
     read_page,
     read_root,
     shown,
+    start_of_page,
 )
 from zenmesh.files.trees.errors import explained
 from zenmesh.files.trees.memo import remembered
@@ -113,6 +114,7 @@ class Entries(Mapping[bytes, Entry]):
         self._root, self._store = root, store
         self._names = hashes_of(common.pages)
         self._pages: dict[bytes, tuple[Entry, ...]] = {}  # those that were read
+        self._starts: dict[bytes, bytes] = {}
         self.extra = [entry for entry in listed(extra, store) if entry.kind is not Kind.DELETED]
         self._read = {entry.path: entry for entry in self.extra}
         self._count = common.entries + len(self._read)
@@ -131,7 +133,7 @@ class Entries(Mapping[bytes, Entry]):
 
     def page_for(self, path: bytes) -> bytes:
         """Return the name of the page that has `path`, or would have it. It is empty if there is no page."""
-        after = bisect_right(self._names, order(Entry(path, Kind.FILE)), lo=1, key=self._read_page)
+        after = bisect_right(self._names, order(Entry(path, Kind.FILE)), lo=1, key=self._start)
         return self._names[after - 1] if self._names else b""
 
     def below(self, directory: bytes) -> Iterator[Entry]:
@@ -142,15 +144,16 @@ class Entries(Mapping[bytes, Entry]):
         """As `below`, with the directories."""
         prefix = directory + b"/" if directory else b""
         start = prefix.replace(b"/", b"\0")
-        first = bisect_right(self._names, start, lo=1, key=self._read_page) - 1 if self._names else 0
+        first = bisect_right(self._names, start, lo=1, key=self._start) - 1 if self._names else 0
         pages = map(self._page, self._names[first:])
         entries = (page[at] for page in pages for at in range(bisect_left(page, start, key=order), len(page)))
         yield from takewhile(lambda entry: entry.path.startswith(prefix), entries)
         yield from (entry for entry in self.extra if entry.path.startswith(prefix))
 
-    def _read_page(self, name: bytes) -> bytes:
-        """Read a page, and return where it begins."""
-        return order(self._page(name)[0])
+    def _start(self, name: bytes) -> bytes:
+        if name not in self._starts:
+            self._starts[name] = remembered(("start", name), lambda: start_of_page(self._store.get(name)))
+        return self._starts[name]
 
     def _page(self, name: bytes) -> tuple[Entry, ...]:
         if name not in self._pages:
