@@ -46,6 +46,7 @@ from mesh.protocol.spending import NO_LIMITS, NO_USAGE, Limits, Quota
 from wire.errors import ZenmeshError
 from zenmesh import files
 from zenmesh.files.git.returned import tree_id
+from zenmesh.files.lender.untouched import Untouched
 from zenmesh.files.project.starting import Unusable
 
 MEASURE_S = 0.25  # between two measurements of an agent's files, at least
@@ -382,10 +383,12 @@ class Run:
         await self.close()
         ended = self.outcome
         assert ended is not None, "the mode has set it"
+        # A run that has moved here may load its baseline only later.
+        untouched = self._context.workspace.untouched() if self.order.checkpoint is None else None
         if (failure := self._upstream_error) is not None:  # some agents report a refusal of their model as success
             ended = replace(ended, value=None, error=failure.reason, retry_after_s=failure.retry_after_s)
             ended = replace(ended, lost=not failure.limit, trouble=not failure.limit, out_of_tokens=failure.limit)
-        elif not ended.lost and (excess := await self._disk_excess()):
+        elif not ended.lost and (excess := await self._disk_excess(untouched)):
             self.aborted = True
             ended = replace(ended, value=None, error=excess, lost=True)
         elif ended.value is not None and self._unanswered:
@@ -393,7 +396,7 @@ class Run:
         elif ended.value == b'""' and self._context.pool.mode is Mode.ACP:
             ended = replace(ended, value=None, error="the agent ended its turn without an answer")
         if self.has_files and (self.order.saves or not ended.lost):
-            ended = await self._with_files(ended, in_place=in_place)
+            ended = await self._with_files(ended, untouched, in_place=in_place)
         if self.attempt and ended.value is None and (ended.lost or self.reason) and not self.aborted:
             await in_thread(self._context.workspace.keep_attempt, self._context.host.interrupted)
         elif self.attempt:
@@ -443,7 +446,9 @@ class Run:
 
     # results
 
-    async def _with_files(self, ended: RunEnded, *, in_place: bool = False) -> RunEnded:
+    async def _with_files(
+        self, ended: RunEnded, untouched: Untouched | None = None, *, in_place: bool = False
+    ) -> RunEnded:
         order, space, store = self.order, self._context.workspace, self._context.host.chunks
         left_out: list[str] = []
         packed = False
@@ -454,7 +459,7 @@ class Run:
                 root = await in_thread(files.pack_file, "output", ended.value, store)
                 ended = replace(ended, value=b"null", output_files=root)
             if (order.want_files or order.saves) and self.returns_changes:
-                ended = replace(ended, files=await self._pack_changes(left_out.append))
+                ended = replace(ended, files=await self._pack_changes(left_out.append, untouched))
                 await in_thread(self._project.name_hidden_changes, left_out.append)
             elif order.want_files:
                 ended = replace(ended, files=await in_thread(space.pack, space.out, left_out.append, self.caps))
@@ -486,10 +491,10 @@ class Run:
         """Pack the changes so far, but none in plan mode: Codex and opencode do not enforce that mode."""
         return self.order.changes if self.talk.planning else await self._pack_changes(tell)
 
-    async def _pack_changes(self, tell: Callable[[str], None]) -> bytes:
+    async def _pack_changes(self, tell: Callable[[str], None], untouched: Untouched | None = None) -> bytes:
         if self.order.repo:
             await self._git.collect()
-        return await in_thread(self._files.pack_changes, tell)
+        return await in_thread(self._files.pack_changes, tell, untouched)
 
     # the project's commands
 
@@ -657,10 +662,10 @@ class Run:
                 self.abort(excess)
             took = trio.current_time() - began
 
-    async def _disk_excess(self) -> str:
+    async def _disk_excess(self, untouched: Untouched | None = None) -> str:
         most, space = self._context.pool.disk_mib, self._context.workspace
         with suppress(ZenmeshError, OSError):  # the agent moved directories under the measurement
-            if most and not space.is_empty and await in_thread(space.disk_usage) > most << 20:
+            if most and not space.is_empty and await in_thread(space.disk_usage, untouched) > most << 20:
                 return f"it used more than {most} MiB of disk"
         return ""
 

@@ -37,6 +37,7 @@ from zenmesh.files.git.returned import edits_of, tree_id
 from zenmesh.files.git.sent_tree import SentTree
 from zenmesh.files.lender.inventory import await_tick
 from zenmesh.files.lender.moving import move_into
+from zenmesh.files.lender.untouched import Untouched
 from zenmesh.files.lender.updating import changed_files, update
 from zenmesh.files.trees.blobs import Blob, Edit
 from zenmesh.files.trees.disk import opened, parent_of, walk
@@ -219,11 +220,11 @@ class RunFiles:
 
     # during and after the agent's work
 
-    def pack_changes(self, tell: Tell) -> bytes:
+    def pack_changes(self, tell: Tell, untouched: Untouched | None = None) -> bytes:
         """Return the root of the changes in `task`. This blocks."""
-        ignored: list[bytes] = []
+        space, ignored = self._space, list[bytes]()
         root = files.pack_changes(
-            self._space.task, self._store, self._space.baseline, tell, self.caps, ignored.append, self.about.result
+            space.task, self._store, space.baseline, tell, self.caps, ignored.append, self.about.result, untouched
         )
         self.ignored = ignored
         self.packed.append(root)

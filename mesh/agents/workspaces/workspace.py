@@ -37,6 +37,7 @@ from mesh.storage.chunks import ChunkStore
 from zenmesh import files
 from zenmesh.files.git.ignoring import rule_for
 from zenmesh.files.lender.moving import move_into, move_out
+from zenmesh.files.lender.untouched import Untouched
 from zenmesh.files.trees.disk import opened, parent_of, stamp, write_pieces
 
 Tell = Callable[[str], None]  # gets a sentence about each file that was left out
@@ -302,10 +303,15 @@ class Workspace:
             return files.pack_changes(directory, self._store, self.baseline, tell, caps)
         return files.snapshot(directory, self._store, tell, caps)
 
-    def disk_usage(self) -> int:
+    def untouched(self) -> Untouched:
+        """Return an empty record of the untouched paths in `task`, which `disk_usage` can fill."""
+        return Untouched(self.baseline.stamps, os.fsencode(self.task.name) + b"/")
+
+    def disk_usage(self, untouched: Untouched | None = None) -> int:
         """Return the bytes on disk of all that the agent can write."""
+        size = files.disk_usage(self.top, untouched.see if untouched else None)
         other = [self._other_tmp] if self._other_tmp.exists() else []
-        return sum(files.disk_usage(directory) for directory in (self.top, self.tmp, self.shm, *other))
+        return size + sum(map(files.disk_usage, (self.tmp, self.shm, *other)))
 
     def without_paths(self, text: str) -> str:
         """Remove this node's local paths from `text`, since the borrower need not know them."""

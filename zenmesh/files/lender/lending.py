@@ -21,6 +21,7 @@ from zenmesh.files.lender.git_lending import is_worktree, pack_work
 from zenmesh.files.lender.inventory import Inventory
 from zenmesh.files.lender.left_behind import moved_into, summary
 from zenmesh.files.lender.repository import PackJob, RepositoryWriter, UsedTree
+from zenmesh.files.lender.untouched import Untouched
 from zenmesh.files.trees.caches import is_cache
 from zenmesh.files.trees.disk import READ, Found, Skip, opened, stamp, walk
 from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained
@@ -116,14 +117,17 @@ def pack_changes(
     caps: Caps | None = None,
     ignored: Callable[[bytes], object] = lambda path: None,
     expected: Container[bytes] = (),
+    untouched: Untouched | None = None,
 ) -> bytes:
     """Store what is new, changed or deleted since `baseline`, and return the root. Raises DirectoryError.
 
     The change of a repository has its commits. It has no `.git`, no worktree, and no new files that the repository
     ignores, unless the agent committed them. `ignored` gets the outermost paths of the ignored ones. They are also
-    named, except for caches and the `expected` ones, which are not the agent's work.
+    named, except for caches and the `expected` ones, which are not the agent's work. What was just found
+    `untouched` is not walked again.
     """
-    packer, unseen, unreadable = Packer(store, caps), dict(baseline.stamps), set[bytes]()
+    packer, unreadable = Packer(store, caps), set[bytes]()
+    unseen = dict(untouched.others if untouched else baseline.stamps)
     with Report(tell) as report, explained("the task's directory"), opened(directory) as top:
         reader = Reader(directory, packer, report)
         above: list[Found] = []  # unchanged directories, packed only if something in them has changed
@@ -133,7 +137,7 @@ def pack_changes(
         def is_unchanged(path: bytes, status: os.stat_result) -> bool:
             return unseen.pop(path, None) == stamp(status)
 
-        for found in _candidates(top, baseline, forced, staying.append, is_unchanged):
+        for found in _candidates(top, baseline, forced, staying.append, is_unchanged, untouched or ()):
             changed = unseen.pop(found.path, None) != stamp(found.status) or found.problem
             while above and not found.path.startswith(above[-1].path + b"/"):
                 above.pop()
@@ -174,11 +178,16 @@ def paths_in(
 
 
 def _candidates(
-    top: int, baseline: Baseline, forced: set[bytes], ignored: Callable[[bytes], object], skip: Skip
+    top: int,
+    baseline: Baseline,
+    forced: set[bytes],
+    ignored: Callable[[bytes], object],
+    skip: Skip,
+    without: Container[bytes] = (),
 ) -> Iterator[Found]:
     """Yield the paths that may be returned to the borrower. As in git, a sent file counts even if it is ignored."""
     if baseline.checkout is None:
-        yield from walk(top, skip=skip)
+        yield from walk(top, skip=skip, without=without)
         return
     ignores, directories = Ignores(baseline.checkout), {b"": False}
     ignores.enter(b"", _gitignore(top))
@@ -203,7 +212,7 @@ def _candidates(
         return False
 
     forced = forced.union(*map(parents, forced))
-    for found in walk(top, skip=skip):
+    for found in walk(top, skip=skip, without=without):
         if found.path not in baseline.stamps and found.path not in forced and stays(found):
             found.enter = False
             continue

@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import stat
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,8 +22,10 @@ DIRECTORY = READ | os.O_DIRECTORY
 CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
 UNREADABLE = "may not be read"
 REPLACED = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENXIO, errno.EINVAL)  # the file changed after listing
+_LONGEST = 2 * MAX_PATH  # a path stops growing here, or the paths of a very deep tree would fill the memory
 
 Skip = Callable[[bytes, os.stat_result], bool]  # gets a path and its status
+See = Callable[[bytes, os.stat_result], None]
 
 
 @dataclass(slots=True)
@@ -77,10 +79,11 @@ def names_in(handle: int) -> list[bytes]:
     return sorted(os.fsencode("/".join(names)).split(b"/"), reverse=True) if names else []
 
 
-def walk(top: int, prefix: bytes = b"", skip: Skip | None = None) -> Iterator[Found]:
+def walk(top: int, prefix: bytes = b"", skip: Skip | None = None, without: Container[bytes] = ()) -> Iterator[Found]:
     """Yield everything below `top` in the order of a manifest, with `prefix` before each path.
 
     `skip` chooses files and links that are not yielded. That takes half the time of passing over them afterwards.
+    The paths in `without` are not even looked at, nor is anything below them.
     """
     stack = [(names_in(top), os.dup(top), prefix)]
     try:
@@ -88,6 +91,8 @@ def walk(top: int, prefix: bytes = b"", skip: Skip | None = None) -> Iterator[Fo
             names, parent, above = stack[-1]
             while names:
                 path = above + (name := names.pop())
+                if path in without:
+                    continue
                 try:
                     status = os.lstat(name, dir_fd=parent)
                     if stat.S_ISDIR(status.st_mode) or len(path) > MAX_PATH:
@@ -166,56 +171,64 @@ def remove(path: Path) -> None:
 def empty(directory: Path) -> None:
     """Remove everything in `directory`, which must be no link. Raises DirectoryError."""
     with explained(directory):
-        for parent, name, status in _bottom_up(directory, unlock=True):
+        for parent, _, name, status in _bottom_up(directory, unlock=True):
             with suppress(FileNotFoundError):
                 (os.rmdir if stat.S_ISDIR(status.st_mode) else os.unlink)(name, dir_fd=parent)
 
 
-def disk_usage(directory: Path) -> int:
+def disk_usage(directory: Path, see: See | None = None) -> int:
     """Return the bytes that the contents of `directory` take on the disk, at least 512 for each name.
 
     A directory that its owner may not read is made readable, or it could hide any amount. Raises DirectoryError,
-    also if a directory moves while it is counted: count again later.
+    also if a directory moves while it is counted: count again later. `see` gets each path, a directory after its
+    contents. A path that is far too long to travel may lack some of its parts.
     """
     total, linked = 0, set[int]()
     with explained(directory):
-        for _, _, status in _bottom_up(directory, unlock=False):
-            total += 512 * (1 if status.st_ino in linked else max(1, status.st_blocks))
+        for _, above, name, status in _bottom_up(directory, unlock=False):
+            if see is not None:
+                see(above + name, status)
+            total += 512 * (1 if status.st_ino in linked else status.st_blocks or 1)
             if status.st_nlink > 1:
                 linked.add(status.st_ino)
     return total
 
 
-def _bottom_up(top: Path, *, unlock: bool) -> Iterator[tuple[int, bytes, os.stat_result]]:
-    """Yield every name with its open parent, a directory after its contents. `unlock` makes directories writable.
+def _bottom_up(top: Path, *, unlock: bool) -> Iterator[tuple[int, bytes, bytes, os.stat_result]]:
+    """Yield every name with its open parent and that one's path, a directory after its contents.
 
+    `unlock` makes directories writable.
     Two descriptors suffice at any depth, because the walk goes up through `..` and verifies that it is the parent.
     """
     rights = 0o700 if unlock else 0o500
     here = _enter(None, os.fsencode(top), os.lstat(top), rights)
     try:
-        stack = [(b"", os.fstat(here), names_in(here))]
-        while len(stack) > 1 or stack[0][2]:
-            if not stack[-1][2]:
-                name, status, _ = stack.pop()
+        above, names = b"", names_in(here)
+        stack = [(b"", os.fstat(here), above, names)]
+        while names or len(stack) > 1:
+            if not names:
+                name, status, _, _ = stack.pop()
+                _, parent, above, names = stack[-1]
                 left, here = here, os.open(b"..", DIRECTORY, dir_fd=here)
                 os.close(left)
-                if not os.path.samestat(os.fstat(here), stack[-1][1]):
+                if not os.path.samestat(os.fstat(here), parent):
                     raise OSError(errno.EBUSY, "it was moved meanwhile", name)
-                yield here, name, status
+                yield here, above, name, status
                 continue
-            name = stack[-1][2].pop()
+            name = names.pop()
             try:
                 status = os.lstat(name, dir_fd=here)
                 inner = _enter(here, name, status, rights) if stat.S_ISDIR(status.st_mode) else None
             except FileNotFoundError:
                 continue
             if inner is None:
-                yield here, name, status
+                yield here, above, name, status
             else:
                 os.close(here)
                 here = inner
-                stack.append((name, os.fstat(here), names_in(here)))
+                if len(above) <= _LONGEST:
+                    above += name + b"/"
+                stack.append((name, os.fstat(here), above, names := names_in(here)))
     finally:
         os.close(here)
 

@@ -1,0 +1,33 @@
+"""Learns from the count of an agent's disk which files it has left alone, so that packing need not walk them."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+
+from zenmesh.files.trees.disk import stamp
+
+
+class Untouched:
+    """The sent paths that still have their `stamps`. A directory counts if nothing in it is new or changed.
+
+    A path counts only once `see` has got it, so a walk that ends early hides no change. `prefix` leads from the top
+    of that walk to the task's directory.
+    """
+
+    def __init__(self, stamps: Mapping[bytes, int], prefix: bytes = b"") -> None:
+        self._stamps, self._prefix = stamps, prefix
+        self._with_changes = set[bytes]()  # sent directories
+        self.others = dict(stamps)  # the sent paths that may be changed or deleted
+
+    def __contains__(self, path: object) -> bool:
+        return path in self._stamps and path not in self.others
+
+    def see(self, path: bytes, status: os.stat_result) -> None:
+        """Take one path of a walk in which each directory follows its contents."""
+        if path.startswith(self._prefix):
+            path = path[len(self._prefix) :]
+            if self.others.get(path) == stamp(status) and path not in self._with_changes:
+                del self.others[path]
+            elif (directory := path.rpartition(b"/")[0]) in self._stamps:
+                self._with_changes.add(directory)
