@@ -32,6 +32,7 @@ from mesh.protocol.work.messages import (
 )
 from mesh.protocol.work.migration.draining import GetDrain
 from mesh.protocol.work.migration.messages import MoveAbort
+from mesh.protocol.work.transfers import Transfers
 from tests.support.lenders import (
     Row,
     Tap,
@@ -185,6 +186,20 @@ def test_no_copy_is_kept_after_a_task(end: str) -> None:
     ended(sim, task)
     sim.world.run(SECOND)
     assert needed(sim, "beta") | needed(sim, "gamma") == set()
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_the_files_of_a_cancelled_task_do_not_count_as_arrived(
+    is_cancelled: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sim, _ = lenders(beta=pool())
+    task, withdrawn = submit(sim, files=sha256(b"sent").hex()), {}
+    transfers = sim.node("alpha").services.find(Transfers)
+    monkeypatch.setattr(transfers, "withdraw", lambda root, peer, arrived: withdrawn.update({root: arrived}))
+    if is_cancelled:
+        ask(sim, "alpha", TaskStop(task=task["id"]))
+    ended(sim, task)
+    assert withdrawn == {sha256(b"sent"): not is_cancelled}
 
 
 @pytest.mark.parametrize("comes", [True, False])
