@@ -234,7 +234,7 @@ def file_fields(
         from zenmesh.files.trees.memo import remembering
 
         if repo is None:
-            return {"files": send_directory(path, chunks(), session.warn, exclude).hex()}
+            return {"files": send_directory(path, chunks(), session.warn, exclude, include).hex()}
         with remembering():
             root = send_repository(path, chunks(), session.warn, exclude, include)
             return _repository_fields(session, chunks(), root, path, options, None)

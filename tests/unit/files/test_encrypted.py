@@ -4,6 +4,7 @@ import pytest
 
 from tests.support.git_talk import Talk
 from tests.support.trees import repository, sh
+from zenmesh import files
 
 pytestmark = pytest.mark.long
 
@@ -43,3 +44,13 @@ def test_a_submodule_is_held_back_once_it_is_unlocked(vault, tmp_path):
     assert Talk(top).turn("cat vault/app/db.key") == "cnffjbeq\n"
     sh(top / "vault", f"{UNLOCK}; rm app/db.key; git checkout -q .")
     assert Talk(top).turn("ls vault/app") == "a\n"
+
+
+def test_a_whole_directory_lacks_it_and_the_keys(vault):
+    talk = Talk(vault)
+    talk.at_home("mkdir .git/git-crypt; echo password > .git/git-crypt/default")
+    files.send_directory(vault, talk.store, talk.told.append)
+    assert talk.heard("app/db.key is encrypted in git")
+    assert not has_left(talk)
+    files.send_directory(vault, talk.store, talk.told.append, include=["db.key"])
+    assert has_left(talk)

@@ -59,7 +59,8 @@ def test_an_ignored_file_that_she_has_staged_is_among_her_changes(talk):
 @pytest.mark.parametrize("history", [False, True])
 def test_an_untracked_secret_is_in_no_commit_until_she_stages_it(talk, history):
     write(talk.home, {"lib/prod.env": "A=1\n", "id": "-----BEGIN PRIVATE KEY-----\n" + "x" * 64, "new": "n\n"})
-    talk.turn("echo 1 | tee -a a id; git add -A; git commit -qm all; echo B=2 >> lib/prod.env", history=history)
+    script = "echo 1 | tee -a a id; git add -A; git commit -qm all; echo B=2 >> lib/prod.env"
+    talk.turn(script, history=history, include=["prod.env", "id"])
     talk.branch()
     assert sorted(talk.at_home("git log --format= --name-only main..fix").split()) == ["a", "new"]
     assert talk.heard("lib/prod.env looks like a private key or an .env file: left out of the branch")
@@ -72,7 +73,9 @@ def test_an_untracked_secret_is_in_no_commit_until_she_stages_it(talk, history):
 @pytest.mark.parametrize(("mark", "history"), [("skip-worktree", True), ("assume-unchanged", False)])
 def test_an_edit_that_she_hides_from_git_is_in_no_commit(talk, mark, history):
     talk.at_home(f"git update-index --{mark} b; echo password >> b")
-    assert talk.turn("git status -s; echo 1 | tee -a a >> b; git commit -qam one", history=history) == ""
+    assert (
+        talk.turn("git status -s; echo 1 | tee -a a >> b; git commit -qam one", history=history, include=["b"]) == ""
+    )
     assert talk.branch() == ["one"]
     assert talk.at_home("git diff --name-only main fix") == "a\n"
     assert talk.heard("b is marked skip-worktree or assume-unchanged")

@@ -70,15 +70,6 @@ def test_include_sends_ignored_files_for_the_whole_conversation(loan):
     assert loan.apply() == [files.Change(".venv/a/notes.md", "modified")]
 
 
-def test_an_untracked_secret_gets_a_warning(loan):
-    key = f"-----BEGIN OPENSSH {'PRIVATE'} KEY-----\n{'A' * 70}\n"
-    write(loan.directory, {"deploy": key, "lib/.env.local": "", ".env.example": "", "fixture": key})
-    sh(loan.directory, "git add fixture")
-    loan.turn("true")
-    (warning,) = loan.told
-    assert "a private key or an .env file: deploy, lib/.env.local." in warning
-
-
 @pytest.mark.long
 def test_a_turn_stays_in_the_directory_that_was_sent(loan, tmp_path):
     repository(tmp_path / "module", {"inner.py": ""})

@@ -14,7 +14,7 @@ from zenmesh.files.borrower.conversation import Conversation
 from zenmesh.files.borrower.working_tree import working_tree
 from zenmesh.files.git import git
 from zenmesh.files.git.ignore_text import is_misnamed
-from zenmesh.files.git.rules import EXCLUDED, HELD, IGNORED, matcher, under
+from zenmesh.files.git.rules import EXCLUDED, HELD, IGNORED, WITHHELD, matcher, under
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.errors import Conflict
 from zenmesh.files.trees.paths import (
@@ -65,7 +65,7 @@ class Admission:
                 why = why if path in own else ""
             elif why != EXCLUDED and path in own:
                 why = NOT_SENT
-            elif why != EXCLUDED and self._included(path):
+            elif why == WITHHELD or (why != EXCLUDED and self._included(path)):
                 why = ""
             if why:
                 refused[path] = why

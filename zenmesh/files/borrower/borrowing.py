@@ -12,14 +12,15 @@ from zenmesh._manifest import shown
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.comparison import Comparison, begin_comparison
 from zenmesh.files.borrower.last_walk import Candidates
-from zenmesh.files.borrower.secret_files import looks_secret
 from zenmesh.files.borrower.spellings import respelled
 from zenmesh.files.borrower.stat_cache import pack_walk
 from zenmesh.files.borrower.survey import Survey
 from zenmesh.files.borrower.switching import current_branch
+from zenmesh.files.borrower.withheld import has_secret
 from zenmesh.files.git import git
-from zenmesh.files.git.rules import EXCLUDED, Rules, outermost
-from zenmesh.files.trees.disk import READ, Found, opened, walk
+from zenmesh.files.git.encrypted import KEYS
+from zenmesh.files.git.rules import EXCLUDED, WITHHELD, Rules, matcher, outermost
+from zenmesh.files.trees.disk import Found, opened, walk
 from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, some
 from zenmesh.files.trees.memo import is_remembering, remembering
 from zenmesh.files.trees.node import NodeChunks
@@ -32,16 +33,24 @@ from zenmesh.files.trees.unpacking import check_out, unpack
 _ADVICE = f"To keep files here, use --repo, --exclude or {IGNORE_FILE}"
 _STAYS = "is left out, because it was ignored or not sent earlier. `--include PATTERN` sends it"
 _ENCRYPTED = "is encrypted in git, so it is left out. `--include PATTERN` sends it in plain text"
+_KEYS = "has the keys of encrypted files, so it is left out. `--include PATTERN` sends it"
+_SECRET = "looks like a private key or an .env file, so it is left out. `git add` or `--include PATTERN` sends it"
+_HIDDEN = "has edits that you hide from git, so it is left out. `--include PATTERN` sends it with them"
 _MISSPELLED = "has another case or Unicode form on the disk than in git: left out, until you rename it"
 
 Filter = Callable[[Found], bool]
 
 
-def send_directory(directory: Path, store: Chunks, tell: Tell, exclude: Sequence[str] = ()) -> bytes:
-    """Store all of `directory` but what `exclude` and any `.zenmeshignore` match. Raises DirectoryError."""
+def send_directory(
+    directory: Path, store: Chunks, tell: Tell, exclude: Sequence[str] = (), include: Sequence[str] = ()
+) -> bytes:
+    """Store all of `directory` but what `exclude` and any `.zenmeshignore` match. Raises DirectoryError.
+
+    A file that git encrypts is stored only if `include` matches it.
+    """
     with explained(directory):
         survey = Survey(Path(os.path.realpath(directory)), repo=False, exclude=exclude)
-    return send(survey, survey.rules.joined(Rules(tuple(exclude))), store, tell)
+    return send(survey, survey.rules.joined(Rules(tuple(exclude), tuple(include))), store, tell)
 
 
 def send_repository(
@@ -139,14 +148,15 @@ class _Repository:
         paths.difference_update(on_disk.keys() - on_disk.values(), refused)
         self._paths = paths
         self._respelled = {_first_difference(path, other) for path, other in tracked.items()}
-        held = {path for path, why in refused.items() if why != EXCLUDED}
+        for path in sorted(path for path, why in refused.items() if why == WITHHELD):
+            report(path, _HIDDEN if path in known.tracked else _SECRET)
+        held = {path for path, why in refused.items() if why not in (EXCLUDED, WITHHELD)}
         for path in sorted(held & survey.encrypted):
             report(path, _ENCRYPTED)
         for path in outermost(held - survey.encrypted, self._paths):
             report(path, _STAYS)
         self._directories = {path.rpartition(b"/")[0] for path in self._paths}
         self._directories.update([parent for path in self._directories for parent in parents(path)])
-        self._untracked, self._secrets = self._paths.difference(known.tracked, tracked.values()), set[bytes]()
 
     def candidates(self, survey: Survey, comparison: Comparison) -> Candidates:
         files, directories = self._paths, self._directories - {b""}
@@ -157,8 +167,6 @@ class _Repository:
     def takes(self, found: Found) -> bool:
         if stat.S_ISDIR(found.status.st_mode):
             return found.path in self._directories
-        if found.path in self._untracked and _looks_secret(found):
-            self._secrets.add(found.path)
         return found.path in self._paths
 
     def warnings(self) -> Iterator[str]:
@@ -167,7 +175,6 @@ class _Repository:
         if self._respelled:
             names = some([f"{shown(path)} as {shown(other)}" for path, other in sorted(self._respelled)])
             yield f"sending {names}: the disk has another case or Unicode form than git, and so will a branch"
-        yield from _about_secrets(self._secrets)
 
 
 class _WholeDirectory:
@@ -180,7 +187,10 @@ class _WholeDirectory:
             self._tracked = git.known_in(survey.place).tracked
         self._sent_ignored, self._sent_git, self._secrets = set[bytes](), set[bytes](), set[bytes]()
         for path in sorted(self._held):
-            report(path, _STAYS)
+            report(path, _ENCRYPTED if path in survey.encrypted else _STAYS)
+        if (survey.place / os.fsdecode(KEYS)).exists() and not matcher(rules.include)(KEYS + b"/"):
+            self._held.add(KEYS)
+            report(KEYS, _KEYS)
 
     def takes(self, found: Found) -> bool:
         if found.path in self._held or self._excluded(found.path + b"/" * found.is_directory):
@@ -190,7 +200,7 @@ class _WholeDirectory:
         elif not found.is_directory:
             if ignored := self._ignored and self._ignored.intersection((found.path, *parents(found.path))):
                 self._sent_ignored |= ignored
-            elif found.path not in self._tracked and _looks_secret(found):
+            elif found.path not in self._tracked and has_secret(found):
                 self._secrets.add(found.path)
         return True
 
@@ -199,7 +209,8 @@ class _WholeDirectory:
             yield f"sending what git ignores: {_named(self._sent_ignored)}. {_ADVICE}"
         if self._sent_git:
             yield f"sending {_named(self._sent_git)}, with the history and any tokens in its config. {_ADVICE}"
-        yield from _about_secrets(self._secrets)
+        if self._secrets:
+            yield f"sending what looks like a private key or an .env file: {_named(self._secrets)}. {_ADVICE}"
 
 
 def _check_not_excluded(place: Path, rules: Rules) -> None:
@@ -219,21 +230,6 @@ def _first_difference(path: bytes, other: bytes) -> tuple[bytes, bytes]:
     parts, others = path.split(b"/"), other.split(b"/")
     depth = next(depth for depth in range(len(parts)) if parts[depth] != others[depth]) + 1
     return b"/".join(parts[:depth]), b"/".join(others[:depth])
-
-
-def _looks_secret(found: Found) -> bool:
-    def read() -> bytes:
-        with suppress(OSError), opened(found.name, found.parent, READ) as handle:
-            return os.read(handle, size)
-        return b""
-
-    size = found.status.st_size if stat.S_ISREG(found.status.st_mode) else 0
-    return looks_secret(found.path, size, read)
-
-
-def _about_secrets(paths: Collection[bytes]) -> Iterator[str]:
-    if paths:
-        yield f"sending what looks like a private key or an .env file: {_named(paths)}. --exclude keeps it here"
 
 
 def _named(paths: Collection[bytes]) -> str:

@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
+from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
 
-from zenmesh._manifest import Checkout
+from zenmesh._manifest import Checkout, ManifestError
+from zenmesh.errors import ZenmeshError
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.survey import Survey
+from zenmesh.files.borrower.working_tree import working_tree
 from zenmesh.files.git import git
+from zenmesh.files.git.returned import edits_of
 from zenmesh.files.git.rules import Rules
 from zenmesh.files.git.sent_tree import SentTree
 from zenmesh.files.trees.disk import opened, parent_of
-from zenmesh.files.trees.errors import DirectoryError, explained
+from zenmesh.files.trees.errors import Conflict, DirectoryError, explained
 from zenmesh.files.trees.memo import remembered
 from zenmesh.files.trees.paths import in_git
 from zenmesh.files.trees.store import Chunks
@@ -38,7 +43,7 @@ class Conversation:
         local: bool = True,
         scan: bool = True,
     ) -> None:
-        self.root = sent
+        self.root, self._store = sent, store
         self.sent = SentTree(sent, store)
         self.origin = origins.recall(sent) if local else None
         self.survey: Survey | None = None
@@ -68,7 +73,25 @@ class Conversation:
         else:
             excluded = Rules(tuple(self.origin.exclude if self.origin else ()))
             rules = remembered(("rules", self.root), self.sent.rules).joined(excluded)
-        return rules if self.survey is None else rules.joined(self.survey.rules)
+        if self.survey is None:
+            return rules
+        return replace(rules.joined(self.survey.rules), withheld=self._unseen(self.survey.rules.withheld))
+
+    def _unseen(self, names: tuple[str, ...]) -> tuple[str, ...]:
+        """Return the files whose contents the agent has neither got nor written. The others are no secret to it."""
+        seen = {path: [self.sent.base(path), self.sent.got(path)] for path in map(os.fsencode, names)}
+        for result in self.origin.applied if self.origin and names else ():
+            with suppress(ZenmeshError, ManifestError):  # the node has dropped it
+                edits = edits_of(self.sent, bytes.fromhex(result), self._store)
+                for path in seen.keys() & edits.keys():
+                    seen[path].append(edits[path].result)
+        unseen = set(seen)
+        with working_tree(self.place) as disk:
+            for path, versions in seen.items():
+                with suppress(Conflict, PermissionError):
+                    if any(versions) and (own := disk.get(path)) and own in versions:
+                        unseen.remove(path)
+        return tuple(map(os.fsdecode, sorted(unseen)))
 
     @property
     def place(self) -> Path:

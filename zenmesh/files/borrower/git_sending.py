@@ -139,7 +139,9 @@ class _NextTurn:
         known = [before.head, *before.history.refs.values()] if before and before.history else []
         paths = paths_in_history(self._place, head, known)
         # Skip contents that the agent has anyway: the user may have merged an ignored file that the agent committed.
-        unseen = {path: paths[path] - {git.id_of(self._new.sent(path))} for path in self._rules.refused(paths)}
+        unseen = {
+            path: paths[path] - {git.id_of(self._new.sent(path))} for path in self._rules.lasting.refused(paths)
+        }
         with suppress(ManifestError):  # `carry` says what is wrong
             data = self._old.latest(self._result)
             for version in (one for commit in (data.work() or Work()).commits for one in commit.changes):

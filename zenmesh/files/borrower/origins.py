@@ -122,8 +122,9 @@ def note_left_out(top: Path, paths: Iterable[bytes]) -> None:
 
 
 def digest_of(rules: Rules) -> bytes:
-    """Return the hash of `rules`, as stored in `Root.rules`."""
-    return sha256(json.dumps(asdict(rules)).encode()).digest()[:16]
+    """Return the hash of the lasting rules, as stored in `Root.rules`."""
+    lasting = {name: value for name, value in asdict(rules).items() if name != "withheld"}
+    return sha256(json.dumps(lasting).encode()).digest()[:16]
 
 
 def name_of(directory: Path) -> bytes:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from itertools import chain
@@ -13,12 +14,14 @@ from pathlib import Path
 from zenmesh._manifest import Checkout
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.ignore_search import IgnoreSearch
+from zenmesh.files.borrower.withheld import withheld_in
 from zenmesh.files.git import git
 from zenmesh.files.git.encrypted import encrypted_among
 from zenmesh.files.git.git_rules import GitRules
 from zenmesh.files.git.rules import Rules, matcher, under
 from zenmesh.files.trees.background import in_background
 from zenmesh.files.trees.disk import opened, parent_of, walk
+from zenmesh.files.trees.errors import DirectoryError
 from zenmesh.files.trees.memo import remembering
 from zenmesh.files.trees.paths import IGNORE_FILE, links_from, parents
 
@@ -48,12 +51,16 @@ class Survey:
                 self.git = self._git_rules(self._checkout(travels=False), ignored(), tracked)
             listed = *self.known.tracked, *self.known.untracked, *self._ignored
             self.rules = self._search.rules(self._unsent(), listed=listed)
-            self.encrypted = set(self._encrypted())
+            self.encrypted = set(self._encrypted(self.known))
             held = *self._held(self.checkout.prefix, note), *sorted(map(os.fsdecode, self.encrypted))
-            self.rules = replace(self.rules, git=(self.git,), held=held)
+            withheld = tuple(map(os.fsdecode, withheld_in(place, self.known)))
+            self.rules = replace(self.rules, git=(self.git,), held=held, withheld=withheld)
         else:
             self._search = IgnoreSearch(place)
-            self.rules = self._search.rules(exclude=tuple(exclude))
+            with suppress(DirectoryError):  # no git, or no repository
+                self.encrypted = set(self._encrypted(git.known_in(place)))
+            held = tuple(sorted(map(os.fsdecode, self.encrypted)))
+            self.rules = replace(self._search.rules(exclude=tuple(exclude)), held=held)
 
     def completed(self, rules: Rules) -> Rules:
         """Return `rules` with each `.zenmeshignore` in the directories that only an include or a `!` lets in."""
@@ -72,10 +79,9 @@ class Survey:
         """Return the ignored files that `patterns` match."""
         return list(filter(matcher(patterns), self._ignored_files)) if patterns else []
 
-    def _encrypted(self) -> Iterator[bytes]:
-        for top in (b"", *self.known.submodules):
-            known = chain(self.known.tracked, self.known.untracked)
-            inside = (path[len(top) :] for path in known if path.startswith(top))
+    def _encrypted(self, known: git.Known) -> Iterator[bytes]:
+        for top in (b"", *known.submodules):
+            inside = (path[len(top) :] for path in chain(known.tracked, known.untracked) if path.startswith(top))
             yield from (top + path for path in encrypted_among(self.place / os.fsdecode(top), inside))
 
     def _unsent(self) -> set[bytes]:

@@ -33,7 +33,7 @@ def withdrawn_from(sent: bytes, store: Chunks) -> str:
         with suppress(DirectoryError):
             is_there = bool(place_of(tree.checkout, None, origin))
         conversation = Conversation(sent, store, required=is_there, note=False)
-        rules, survey = conversation.rules, conversation.survey
+        rules, survey = conversation.rules.lasting, conversation.survey
         # An ignore rule says nothing about a file that only the other branch has, and tracks.
         found = {
             path

@@ -23,7 +23,7 @@ class BaseTree:
 
     def sent(self, path: bytes) -> Blob | None:
         """Return what the agent found at `path`."""
-        return Blob.stored(self.tree.entries.get(path), self.tree.contents)
+        return self.tree.got(path)
 
     def own(self, path: bytes) -> Blob | None:
         """Return what the borrower had at `path`."""

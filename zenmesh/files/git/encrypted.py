@@ -7,6 +7,8 @@ from pathlib import Path
 
 from zenmesh.files.git import git
 
+KEYS = b".git/git-crypt"
+
 _FILTERS = r"^filter\..*(crypt|sops|strongbox).*\."  # "crypt" is also in the names of transcrypt and git-agecrypt
 
 

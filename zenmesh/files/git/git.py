@@ -46,7 +46,7 @@ _SMALL_WINDOWS = (
 # skipped. macOS has none for memory: there, only GIT_ALLOC_LIMIT holds, for each allocation.
 _WITH_LIMITS = '{ ulimit -c 0; ulimit -d "$1"; ulimit -t "$2"; } 2>/dev/null; shift 2; exec "$@"'
 _NO_MEMORY = re.compile(rb"^fatal: .*(?:out of memory|attempting to allocate|cannot allocate memory)", re.I | re.M)
-_TRACKED_FILE = b"H 100"  # the tag and the start of the mode, in a row of `ls-files -t --stage`
+_TRACKED_FILE = b"H 100"  # the tag and the start of the mode, in a row of `ls-files -v --stage`
 _NOT_FOUND = 127  # a shell's exit code
 _NO_GIT = "this needs git, which is not installed"
 
@@ -66,6 +66,7 @@ class Known:
     untracked: set[bytes] = field(default_factory=set)
     submodules: list[bytes] = field(default_factory=list)  # those that are checked out, each with a final slash
     foreign: dict[bytes, str] = field(default_factory=dict)  # other repositories, and why they do not travel
+    unwatched: dict[bytes, bytes] = field(default_factory=dict)  # as `unwatched_in`, each with its id in the index
 
 
 def run(
@@ -169,7 +170,7 @@ def known_in(directory: Path) -> Known:
     known, waiting = Known(), [b""]
     while waiting:
         prefix = waiting.pop()
-        options = "-z", "-t", "--stage", "--cached", "--others", "--exclude-standard"
+        options = "-z", "-v", "--stage", "--cached", "--others", "--exclude-standard"
         rows = names(run(directory / os.fsdecode(prefix), "ls-files", *options).stdout)
         files = [row for row in rows if row[:5] == _TRACKED_FILE]  # nearly all, so they take a shorter way
         start = files[0].index(b"\t") + 1 if files else 0
@@ -181,6 +182,8 @@ def known_in(directory: Path) -> Known:
                 known.foreign[path] = "is a nested repository, not a submodule: left out"
             elif untracked or not row.startswith(b"160000", 2):
                 (known.untracked if untracked else known.tracked).add(path)
+                if row[:1] in b"Ssh":
+                    known.unwatched[path] = row.split(b" ", 3)[2]
             elif (place := directory / os.fsdecode(path)).is_symlink() or not (place / ".git").exists():
                 known.foreign[path] = "is a submodule that is not checked out: left out"
             elif path + b"/" not in known.submodules:  # in a merge conflict it is listed up to three times

@@ -12,7 +12,7 @@ import stat
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE, BOM_UTF32_BE, BOM_UTF32_LE
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
 from typing import TypeVar
@@ -27,6 +27,7 @@ from zenmesh.files.trees.paths import IGNORE_FILE, parents
 EXCLUDED = f"is excluded by --exclude or {IGNORE_FILE}"
 IGNORED = "is ignored by your git rules"
 HELD = "was not sent in an earlier task"
+WITHHELD = "may have a secret of yours"
 
 MAX_IGNORE_BYTES = MIB
 
@@ -52,15 +53,21 @@ class Rules:
     """The rules for the files that one conversation may send. Paths and patterns start at the sent directory."""
 
     exclude: tuple[str, ...] = ()
-    include: tuple[str, ...] = ()  # overrides `git` and `held`, and never an exclude
+    include: tuple[str, ...] = ()  # overrides `git`, `held` and `withheld`, and never an exclude
     ignore_files: tuple[str, ...] = ()  # each version of the sent directory's `.zenmeshignore`
     git: tuple[GitRules, ...] = ()  # each version of git's rules
     held: tuple[str, ...] = ()  # files and directories that are not sent, although no rule matches them now
     other_ignore_files: tuple[IgnoreFile, ...] = ()  # each version of the others; no `!` elsewhere overrides one
+    withheld: tuple[str, ...] = ()  # files whose present contents are private; each scan finds them anew
 
     @property
     def has_exclusions(self) -> bool:
         return bool(self.exclude or any(self.ignore_files) or self.other_ignore_files)
+
+    @property
+    def lasting(self) -> Rules:
+        """The rules that hold for a path, whatever its contents are."""
+        return replace(self, withheld=())
 
     def joined(self, other: Rules) -> Rules:
         """Return the combined rules: a file must pass both these and `other`."""
@@ -71,11 +78,13 @@ class Rules:
             _union(self.git, other.git),
             _union(self.held, other.held),
             _union(self.other_ignore_files, other.other_ignore_files),
+            _union(self.withheld, other.withheld),
         )
 
     def refused(self, paths: Collection[bytes], passed: GitRules | None = None) -> dict[bytes, str]:
         """Return the files that must not be sent, each with the reason. `passed` are git rules checked already."""
-        found = dict.fromkeys(under(map(os.fsencode, self.held), paths), HELD)
+        found = dict.fromkeys(under(map(os.fsencode, self.withheld), paths), WITHHELD)
+        found |= dict.fromkeys(under(map(os.fsencode, self.held), paths), HELD)
         for rules in self.git:
             if rules != passed:
                 found |= dict.fromkeys(rules.ignored_among(paths), IGNORED)

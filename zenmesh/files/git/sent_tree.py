@@ -34,6 +34,10 @@ class SentTree:
         """Return the file or link that the sender had at `path`."""
         return Blob.stored(self.local.get(path) or self.entries.get(path), self.contents)
 
+    def got(self, path: bytes) -> Blob | None:
+        """Return the file or link that the agent got at `path`."""
+        return Blob.stored(self.entries.get(path), self.contents)
+
     def base_paths(self) -> list[bytes]:
         """Return the paths of all files and links that the sender had."""
         return list(filter(self.base, dict.fromkeys((*self.entries, *self.local))))

@@ -13,8 +13,9 @@ from zenmesh.files.git.building import lines_of
 from zenmesh.files.git.commits import MODES
 from zenmesh.files.trees.blobs import Blob
 
+PATHS_A_CALL = 100
+
 _KINDS = {mode.encode(): kind for kind, mode in MODES.items()}
-_PATHS_A_CALL = 100
 
 
 def versions_in(place: Path, tree: str, paths: Collection[bytes]) -> dict[bytes, Blob]:
@@ -54,4 +55,4 @@ def with_lost_lines(place: Path, commits: Sequence[str], last: str) -> set[bytes
 def pathspecs(paths: Collection[bytes]) -> list[list[str]]:
     """Return paths as git's arguments, in groups that fit on a command line."""
     names = [f":(literal){os.fsdecode(path)}" for path in paths]
-    return [names[at : at + _PATHS_A_CALL] for at in range(0, len(names), _PATHS_A_CALL)]
+    return [names[at : at + PATHS_A_CALL] for at in range(0, len(names), PATHS_A_CALL)]

@@ -1,0 +1,49 @@
+"""Untracked secrets, and edits that are hidden from git, stay at home. No result touches them."""
+
+import pytest
+
+from tests.support.git_talk import Talk
+from tests.support.trees import repository, write
+
+pytestmark = pytest.mark.long
+
+KEY = f"-----BEGIN OPENSSH {'PRIVATE'} KEY-----\n{'A' * 70}\n"
+
+
+@pytest.fixture
+def talk(tmp_path):
+    talk = Talk(repository(tmp_path / "shop", {"a": "a\n", "lib/b": "b\n", "fixture": KEY}))
+    yield talk
+    assert not any(b"password" in chunk for chunk in talk.store.chunks.values())
+
+
+def test_an_untracked_secret_stays_until_she_adds_or_includes_it(talk):
+    write(talk.home, {"deploy": KEY, "a.env": "", ".env": "password", "lib/.env": "password", ".env.example": ""})
+    seen = talk.turn("git ls-files; echo planted > .env; rm -r lib")
+    assert seen.split() == [".env.example", "a", "fixture", "lib/b"]
+    assert talk.heard("deploy looks like a private key or an .env file, so it is left out. `git add` or `--include")
+    assert talk.apply() == ["lib/b"]
+    assert talk.at_home("cat .env lib/.env; git add deploy") == "password" * 2
+    assert talk.turn("cat deploy a.env", include=["a.env"]) == KEY
+
+
+def test_the_agent_keeps_its_own_file_until_she_fills_it_in(talk):
+    talk.turn("echo KEY= > .env")
+    assert talk.apply() == [".env"]
+    assert talk.turn("cat .env") == talk.turn("cat .env; echo URL= >> .env") == "KEY=\n"
+    assert not talk.told
+    talk.at_home("echo KEY=password > .env")
+    assert talk.apply() == []
+    talk.turn("true")
+    assert talk.at_home("cat .env") == "KEY=password\n"
+
+
+@pytest.mark.parametrize(("mark", "history"), [("skip-worktree", True), ("assume-unchanged", False)])
+def test_a_marked_file_stays_only_while_it_has_edits(talk, mark, history):
+    talk.at_home(f"git update-index --{mark} a fixture; echo password >> a")
+    assert talk.turn("ls; echo 1 | tee a >> lib/b", history=history).split() == ["fixture", "lib"]
+    assert talk.heard("a has edits that you hide from git")
+    talk.turn("git add -A; git commit -qm one")
+    talk.branch()
+    assert talk.at_home("git diff --name-only HEAD fix").split() == talk.apply() == ["lib/b"]
+    assert talk.at_home("cat a") == "a\npassword\n"
