@@ -51,6 +51,7 @@ MAX_ATTACHMENT = 20 * 1024 * 1024  # bytes of one
 MAX_WAITING_S = 30 * 60  # the total wait for answers on one lease; it does not count against a time limit
 LEASE_TTL = seconds(30)  # a lease ends this long after its last renewal
 CONVERSATION_S = 7 * 24 * 3600  # a lender keeps a conversation this long after its last turn
+RESULT_S = 30 * 24 * 3600  # and a result that was not fetched this long: a laptop may be closed for a holiday
 MAX_ABOUT = 200  # characters
 MAX_BUILDS_ON = 1000  # conversations that one task builds on
 MAX_WARNINGS = 10  # of one proposal

@@ -21,7 +21,7 @@ from mesh.protocol.features import Feature
 from mesh.protocol.messages import Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
-from mesh.protocol.work.messages import CONVERSATION_S, CopiesDeleted, DeleteCopies
+from mesh.protocol.work.messages import RESULT_S, CopiesDeleted, DeleteCopies
 from mesh.protocol.work.senders import Sender, guarded
 from mesh.protocol.work.usage import DAY_MS, KEEP_DAYS
 from wire import cbor
@@ -81,7 +81,7 @@ class DeletionRequests(Service):
 
     def warnings(self, now: Instant) -> Iterator[str]:
         ages = ((one.swarm, self._context.wall_ms(now) - one.at_ms) for one in self.awaited())
-        if names := dict.fromkeys(name for name, age in ages if WARN_AFTER_MS < age < CONVERSATION_S * 1000):
+        if names := dict.fromkeys(name for name, age in ages if WARN_AFTER_MS < age < RESULT_S * 1000):
             yield f"the copies of removed tasks are not yet deleted at {', '.join(names)}: your node goes on asking"
 
     def open(self) -> list[Request]:

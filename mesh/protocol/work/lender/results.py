@@ -1,7 +1,7 @@
 """Results of other swarms' tasks, kept until their borrowers have them.
 
 A result is sent again on each new link until the borrower acknowledges it; one that is not acknowledged at once is
-written to disk for that. A result that nobody fetches is deleted after seven days, with its files.
+written to disk for that. A result that nobody fetches is deleted after 30 days, with its files.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from mesh.protocol.messages import Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.files import Files
 from mesh.protocol.work.lender.roster import Covers, run_name, task_in
-from mesh.protocol.work.messages import TaskAck, TaskMoved, TaskResult
+from mesh.protocol.work.messages import RESULT_S, TaskAck, TaskMoved, TaskResult
 from wire import cbor
 from wire.ids import PeerId
 from wire.time import Instant, seconds
@@ -27,7 +27,7 @@ from wire.types import MessageType
 WRITE_AFTER = seconds(0.1)  # write a result to disk if it is not acknowledged within this time
 GATHER = seconds(0.01)
 LOOK_FOR_OLD = seconds(3600)
-KEEP_MS = 7 * 24 * 3600 * 1000
+KEEP_MS = RESULT_S * 1000
 MAX_RESULTS = 1000  # of one borrower
 
 

@@ -31,6 +31,7 @@ from mesh.protocol.work.commands import (
 from tests.support.borrower import ask, pool, refused, show, sim_of, submit, wait
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
+from tests.unit.protocol.members.test_absences import close, set_day, start
 from tests.unit.protocol.members.test_departures import leave
 from wire.time import SECOND
 
@@ -351,6 +352,18 @@ def test_agents_are_held_for_longer_work() -> None:
     sim.world.run(600 * SECOND)
     assert ask(sim, "beta", GetLeases())["lent"] == []
     assert ask(sim, "alpha", GetLeases())["leases"] == []
+
+
+@pytest.mark.parametrize(("days", "runs"), [(21, 1), (31, 2)])
+def test_a_result_waits_for_a_borrower_on_holiday(days: int, runs: int) -> None:
+    sim, agents = sim_of({"beta": (pool(),)})
+    task = submit(sim)
+    sim.world.run_until(lambda: bool(agents.runs))
+    close(sim, "alpha")
+    set_day(sim, days)
+    sim.restart("beta")  # it looks for old results now
+    start(sim, "alpha")
+    assert (wait(sim, task)["state"], len(agents.runs)) == ("DONE", runs)
 
 
 def test_a_held_agent_outlives_a_restart_of_its_borrower() -> None:
