@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -27,7 +28,7 @@ class Turns:
         self.shown: set[str] = set()
         self._editor, self._directory, self._on_mode = editor, directory, on_mode
         self._views: dict[str, TurnView] = {}  # of the turns that are partly shown
-        self._spent_usd = 0.0
+        self._usd: dict[str, float] = {}  # by turn
 
     async def replay(self, turn: Task) -> None:
         """Show what has happened so far."""
@@ -63,6 +64,7 @@ class Turns:
         finally:
             for one in asking.values():
                 one.cancel()
+        await self._recount(turn)
         self._end(turn.info)
 
     def give_up(self, turn: TaskInfo) -> None:
@@ -81,10 +83,21 @@ class Turns:
             self._editor.note(f"Your answer did not reach the agent: {error}")
         await self._editor.flush()
 
+    async def _recount(self, turn: Task) -> None:
+        """Read the cost of the earlier turns again, since a draft adds to the turn that it describes."""
+        if any(self._usd.values()):
+            with suppress(ZenmeshError):
+                found = await in_thread(
+                    lambda: turn._session.retry("conversation/show", {"conversation": turn.id, "results": False})
+                )
+                for earlier in found["turns"]:
+                    if earlier["id"] in self._usd:
+                        self._count(earlier)
+
     def _count(self, turn: TaskInfo) -> None:
         self.shown.add(turn["id"])
         cost = turn.get("cost")
-        self._spent_usd += (cost["usd"] or 0) if cost else 0
+        self._usd[turn["id"]] = (cost["usd"] or 0) if cost else 0
 
     def _view(self, turn: Task) -> TurnView:
         return self._views.setdefault(turn.id, TurnView(self._editor, self._directory))
@@ -98,6 +111,7 @@ class Turns:
         parts += [f"{usage['input_tokens'] + usage['output_tokens']:,} tokens"] if usage else []
         if cost and (usd := cost["usd"]) is not None:
             parts.append(f"about {dollars(micro_usd(usd))}")
-            parts += [f"{dollars(micro_usd(self._spent_usd))} in all"] * (self._spent_usd > usd)
+            total = sum(self._usd.values())
+            parts += [f"{dollars(micro_usd(total))} in all"] * (total > usd)
         if turn["swarm"]:
             self._editor.note(f"*{' · '.join(parts)}*")

@@ -63,6 +63,7 @@ class Drafts:
 
     def __init__(self, task: Task, directory: Path | None = None) -> None:
         self._task, self._directory = task, directory
+        self.asked: list[Task] = []  # the tasks that have drafted; the node has removed them
 
     @cached_property
     def files(self) -> SentFiles:
@@ -135,6 +136,7 @@ class Drafts:
             asked = submit(charge_to=info["id"])
         except UsageError:  # an older node does not know the field; any other error recurs
             asked = submit()
+        self.asked.append(asked)
         try:
             return str(asked.result())
         finally:

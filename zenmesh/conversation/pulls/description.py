@@ -8,16 +8,16 @@ from __future__ import annotations
 
 import re
 import textwrap
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any, cast
 
 from zenmesh._text import shortened
 from zenmesh.files.git.commit_writer import plain_message
 from zenmesh.files.git.inert import BREAK, inert
 
 if TYPE_CHECKING:
-    from zenmesh.results import ModelCost, ProjectCheck, Tokens
+    from zenmesh.results import ModelCost, ProjectCheck, TaskInfo, Tokens
 
 BEGIN = "<!-- zenmesh replaces the text from here -->"
 END = "<!-- zenmesh replaces the text up to here -->"
@@ -44,6 +44,12 @@ class Facts:
     usage: Tokens | None
     cost: ModelCost | None
     notes: Sequence[str] = ()  # Markdown
+
+    def with_cost_of(self, tasks: Sequence[TaskInfo]) -> Facts:
+        """Return the facts with the tokens and the cost of `tasks` added."""
+        usage = _total([self.usage, *(task.get("usage") for task in tasks)])
+        cost = _total([self.cost, *(task.get("cost") for task in tasks)])
+        return replace(self, usage=cast("Tokens | None", usage), cost=cast("ModelCost | None", cost))
 
 
 def description_of(text: str) -> str:
@@ -141,3 +147,10 @@ def _wrapped(text: str) -> Iterator[str]:
 
 def _plain(text: str) -> str:
     return plain_message("\n".join(text.splitlines()).encode(errors="replace")) if text.strip() else ""
+
+
+def _total(rows: Sequence[Mapping[str, Any] | None]) -> dict[str, Any] | None:
+    """Add up tokens or costs. A field is None if no row knows it."""
+    known = [row for row in rows if row]
+    columns = {name: [row[name] for row in known if row[name] is not None] for name in (known[0] if known else ())}
+    return {name: sum(values) if values else None for name, values in columns.items()} or None

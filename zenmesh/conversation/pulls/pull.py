@@ -64,7 +64,9 @@ class Pull:
         fork = self._push.repository.run("merge-base", to.base_commit, work.tip, may_fail=True).decode().strip()
         if fork and (drafts := work.drafts):
             is_private = drafts.files.sent.prefix or drafts.files.rules.exclusion()(path)
+            earlier = len(drafts.asked)
             text = drafts.pull_request(fork, work.tip, "" if is_private else template)
+            self._work = replace(work, facts=work.facts.with_cost_of([one.info for one in drafts.asked[earlier:]]))
             template *= bool(is_private or not text)
         first, *later = [message for message in self._messages() if message != HERS] or [to.branch]
         if work.is_hers and not later:  # she has chosen these words already

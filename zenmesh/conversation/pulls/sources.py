@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, cast
 
 from zenmesh._plan import Plan, branch_owner
 from zenmesh._plan_file import PlanFile
@@ -34,7 +34,7 @@ from zenmesh.files.trees.errors import explained
 from zenmesh.handover.masking import Secrets
 
 if TYPE_CHECKING:
-    from zenmesh.results import ConversationTurns, ModelCost, Review, TaskInfo, Tokens, Turn
+    from zenmesh.results import ConversationTurns, Review, TaskInfo, Turn
 
 _SPARE_NAMES = 20
 
@@ -139,10 +139,10 @@ def plan_works(
             check=last.info.get("check"),
             checker=_checker(last.info),
             remarks=branch.unchecked,
-            usage=cast("Tokens | None", _total([info.get("usage") for info in infos])),
-            cost=cast("ModelCost | None", _total([info.get("cost") for info in infos])),
+            usage=None,
+            cost=None,
             notes=notes,
-        )
+        ).with_cost_of(infos)
         try:
             to = plan_destination(file, Path(origin.directory), origins.branch_of(last.id, root) or "", wishes)
         except Ended as ended:  # a service is often merged before its clients
@@ -259,10 +259,3 @@ def _checker(turn: TaskInfo) -> str:
     """Return the lender on whose word the check rests. A comparison runs it in the user's own sandbox."""
     comparison = turn.get("comparison")
     return "" if comparison and not comparison["no_sandbox"] else turn["swarm"] or ""
-
-
-def _total(rows: Sequence[Mapping[str, Any] | None]) -> dict[str, Any] | None:
-    """Add up tokens or costs. A field is None if no row knows it."""
-    known = [row for row in rows if row]
-    columns = {name: [row[name] for row in known if row[name] is not None] for name in (known[0] if known else ())}
-    return {name: sum(values) if values else None for name, values in columns.items()} or None
