@@ -35,10 +35,12 @@ _WITH_KEYS = re.compile(
     rb"(([._-].*)?\.(json|ya?ml|toml|ini|txt|py|php|exs))?"
     rb"|(.*[._-])?(api)?(key|token|password)(\.txt)?"
     rb"|.*\.(key|tfvars(\.json)?)|(application.*|gradle|local|secrets)\.properties"
-    rb"|\.(npmrc|pypirc|netrc|dev\.vars)|(wp-)?config\.php|local\w*\.py"
+    rb"|\.(npmrc|pypirc|netrc|dev\.vars|my\.cnf|pg_service\.conf|s3cfg)|\.?pgpass(\.conf)?"
+    rb"|(wp-)?config\.php|local\w*\.py"
     rb"|(appsettings|application|auth|config|database|settings|token)([._-].*)?\.(json|ya?ml|toml|ini)",
     re.IGNORECASE,
 )
+_IN_HOME = (".pgpass", ".netrc")  # `add_seen` cannot recognize their lines
 _NAMED = re.compile(
     rf"""(?<![\w-])([\w-]{{0,60}}(?:{_KINDS}|salt)s?(?:[_-][\w-]{{0,60}})?)"""
     r"""(?:["']?\]? *(?:=>|[=:])|["'],|(?<=password) )"""
@@ -46,6 +48,7 @@ _NAMED = re.compile(
     re.IGNORECASE,
 )
 _ALONE = re.compile(rf"\A[!-~]{{{_SHORT},}}\Z(?<![\]}}])")  # all of a file such as master.key, unless it is JSON
+_PGPASS = re.compile(r"^(?!#)(?:(?:\\.|[^:\\\n])*:){4}([^\r\n]{4,})", re.MULTILINE)  # after host:port:database:user:
 # The next three are searched in lines of JSON too, where quotes and line ends have backslashes.
 _ASSIGNED = re.compile(
     rf"""(?:{_KINDS})[\\"']{{0,4}} {{0,20}}[=:] {{0,20}}[\\"']{{0,4}}([\w+/=.~!@#%^&*-]{{8,500}}+)(?![(\[])""",
@@ -72,7 +75,7 @@ class Secrets:
         self._parts: dict[str, str] = {}  # the label of each part of a random value
 
     def add_files(self, directory: Path, exclude: Sequence[str] = (), include: Sequence[str] = ()) -> None:
-        """Add the values of the files of secrets that a task in this repository leaves out. Raises DirectoryError."""
+        """Add the values of the files of secrets that a task leaves out, here and in `~`. Raises DirectoryError."""
         with explained(directory):
             survey = Survey(directory, repo=True, note=False)
             paths = list(_secret_files(directory))
@@ -81,6 +84,8 @@ class Secrets:
         for path in paths:
             if path in refused or not (include or path in listed):
                 self._add_file(directory / os.fsdecode(path))
+        for file in filter(os.path.isfile, (Path.home() / name for name in _IN_HOME)):
+            self._add_file(file)
 
     def add_untracked_files(self, directory: Path) -> None:
         """Add the values of the files of secrets that git does not track, also if a task got them."""
@@ -124,6 +129,10 @@ class Secrets:
             text = decoded(file.read(MIB))
             if looks_secret(os.fsencode(path.name), 0, bytes):
                 self._add_settings(text)
+            elif "pgpass" in path.name:
+                for password in _PGPASS.findall(text):
+                    for form in (password, re.sub(r"\\(.)", r"\1", password)):
+                        self._add(form, f"a password of {path.name}")
             elif "\0" not in text:
                 self._add_keys(text, path.name)
 

@@ -213,3 +213,12 @@ def test_the_selection_of_an_editor_stays_under_any_heading(shop, monkeypatch, h
     outbound = prepare("codex", shop, ID)
     assert [text for _, text in outbound.messages] == [*typed, "Done."]
     assert [kind for kind, _ in outbound.kept] == ["an editor's context"]
+
+
+def test_the_passwords_of_postgres_are_masked(shop, tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    (tmp_path / ".pgpass").write_text("# host:port:database:user:password\n\\:\\:1:5432:*:bob:ripe\\:plum\n")
+    (shop / ".pgpass").write_text("db:*:shop:bob:apricot\r\n")
+    talk(shop, said("assistant", "bob has a password: ripe:plum or apricot"))
+    masked = "[masked: a password of .pgpass]"
+    assert leaving(shop, exclude=[".pgpass"]) == [f"bob has a password: {masked} or {masked}"]
