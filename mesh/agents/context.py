@@ -54,6 +54,7 @@ from mesh.storage.chunks import ChunkStore
 from wire.errors import ZenmeshError
 from zenmesh import files
 from zenmesh._checker import CHECKER
+from zenmesh._needs import consent_file
 
 LOGGER = logging.getLogger("zenmesh.agents")
 
@@ -199,14 +200,20 @@ class AgentContext:
         """The variables by which its processes trust the gateway's certificates."""
         return trust_variables(self.pool.index_tokens, GATEWAY_DIR, self.setup.pool.indexes)
 
+    def awaits_consent(self, project: Project) -> bool:
+        """Return True if this is the user's own sandbox, and she has not allowed what `project` needs."""
+        file = consent_file(self.host.directory, project.hosts, project.tools)
+        return self.pool.type == CHECKER and not os.path.exists(file)
+
     async def meet_needs(self, project: Project) -> Lack | None:
         """Give all later processes what `project` needs, until `leave_image`, or return what the pool lacks."""
         setup = self.shared.setup
         if project.hosts or project.tools:
-            if self.pool.type == CHECKER:
+            if self.pool.type == CHECKER and not self.awaits_consent(project):
                 setup = replace(setup, pool=await in_thread(equipped, self.pool, project))
             if (lack := await in_thread(lack_in, setup, project)) is not None:
-                self.shared.note_request(lack)
+                if not self.awaits_consent(project):
+                    self.shared.note_request(lack)
                 return lack
         self.setup = replace(setup, env=project.env) if project.env else setup
         return None

@@ -48,9 +48,13 @@ def advised(text):
     return shlex.split(command)
 
 
-def test_the_own_sandbox_needs_no_command_and_keeps_nothing_open(swarms, tmp_path):
+def test_the_own_sandbox_opens_what_she_has_allowed_once_and_nothing_else(swarms, tmp_path):
     shop = repository(tmp_path / "shop", {".zenmesh.toml": SETTINGS})
+    assert "project check --allow`" in typed(swarms[1], "project", "check", shop, check=False).err
+    assert "the check has passed" in typed(swarms[1], "project", "check", shop, "--allow").out
     assert "the check has passed" in typed(swarms[1], "project", "check", shop).out
+    (shop / ".zenmesh.toml").write_text(SETTINGS.replace("tools = [", 'tools = ["real", '))
+    assert "project check --allow`" in typed(swarms[1], "project", "check", shop, check=False).err
     (shop / ".zenmesh.toml").write_text('check = "! command -v fetch-it; test -z $EDITION$HTTPS_PROXY"')
     assert "the check has passed" in typed(swarms[1], "project", "check", shop).out
 

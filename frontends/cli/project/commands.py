@@ -11,7 +11,7 @@ from typing import Annotated
 
 import typer
 
-from frontends.cli.asking import Result, hand_over, node_of, warn, write_new
+from frontends.cli.asking import Result, hand_over, home_of, node_of, warn, write_new
 from frontends.cli.console import say, show_text
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.project.managers import Directory, has_version_from_git
@@ -23,10 +23,11 @@ from frontends.cli.work.tasks import SILENT_S
 from wire.errors import FailureKind
 from zenmesh import Client, NotRunning, Task, UsageError
 from zenmesh._checker import CHECKER
-from zenmesh._needs import lend_options
+from zenmesh._needs import consent_file, lend_options
 from zenmesh._project import FILE, project_fields
 from zenmesh._session import given
 from zenmesh._settings import TaskOptions
+from zenmesh._target import is_home
 from zenmesh.conversation.trial import submit_trial
 from zenmesh.images.names import parse
 
@@ -59,7 +60,8 @@ def init(
     if needs := f"{needs} --allow-image {parse(proposal.image).repository}".strip() if image else needs:
         warn(f"a lender allows what it needs with `zenmesh lend TYPE {needs}`")
     if is_written:
-        trial = shlex.join(["zenmesh", "project", "check", *[str(top)] * (directory != ".")])
+        allow = ["--allow"] * bool(proposal.hosts or proposal.tools)
+        trial = shlex.join(["zenmesh", "project", "check", *[str(top)] * (directory != "."), *allow])
         warn(f"wrote {file}. Try it with `{trial}`, and commit it. With --to SWARM, a lender tries it")
     elif exists:
         warn(f"{file} is there already, and stays as it is: this was only a proposal")
@@ -77,6 +79,9 @@ def check(
     ] = None,
     to: Annotated[str | None, typer.Option("--to", metavar="SWARM", help="Try it at this lender.")] = None,
     history: shared.HistoryOption = False,
+    allow: Annotated[
+        bool, typer.Option("--allow", help="Open the project's hosts and tools to your own checks, from now on.")
+    ] = False,
 ) -> int:
     """Try the project's set-up and check without a model.
 
@@ -87,6 +92,8 @@ def check(
     settings = project_fields(top, lambda _: None, command is not None) | given(setup=setup, check=command)
     if not any(settings.get(name) for name in ("setup", "check", "services", "image")):
         raise UsageError(f"{top} has no set-up and no check: `zenmesh project init` proposes a {FILE}")
+    if allow:
+        _allow(home, settings)
     with Bar() as bar:
         node = node_of(home, credentials, bar.transfer)
         options: TaskOptions = {"repo": top, "setup": setup, "check": command, "to": to or (), "history": history}
@@ -110,6 +117,20 @@ def check(
     if not (as_json or history) and has_version_from_git(Directory(top)):
         warn("its version comes from git's tags. Only --history sends them, with all commits, here and in a task")
     return int(FailureKind.REJECTED)
+
+
+def _allow(home: str | None, settings: Result) -> None:
+    hosts, tools = settings.get("hosts", ()), settings.get("tools", ())
+    if not (hosts or tools):
+        return
+    if not is_home(home):
+        raise UsageError(
+            f"only the node's machine can allow that: `zenmesh lend {CHECKER} {lend_options(hosts, tools)}`"
+        )
+    file = consent_file(home_of(home).agents, hosts, tools)
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_text(f"{lend_options(hosts, tools)}\n")
+    warn(f"your own checks of this project may use {', '.join([*hosts, *tools])}. To end that, remove {file}")
 
 
 def _directory(name: str) -> Path:

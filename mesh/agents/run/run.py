@@ -227,7 +227,7 @@ class Run:
             try:
                 project = (await self._complete_order()).project
                 if project is not None and (lack := await context.meet_needs(project)) is not None:
-                    error = explained(context.pool.type, lack)[:MAX_ERROR]
+                    error = explained(context.pool.type, lack, context.awaits_consent(project))[:MAX_ERROR]
                     self.end(RunEnded(run=self.order.run, error=error, lack=lack))
                 elif project is not None and project.image:
                     await self._until_stopped(

@@ -1,4 +1,4 @@
-"""Compares what a project needs with what a pool has. Only the pool for a user's own checks gets it unasked."""
+"""Compares what a project needs with what a pool has. The user's own checks get it once she has agreed."""
 
 from __future__ import annotations
 
@@ -41,8 +41,11 @@ def request_text(type_: str, lack: Lack) -> str:
     return f"agents of type {type_}: a project needs {lack}. To allow it: {remedy_for(type_, lack)}"
 
 
-def explained(type_: str, lack: Lack) -> str:
+def explained(type_: str, lack: Lack, awaits_consent: bool = False) -> str:
     """Return the error for the borrower."""
+    if awaits_consent:
+        remedy = f"run `zenmesh project check --allow` in it. {effect_of(lack.hosts, lack.tools, 'its checks')}"
+        return f"the project needs {lack}, which your own sandbox lacks. If you trust the project, {remedy}"
     whose, who = ("your own sandbox", "You") if type_ == CHECKER else ("its lender's sandbox", "The lender")
     return f"the project needs {lack}, which {whose} lacks. {who} can run {remedy_for(type_, lack)}"
 
