@@ -179,6 +179,7 @@ class Chat:
         add("escape", filter=typing)(lambda _: self._escape())
         add("c-c", filter=typing)(lambda _: self._ctrl_c())
         add("<sigint>")(lambda _: self._ctrl_c())
+        add("<bracketed-paste>", filter=typing)(self._paste)
         add("c-d", filter=empty)(lambda _: self._leave())
         add("c-z")(lambda event: event.app.suspend_to_background())
         add("c-g", filter=typing)(lambda _: buffer.open_in_editor())
@@ -186,6 +187,10 @@ class Chat:
         add("up", filter=choosing)(lambda _: choices[-1].move(-1))
         add("down", filter=choosing)(lambda _: choices[-1].move(1))
         add(" ", filter=choosing & Condition(lambda: choices[-1].multiple))(lambda _: choices[-1].toggle())
+
+    def _paste(self, event: KeyPressEvent) -> None:
+        self._talk.pastes.append(text := event.data.replace("\r\n", "\n").replace("\r", "\n"))
+        self._screen.input.insert_text(text)
 
     def _enter(self, event: KeyPressEvent) -> None:
         buffer, choices = self._screen.input, self._view.choices

@@ -54,6 +54,7 @@ class Talk:
         self.conversation = Conversation(client)
         self.follower = Follower(view, client, self.conversation)
         self.directory: Path | None = None  # the conversation's files, if they are on this machine
+        self.pastes: list[str] = []  # all that the user has pasted or dragged in
         self._following: asyncio.Task[None] | None = None
         self._held: _Held | None = None
         self._left_plan_after: str | None = None  # the id of the turn after which the user left plan mode
@@ -172,7 +173,7 @@ class Talk:
         plan, attach = self.plans and not steers, list(wishes.attach)
         if self.directory is not None and self.directory.is_dir():
             about = ChatUser(self.view, self.conversation), self.conversation, self.directory
-            attach = await mentions.attached(*about, text, attach)
+            attach = await mentions.attached(*about, text, attach, self.pastes)
             if not (steers or self.view.is_closed):
                 await mentions.offer_instructions(*about)
         with self.view.busy("Sending" if steers or wishes.only_words else "Sending your files"):

@@ -130,7 +130,9 @@ def borrowed(swarms, top, preset, inputs, *options):
     side = Side(model, top)
 
     def give(one, answer):
-        chat.enter(f"'{side.screenshot}'" * one.drops + one.typed)
+        if one.drops:
+            chat.press(f"\x1b[200~'{side.screenshot}'\x1b[201~")
+        chat.enter(one.typed)
         if one.asked:
             chat.shows("2. Yes")
             chat.enter("y")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -64,25 +64,39 @@ def named_files(text: str, here: Path) -> Iterator[tuple[Path, bool]]:
             yield path, True
 
 
-def missing_files(conversation: Conversation, directory: Path, text: str) -> dict[Path, bool]:
-    """Return the files in a prompt that the agent would lack, and for each whether the user must be asked first."""
+def _is_drop(paste: str, here: Path) -> bool:
+    """Return True if a paste has only names of files. That is how a terminal passes on what is dragged into it."""
+    readings = [paste.strip().splitlines()]
+    with suppress(ValueError):
+        readings.append(shlex.split(paste))
+    return any(all(file_named(name, here) for name in names) for names in readings)
+
+
+def missing_files(
+    conversation: Conversation, directory: Path, text: str, pastes: Sequence[str] = ()
+) -> dict[Path, bool]:
+    """Return the files in a prompt that the agent would lack, and for each whether the user must be asked first.
+
+    She has not chosen an image whose path came in one of `pastes` among other words, as in a log.
+    """
     if not (named := dict(named_files(text, directory / conversation.start_in))):
         return {}
     sent = conversation.task.info.get("sent_files") if conversation.task else None
     private = private_files(set(named), directory, sent, _rules(conversation))
+    chosen = named | {path: _is_drop(one, directory) for one in pastes for path, _ in named_files(one, directory)}
 
     def is_screenshot(path: Path) -> bool:
-        return named[path] and path.suffix.lower() in _IMAGES and not path.resolve().is_relative_to(directory)
+        return chosen[path] and path.suffix.lower() in _IMAGES and not path.resolve().is_relative_to(directory)
 
     return {path: path in private and not is_screenshot(path) for path in named if named[path] or path in private}
 
 
 async def attached(
-    user: User, conversation: Conversation, directory: Path, text: str, chosen: list[Path]
+    user: User, conversation: Conversation, directory: Path, text: str, chosen: list[Path], pastes: Sequence[str] = ()
 ) -> list[Path]:
     """Return `chosen`, and the files in the prompt that go with it."""
     files = list(chosen)
-    for path, asks in (await in_thread(lambda: missing_files(conversation, directory, text))).items():
+    for path, asks in (await in_thread(lambda: missing_files(conversation, directory, text, pastes))).items():
         if path.resolve() in map(Path.resolve, files):
             continue
         beside = f" beside {', '.join(one.name for one in files)}" * bool(files)

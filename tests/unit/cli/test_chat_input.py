@@ -56,6 +56,9 @@ def test_only_a_screenshot_from_elsewhere_leaves_unasked(shop, tmp_path):
     conversation = Conversation(Client(tmp_path), exclude="*.png")
     found = missing_files(conversation, shop, f"@src/shop/Cart.py, @a.log, '{shot}' and '{shop}/scan.png'")
     assert found == {shop / "a.log": True, shot: False, shop / "scan.png": True}
+    log = f"can't open {shot}"
+    assert missing_files(conversation, shop, f"Why? {log}", [log]) == {shot: True}
+    assert missing_files(conversation, shop, f"See '{shot}'", [log, f"'{shot}' "]) == {shot: False}
 
 
 @pytest.mark.parametrize(("option", "asked"), [("to", ["CLAUDE.local.md"]), ("exclude", []), ("include", [])])
