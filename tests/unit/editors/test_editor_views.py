@@ -6,6 +6,7 @@ import asyncio
 import base64
 import json
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import acp
 import pytest
@@ -16,6 +17,7 @@ from frontends.acp.editor import Editor
 from frontends.acp.events import TurnView
 from frontends.acp.options import Options
 from frontends.acp.paths import local_path
+from frontends.acp.turns import Turns
 from mesh.protocol import task_events as kinds
 from tests.support.coding import repository
 from tests.support.editors import Screen, active, embedded, image, link, plain, words
@@ -286,3 +288,17 @@ def test_an_editor_names_the_policy_that_forbids_all_coding_agents(monkeypatch):
     options = Options({})
     options.look(SimpleNamespace(agents=lambda: {"allowed_types": ["indexer"]}))
     assert options.problem().endswith("is on offer: the federation's policy lets this swarm borrow only indexer")
+
+
+def test_the_total_has_what_a_draft_added_to_an_earlier_turn(tmp_path):
+    info = {"id": "2", "state": "DONE", "type": "coder", "swarm": "alice", "result": "", "cost": {"usd": 2}}
+    turn = Mock(id="2", info=info, typed_events=lambda **_: iter(()))
+    turn._session.retry.return_value = {"turns": [{"id": "1", "cost": {"usd": 1.25}}, info]}
+
+    async def follow(editor):
+        turns = Turns(editor, tmp_path, print)
+        turns.give_up({"id": "1", "cost": {"usd": 1}})
+        await turns.follow(turn)
+
+    with_editor(screen := Screen(), follow)
+    assert "$3.25 in all" in screen.text()

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -384,3 +385,14 @@ def test_the_messages_of_a_branch_are_inert_and_a_later_turn_keeps_its_commits(r
     talk.branch(inert=True)
     assert sh(repo, "git log -1 --format=%H%B fix~") == first
     assert "\n> Signed-off-by" in first
+
+
+@pytest.mark.long
+def test_the_cost_has_the_draft_of_its_own_text_once(repo):
+    task = Mock(info={"cost": {"usd": 0.25, "unpriced_tokens": 0}})
+    drafts = Mock(asked=[task], pull_request=lambda *_: drafts.asked.append(task) or "Title")
+    drafts.files.sent.prefix = b""
+    facts = replace(FACTS, cost={"usd": 1, "unpriced_tokens": 0})  # with the earlier draft
+    pull = Pull(destination(repo), replace(prepared(repo, "echo 1 >> a")._work, facts=facts, drafts=drafts))
+    pull.draft()
+    assert "About $1.25" in pull.facts()
