@@ -28,8 +28,8 @@ LOOK_S = 1  # the polling interval for `on_change`
 class Plan:
     """A plan that the node keeps. `info` is what the node last said about it. `Client.plan(name)` finds it again."""
 
-    def __init__(self, session: Session, info: dict[str, Any], branch: str = "") -> None:
-        self._session, self._branch = session, branch
+    def __init__(self, session: Session, info: dict[str, Any], branch: str = "", file: Path | None = None) -> None:
+        self._session, self._branch, self._file = session, branch, file
         self.info = cast("PlanInfo", info)
         self.name = self.info["name"]
 
@@ -81,7 +81,9 @@ class Plan:
                 task = self.task(step["name"])
                 origin = origins.recall(bytes.fromhex(task.info.get("sent_files") or "00"))
                 owner, describe = branch_owner(self.name), describer(task) if describer else None
-                branch = task._branch(name or self._branch or self.name, None, None, (), owner, inert, describe)
+                branch = task._branch(
+                    name or self._branch or self.name, None, None, (), owner, inert, describe, self._file
+                )
                 made[origin.directory if origin else step["name"]] = branch
         return made
 
@@ -128,7 +130,7 @@ def run(
         dry_run=dry_run,
     )
     try:
-        return Plan(session, session.retry("plan/run", fields), file.branch)
+        return Plan(session, session.retry("plan/run", fields), file.branch, file.path.resolve())
     except Rejected as refusal:
         own = {step.name for step in file.steps}
         for name, why in (refusal.faults or {}).items():

@@ -387,6 +387,7 @@ class Task:
         owner: str = "",
         inert: bool = True,
         describe: Describe | None = None,
+        plan_file: Path | None = None,
     ) -> Branch:
         from zenmesh.files import make_branch
 
@@ -405,6 +406,7 @@ class Task:
             checked=self._checked,
             inert=inert,
             describe=describe,
+            plan_file=plan_file,
             masker=lambda place: self._secrets(place).mask,
         )
 

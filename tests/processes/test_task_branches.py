@@ -111,6 +111,14 @@ def test_a_plan_names_the_files_that_an_earlier_step_has_left_at_its_lender(cli,
     assert line.endswith(": new files that git ignores (dist): left out")
 
 
+def test_the_branch_of_a_plan_merges_beside_its_untracked_file(cli, tmp_path):
+    repo = repository(tmp_path / "project", {"a": "a\n"})
+    steps = STEP.format("one", "touch b") + STEP.format("two", "touch c") + 'needs = ["one"]\ncheck = "true"\n'
+    (file := repo / "inside.toml").write_text(steps.replace("project", "."))
+    assert "inside.toml" not in cli("plan", "run", str(file), "--wait").err
+    assert sh(repo, "git merge -q inside; git ls-files").split() == ["a", "b", "c"]
+
+
 def test_a_step_that_the_node_refuses_is_named_by_its_line(cli, tmp_path):
     repository(tmp_path / "project", {"a": "a\n"})
     steps = STEP.format("one", "true") + STEP.format("two", "true").replace("shell", "shel")

@@ -88,6 +88,7 @@ def make_branch(
     inert: bool = False,
     describe: Describe | None = None,
     masker: Callable[[Path], Mask] = lambda _: str,
+    plan_file: Path | None = None,
 ) -> Branch:
     """Create the branch `name`, or update it if this conversation made it. Raises DirectoryError.
 
@@ -95,6 +96,7 @@ def make_branch(
     If a check has passed, `checked` names its tree, or is empty. Then a warning says what it has not seen.
     With `inert`, no message makes a forge act, or vouches in somebody's name, and the `Gate` is strict.
     `describe` writes the messages that the agent has not. `masker` returns the mask for a directory's secrets.
+    A new `plan_file` that no agent has changed is left out: git refuses to merge a branch over an untracked file.
     """
     with Report(tell) as report, explained(), tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
         opened = Conversation(sent, store, directory)
@@ -118,7 +120,8 @@ def make_branch(
             raise DirectoryError(f"the agent has no other branch {shown(os.fsencode(source))}; it has: {there}")
         if source is None:
             patch = Patch(sent, result, store, report, opened, include, target=Target.COMMITS, checked=checked)
-            tip, landed, submodules = builder.build(data, work, patch, subject, report)
+            aside = {os.fsencode(os.path.relpath(plan_file, opened.place.resolve()))} if plan_file else set()
+            tip, landed, submodules = builder.build(data, work, patch, subject, report, aside - patch.tree.keys())
             if tip is not None and checked is not None:
                 tell_unchecked(
                     patch, "the branch", landed | dict.fromkeys(writer.altered(), OWN_VERSION), tell_of_check
@@ -218,7 +221,7 @@ class _Builder:
         return data, work
 
     def build(
-        self, data: GitData, work: Work, patch: Patch, subject: str, report: Report
+        self, data: GitData, work: Work, patch: Patch, subject: str, report: Report, aside: Collection[bytes]
     ) -> tuple[str | None, Changes, list[bytes]]:
         """Build the commits that lead to the tree of `patch`.
 
@@ -226,7 +229,7 @@ class _Builder:
         the branch would have nothing of the agent's.
         """
         merged = self._merged_with_start(patch)
-        files, last = self._files(report, {*patch.left_out, *merged}), work.commit_of(work.head)
+        files, last = self._files(report, {*patch.left_out, *merged}, aside), work.commit_of(work.head)
         files.hers = {path: blob for path, blob in files.hers.items() if path not in merged}
         final = Overlay(SentFiles(self._tree.tree), {path: edit.result for path, edit in patch.tree.items()})
         first, tip = self._commit_all(files, data, work, last, final)
@@ -276,8 +279,8 @@ class _Builder:
                 or (lines_of(had[path]) & lines_of(final[path])) - lines_of(start.get(path), disk.get(path))
             ]
 
-    def _files(self, report: Report, refused: Collection[bytes] = ()) -> BranchFiles:
-        return BranchFiles(self._conversation, self._tree, self._writer.modes_in(self._start), report, refused)
+    def _files(self, report: Report, refused: Collection[bytes] = (), aside: Collection[bytes] = ()) -> BranchFiles:
+        return BranchFiles(self._conversation, self._tree, self._writer.modes_in(self._start), report, refused, aside)
 
     def _unless_empty(self, first: str, tip: str) -> str | None:
         return None if tip == first and not self._old else tip or None

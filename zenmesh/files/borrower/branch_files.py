@@ -28,7 +28,8 @@ class BranchFiles:
     """Chooses the files of a branch's commits.
 
     `tracked` has the mode of each path in the commit where the branch starts. `hers` has the user's uncommitted
-    changes. The agent's changes to the paths in `refused` are dropped: they are reported already.
+    changes. The agent's changes to the paths in `refused` are dropped: they are reported already. The files in
+    `aside` are no part of the project, unless they are committed.
     """
 
     def __init__(
@@ -38,6 +39,7 @@ class BranchFiles:
         tracked: Mapping[bytes, bytes],
         report: Callable[[bytes, str], None],
         refused: Collection[bytes] = (),
+        aside: Collection[bytes] = (),
     ) -> None:
         self._conversation, self._tree, self._tracked, self._report = conversation, tree, tracked, report
         self._directories = {parent for path in tracked for parent in parents(path)}
@@ -61,7 +63,8 @@ class BranchFiles:
             self._leave_out(path, f"{EXCLUDED}: left out")
         # People hide local passwords in such files, and a branch gets pushed.
         self._unwatched = {one for one in git.unwatched_in(conversation.place) if tree.base(one) or tree.sent(one)}
-        self._private |= self._unwatched
+        self._aside = {path for path in aside if path in new and tree.base(path) == tree.sent(path)}
+        self._private |= self._unwatched | self._aside
         self.hers: Changes = {path: tree.base(path) for path in paths if path not in self._private}
 
     def of_commit(self, data: GitData, commit: Commit) -> Changes:
@@ -93,7 +96,7 @@ class BranchFiles:
         """Return the paths that stay as in the user's commit, whatever the agent had there."""
         others = self._tracked.keys() - self._submodules - {entry.path for entry in self._tree.tree.files()}
         paths = self._left_out | self._private | {path for path in others if not self._was_sent(path)}
-        return {path: OWN_VERSION if path in self._tracked else None for path in paths}
+        return {path: OWN_VERSION if path in self._tracked else None for path in paths - self._aside}
 
     def changed_submodules(self) -> list[bytes]:
         """Return the submodules that were sent with other files than their commit on the branch has."""
