@@ -132,7 +132,9 @@ def change_pool(
                 raise UsageError(f"--read {path}: there is no such file or directory")
         sandbox = sandbox_of(home, config)
         pools_of(home, config, sandbox)  # raises if the node could not start with this configuration
-        warnings = [*_warnings(pool, sandbox), *(try_pool(home, config, pool) if pool.engine is Engine.LOCAL else ())]
+        warnings = list(_warnings(pool, sandbox))
+        if pool.engine is Engine.LOCAL and given.keys() != {"lend_to"}:  # a broken agent must not keep a borrower in
+            warnings += try_pool(home, config, pool)
         warnings += read_warnings(table.get("readable", ()) if "readable" in given else ())
         warnings += _key_warnings(home, config.agents) if {"key_file", "readable"} & given.keys() else ()
         warnings += cache_warnings(given.get("prices", ()))

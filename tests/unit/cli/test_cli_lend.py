@@ -295,6 +295,15 @@ def test_borrowers_come_and_go_and_whoever_loses_access_is_named(home):
     assert (lend("a", "--remove", "fay")["lost"], home.config().agents[0].lend_to) == (["fay"], ())
 
 
+@pytest.mark.sandbox
+def test_a_borrower_is_removed_although_the_agent_is_broken(home, tmp_path):
+    script(tmp_path / "agent", "/bin/sh\ntrue")
+    lend("a", "--to", "bob", "--", "./agent")
+    script(tmp_path / "agent", "/bin/sh\nexit 127")
+    assert "does not work in its sandbox" in command("lend", "a", "--count", "2").error(2)
+    assert lend("a", "--remove", "bob")["lost"] == ["bob"]
+
+
 def test_a_block_holds_for_every_pool_and_leaves_no_trace(home):
     home.config_file.write_text(BY_HAND)
     before = home.config()
