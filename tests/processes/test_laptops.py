@@ -34,6 +34,7 @@ def test_laptops_work_without_a_vote_and_no_decision_waits_for_them(tmp_path: Pa
         assert "federation upgrade" in server.cli("invite", "--no-vote", check=False).json["error"]["message"]
         conforms(server.cli("federation", "upgrade").json, "federation-upgrade")
         server.wait_until(lambda seen: seen["consensus"]["protocol_version"] == 6, "the new rules")
+        assert server.cli("federation", "upgrade").json == {"protocol_version": 6}, "a late voter has not failed"
         ann = federation.home("ann").init().lend(type="echo", command=["cat"])
         ann.join(server.cli("invite", "--no-vote").json["ticket"])
         ann.run()

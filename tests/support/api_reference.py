@@ -35,6 +35,12 @@ class Opened(results.Proposed):
     status: Literal["OPEN"]
 
 
+class NewestRules(TypedDict):
+    """The federation has the newest rules already."""
+
+    protocol_version: int
+
+
 class DecisionsSince(results.Decisions):
     """The decisions from a height on."""
 
@@ -214,7 +220,7 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     "invite": (results.Invitation,),
     "federation admit": (results.Admitted, results.PairingAdmitted),
     "federation drop-relay": (results.RelayDropped,),
-    "federation upgrade": (Opened, results.ProvenDecision),
+    "federation upgrade": (Opened, results.ProvenDecision, NewestRules),
     "federation demote": (results.Resigned, Opened, results.ProvenDecision),
     "leave": (results.Left,),
     "renew": (results.Renewed,),

@@ -105,8 +105,10 @@ def upgrade(home: NodeOption = None, as_json: JsonOption = False, credentials: C
     from consensus.governance.state import RULES
 
     consensus = node_of(home, credentials).status().get("consensus")
-    if consensus and consensus["protocol_version"] >= RULES:
-        raise UsageError(f"the federation has the newest rules already, of version {RULES}")
+    if consensus and (rules := consensus["protocol_version"]) >= RULES:  # the earlier voters were a quorum
+        told = f"The federation has the newest rules already, of version {rules}."
+        hand_over({"protocol_version": rules}, as_json, lambda _: say(told))
+        return 0
     return approve(home, credentials, "set_protocol_version", {"version": RULES}, as_json)
 
 
