@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from frontends.cli.asking import Result
@@ -63,6 +63,8 @@ def summary(status: Result, activity: Activity) -> dict[str, object]:
     """Return the first part of `zenmesh status`, as rows for `facts`."""
     role = "" if status["role"] in ("queen", "applicant") else f", {status['role']}"
     federation = f", in the federation {status['federation_name']}" if status["federation_name"] else ""
+    if status["lifecycle"] == "INIT":  # a former member's node still knows the federation, and its last offers
+        role, federation, activity = "", "", replace(activity, offers=())
     member = bool(status["members"])
     doing = f"{_DOING[status['lifecycle']]} ({status['lifecycle']})"  # scripts wait for the word OPERATIONAL
     return {
@@ -150,7 +152,7 @@ def _agents(activity: Activity) -> list[str]:
     lines += [f"from {row['swarm']}: {row['type']}, {_free(row)}" for row in activity.offers[:MAX_NAMED]]
     if len(activity.offers) > MAX_NAMED:
         lines.append(f"and {counted(len(activity.offers) - MAX_NAMED, 'more offer')}: `zenmesh agents`")
-    return lines or ["none, and nobody lends you any; `zenmesh lend` adds your own"]
+    return lines or ["none, and nobody who is online lends you any; `zenmesh lend` adds your own"]
 
 
 def _free(offer: Result) -> str:
@@ -182,6 +184,8 @@ def _limits(status: Result) -> Iterator[str]:
     quorum, consensus = status["quorum"], status.get("consensus")
     if status["lifecycle"] != "OPERATIONAL":
         yield status["lifecycle_reason"]
+    if status["lifecycle"] == "INIT":  # the rest is about a federation
+        return
     if status["read_only"] and status["role"] != "applicant":
         yield f"this node is read-only, and cannot write or vote: {status['read_only'].removeprefix('read-only: ')}"
     if consensus and consensus["governed_by"] == "creator":

@@ -32,7 +32,10 @@ LONE = (
     "this home knows no other member that votes. If there is none, stop this node and run `zenmesh recover --new-term"
     " --alone` with the root key, once the members without a vote have been online"
 )
-CARRY = "update the nodes of members with open ports, so that they carry the links of the others: see `zenmesh peers`"
+CARRY = (
+    "wait a moment if a node has just started. Otherwise update the nodes of members with open ports, so that they"
+    " carry the links of the others: see `zenmesh peers`"
+)
 
 
 class QuorumState(StrEnum):

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from consensus.quorum import SMALL_FEDERATION, QuorumName, QuorumSetting
 from consensus.validators import ValidatorSet
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.reachability import reach
+from mesh.protocol.core.reachability import common_reach
 from mesh.protocol.core.service import Service
 from mesh.protocol.governance.expiry import WARNING_MS
 from wire.ids import SwarmId
@@ -32,7 +32,8 @@ class Margin(Service):
 
 def warnings(context: Context, now: Instant) -> Iterator[str]:
     """Yield the warning, with its cause and remedy. One or two voters get none, because they never have a margin."""
-    membership, voters, seen = context.chain.state.membership, context.chain.validators(), reach(context, now)
+    membership, voters = context.chain.state.membership, context.chain.validators()
+    seen = common_reach(context, now)
     if seen.refusal or seen.total < SMALL_FEDERATION:
         return
     takes = f"{_STOPS}: a decision takes {seen.needed} of {seen.total} weight"

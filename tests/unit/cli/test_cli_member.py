@@ -187,6 +187,14 @@ def test_status_says_what_an_operator_should_look_at(alpha: Machine, capsys: pyt
     assert "is read-only, and cannot write or vote: asking the other members\n" in told
 
 
+def test_status_of_a_former_member_says_so_once(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
+    left = {"lifecycle": "INIT", "lifecycle_reason": "it has left", "read_only": "read-only: it has left"}
+    offer = {"swarm": "beta", "type": "coder", "free": 1, "total": 1}
+    show_status(alpha.json("status") | left, activity=Activity(offers=[offer]))
+    told = capsys.readouterr().out
+    assert [told.count(text) for text in ("it has left", "in the federation", "coder")] == [1, 0, 0]
+
+
 def test_status_of_an_older_node_is_shown(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
     """While nodes are upgraded one by one, a new command asks an old node."""
     status = alpha.json("status")
