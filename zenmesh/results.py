@@ -1077,7 +1077,7 @@ class Member(_Member):
     expires_ms: Annotated[int, _doc("of its certificate")]
     in_reach: Annotated[bool, _doc("it answered this node lately")]
     queen_key: Annotated[Hash, _doc("signs for the swarm in this term")]
-    version: NotRequired[Annotated[str | None, _doc("of its node's zenmesh, as it says; null without a link")]]
+    version: NotRequired[Annotated[str | None, _doc("of its node's zenmesh, as it last said; null if never linked")]]
 
 
 class Members(TypedDict):

@@ -37,7 +37,7 @@ from mesh.protocol.core.versions import outdated
 from mesh.protocol.discovery.state_sync import CHAIN_BYTES, StateSync
 from mesh.protocol.effects import RecordKind, Trust
 from mesh.protocol.events import DialFailed, PeerDown, PeerUp
-from mesh.protocol.features import FEATURES
+from mesh.protocol.features import FEATURES, release_of
 from mesh.protocol.messages import (
     PROTOCOL_VERSION,
     BlockRecord,
@@ -141,6 +141,8 @@ class Handshake(Service):
             self._context.dialer.failed(event.peer, event.cause, now)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
+        assert link.hello is not None, "the link is established"
+        self._context.dialer.note_version(link.peer, release_of(link.hello.software, link.features))
         self._context.dialer.established(link.peer)
 
     def greet(self, link: Link, now: Instant, out: Outbox) -> None:

@@ -6,7 +6,6 @@ from consensus.membership import Member
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import common_reach, in_reach
 from mesh.protocol.failover.health import HealthOf
-from mesh.protocol.features import release_of
 from mesh.protocol.governance import expiry, margin
 from mesh.protocol.governance.proofs import name_of
 from mesh.protocol.members.terms import backups_of
@@ -49,15 +48,8 @@ def _row(context: Context, member: Member, health: HealthOf, now: Instant) -> di
         "expires_ms": member.not_after_ms,
         "backups": backups_of(member),
         "in_reach": belongs and in_reach(context, member.swarm, now),
-        "version": _version(context, member),
+        "version": VERSION if member.peer == context.me.peer else context.dialer.last_version(member.peer),
     }
-
-
-def _version(context: Context, member: Member) -> str | None:
-    if member.peer == context.me.peer:
-        return VERSION
-    link = context.links.get(member.peer)
-    return release_of(link.hello.software, link.features) if link and link.hello else None
 
 
 def quorum(context: Context, now: Instant) -> dict[str, object]:

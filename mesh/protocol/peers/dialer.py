@@ -33,6 +33,7 @@ from wire.rng import Rng
 from wire.time import SECOND, Instant
 
 BOOK_FILE = "book"
+_VERSIONS = "versions"  # a key of the book beside the peers. Earlier releases skip it, since its value is no list
 MDNS = "mdns"  # an untrusted source: anybody on the LAN can send it
 DIALS_PER_SECOND = 2  # in the long run, however many members are away
 _DIALLED_PER_SECOND = 8  # how often all members together dial one that is missing
@@ -54,6 +55,7 @@ class Contact:
     refusal: str = ""  # its last reason for refusing us; cleared when it accepts, or has a new address
     source: str = ""
     carrier: PeerId | None = None  # of its last link; None for a direct one
+    version: str | None = None  # of its zenmesh, on its last link
 
     @property
     def addresses(self) -> list[str]:
@@ -78,7 +80,7 @@ class Dialer:
         self._idle: dict[PeerId, Contact] = {}
         self._missing: dict[PeerId, None] = {}
         self._soonest: Instant | None = None  # the earliest dial of the idle contacts, cached
-        self._dirty = False
+        self._dirty = self._has_new_version = False
         self._next_save: Instant = 0
 
     # the book
@@ -95,7 +97,18 @@ class Dialer:
             if isinstance(addresses, list):
                 known = [address for address in addresses if isinstance(address, str)]
                 self.learn(PeerId(peer), known, "book", 0)
+        if isinstance(versions := book.get(_VERSIONS), dict):
+            for peer, version in versions.items():
+                self._contact(PeerId(peer)).version = str(version)
         self._dirty = False
+
+    def note_version(self, peer: PeerId, version: str) -> None:
+        """Remember which version a member runs, for the time when it is away. The next tick or the stop saves it."""
+        if (contact := self._contact(peer)).version != version:
+            contact.version, self._has_new_version = version, True
+
+    def last_version(self, peer: PeerId) -> str | None:
+        return self._book[peer].version if peer in self._book else None
 
     def learn(self, peer: PeerId, addresses: Iterable[str], source: str, now: Instant) -> bool:
         """Add addresses of `peer`. Return True if any is new."""
@@ -247,8 +260,10 @@ class Dialer:
 
     def save(self, now: Instant, out: Outbox) -> None:
         """Write the book if it has changed."""
-        if self._dirty:
-            self._dirty, self._next_save = False, now + self._config.book_interval
+        if self._dirty:  # a version starts no pause, since a new address must not wait for it
+            self._next_save = now + self._config.book_interval
+        if self._dirty or self._has_new_version:
+            self._dirty = self._has_new_version = False
             out.add(SaveFile(name=BOOK_FILE, data=self._encoded(), durable=False))
 
     def next_deadline(self) -> Instant | None:
@@ -335,7 +350,9 @@ class Dialer:
         return crowding and self._rng.randbelow(2 * crowding)
 
     def _encoded(self) -> bytes:
-        return cbor.encode({peer: contact.places.sure() for peer, contact in self._book.items() if contact.addresses})
+        addresses = {str(peer): contact.places.sure() for peer, contact in self._book.items() if contact.addresses}
+        versions = {peer: contact.version for peer, contact in self._book.items() if contact.version}
+        return cbor.encode({**addresses, _VERSIONS: versions})
 
     def _forget_one(self) -> None:
         victim = next((peer for peer in self._book if peer not in self._wanted), next(iter(self._book)))

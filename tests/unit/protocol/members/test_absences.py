@@ -13,6 +13,7 @@ from mesh.protocol.events import DamageFound
 from tests.support.governed import ask_to_suspend, propose, result, settled, sim_of, status, suspend, voting
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
+from zenmesh._version import VERSION
 
 DAY_MS = 86_400_000
 
@@ -112,3 +113,17 @@ def test_a_suspension_stops_decisions_only_until_the_missing_voter_has_run_once(
     start(sim, "beta")
     close(sim, "beta")
     assert decides(sim)
+
+
+def test_a_federation_that_cannot_decide_is_not_warned_of_one_more_loss() -> None:
+    sim = settled(4)
+    sim.world.partition([sim["beta"]], [sim["gamma"]])
+    close(sim, "delta")
+    assert (status(sim, "alpha")["quorum"]["state"], warned(sim)) == ("DEGRADED", "")
+
+
+def test_the_version_of_an_absent_member_outlives_a_restart() -> None:
+    sim = settled(2)
+    close(sim, "beta", "alpha")
+    start(sim, "alpha")
+    assert [row["version"] for row in result(sim.world.ask(sim["alpha"], GetMembers()))["members"]] == [VERSION] * 2
