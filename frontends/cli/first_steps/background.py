@@ -45,9 +45,19 @@ def up_in_background(home: Home, options: Mapping[str, object], as_json: bool) -
         raise Rejected(f"the federation refused: {reason}")
     if joins and node["lifecycle"] != READY:
         warn(f"the node goes on trying to join ({node['lifecycle_reason']}): see `zenmesh status`")
-    result = {name: node[name] for name in ("pid", "swarm", "peer_id", "addresses", "lifecycle")}
-    told = "Your node runs in the background. `zenmesh down` stops it."
+    elif joins and not as_json:
+        say(f"Joined the federation {node['federation_name']}.")
+    show_running(home, node, "Your node runs in the background. `zenmesh down` stops it.", as_json)
+
+
+def show_running(home: Home, status: Result, told: str, as_json: bool) -> None:
+    """Print the result of an `up` that has no start screen, because its node is another process."""
+    from frontends.cli.node.start_screen import join_command
+
+    result = {name: status[name] for name in ("pid", "swarm", "peer_id", "addresses", "lifecycle")}
     hand_over({"home": str(home.path), **result}, as_json, lambda _: say(told))
+    if not as_json and (command := join_command(status)):
+        say(f"A teammate asks to join with: {command}")
 
 
 def _start(home: Home) -> Result:

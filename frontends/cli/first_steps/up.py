@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from bootstrap.system import git_variables
-from frontends.cli.asking import Result, client_of, hand_over, typed_ticket, warn
+from frontends.cli.asking import Result, client_of, typed_ticket, warn
 from frontends.cli.console import say
-from frontends.cli.first_steps.background import up_in_background
+from frontends.cli.first_steps.background import show_running, up_in_background
 from frontends.cli.maintenance import service
 from frontends.cli.node import nodes, pairing
 from frontends.cli.node.federations import member_address
@@ -124,9 +124,7 @@ def up(
         joining = bool(ticket or members) and status["role"] == "applicant"
         if relays or joining:
             status = follow(lambda: client_of(found).call("status"), tell, until_ready=joining)
-        result = {name: status[name] for name in ("pid", "swarm", "peer_id", "addresses", "lifecycle")}
-        running = f"{status['swarm']} is up already, as process {status['pid']}."
-        hand_over({"home": str(found.path), **result}, as_json, lambda _: say(running))
+        show_running(found, status, f"{status['swarm']} is up already, as process {status['pid']}.", as_json)
         if listen or mdns is not None or map_port is not None or (members and not joining):
             warn(_KEEPS_OPTIONS)
         return

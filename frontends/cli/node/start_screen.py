@@ -70,7 +70,7 @@ class Story:
     _pairings: list[str] = field(default_factory=list)
     _state: tuple[str, str] = ("", "")
     _percent: int = -1
-    _join_address: str = ""
+    _join_command: str = ""
 
     def news(self, status: Result) -> Iterator[str]:
         if not self._who:
@@ -95,10 +95,9 @@ class Story:
         self._addresses = addresses
 
     def _new_join_line(self, status: Result) -> Iterator[str]:
-        best = min(status["addresses"], key=lambda one: _BEST_FIRST.index(reach_of(one)), default="")
-        if best not in ("", self._join_address) and status.get("role") == "queen":
-            self._join_address = best
-            yield f"a teammate asks to join with: zenmesh up --bootstrap {best}"
+        if (command := join_command(status)) not in ("", self._join_command):
+            self._join_command = command
+            yield f"a teammate asks to join with: {command}"
 
     def _new_relays(self, status: Result) -> Iterator[str]:
         lines = [f"the relay {row['name']} is connected" for row in status.get("relays", ()) if row["connected"]]
@@ -130,6 +129,12 @@ class Story:
             done = f" ({percent} %)" if percent > 0 and status["lifecycle"] != READY else ""
             yield f"{state[0]}: {state[1]}{done}"
         self._state, self._percent = state, percent
+
+
+def join_command(status: Result) -> str:
+    """Return the command with which a newcomer asks this node to join, or nothing if the node admits nobody."""
+    best = min(status["addresses"], key=lambda one: _BEST_FIRST.index(reach_of(one)), default="")
+    return f"zenmesh up --bootstrap {best}" if best and status.get("role") == "queen" else ""
 
 
 def relay_failures(status: Result) -> list[str]:
