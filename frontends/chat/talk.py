@@ -121,6 +121,9 @@ class Talk:
         if info["last_turn"].get("works_on"):
             directory = ONLY_WORDS
         self._open(conversation, f"{info['type']}, conversation {info['id'][:8]}", str(directory), info.get("branch"))
+        with suppress(ZenmeshError, OSError):  # the next turn says what is wrong with the directory
+            if switch := await in_thread(conversation.switch):
+                self.view.print(note(f"You are on {branch_text(switch.now)} now", "yellow"))
         try:
             await self.offers(info["type"])
         except Rejected as error:  # she can still read the conversation, and take its work

@@ -137,6 +137,7 @@ def test_a_chat_offers_a_node_first(tmp_path: Path, shop: Path) -> None:
             with Terminal(home, shop, "chat") as chat:
                 chat.shows("Start your node in the background?")
                 chat.press(ENTER)
+                chat.shows("zenmesh up --bootstrap /ip")
                 chat.shows("Which agent")
                 chat.press("n" + ENTER)
                 assert chat.exit_status() == 2
@@ -169,6 +170,8 @@ def test_a_conversation_stays_on_its_branch_is_rewound_and_is_committed(bob: Hom
         chat.shows("cat history", 2)
         chat.is_idle()
         assert last_task(bob)["continues"] is None
+        chat.enter(f"/resume {first[:8]}")
+        chat.shows("You are on branch twin now")
     git(shop, "switch", "-q", "fix")
     with Terminal(bob, shop, "chat", "-c") as chat:
         chat.shows(f"conversation {first[:8]}")
@@ -395,6 +398,9 @@ def test_only_changes_are_checked_and_a_pass_outlives_a_question(bob: Home, shop
         assert "check off" in chat.footer
         chat.enter("/check on")
         assert outcome("Why is your work red?") == ("DONE", "not_run")
+    with Terminal(bob, shop, "chat", "-c") as chat:
+        chat.shows("Why is your work red?")
+        assert chat.text.count("ok passed") == 2
 
 
 def test_a_prompt_outlives_a_failed_set_up_with_its_files(bob: Home, shop: Path) -> None:
