@@ -127,9 +127,10 @@ class SocketTransport:
 
     def _await_answer(self, sock: socket.socket) -> None:
         """Return once data has arrived. Raises TimeoutError, or Busy if the node is suspended."""
-        deadline = time.monotonic() + self._timeout_s
-        while (left := deadline - time.monotonic()) > 0:
+        left = self._timeout_s  # not by the clock, which also runs while this process is suspended
+        while left > 0:
             sock.settimeout(min(_LOOK_S, left))
+            left -= _LOOK_S
             with suppress(TimeoutError):
                 sock.recv(1, socket.MSG_PEEK)
                 sock.settimeout(self._timeout_s)

@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 import socketserver
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler
 from itertools import count
+from unittest.mock import Mock
 
 import pytest
 
@@ -73,3 +75,12 @@ def test_each_thread_gets_its_own_answer(ask):
     paths = [f"/{number}" for number in range(200)]
     with ThreadPoolExecutor(4) as threads:
         assert [answer.split()[1] for answer in threads.map(ask, paths)] == paths
+
+
+def test_a_suspended_client_does_not_blame_the_node(ask, monkeypatch):
+    woken, answer, hours = threading.Event(), Numbered.do_POST, count(step=3600)
+    monkeypatch.setattr(Numbered, "do_POST", lambda handler: woken.wait(30) and answer(handler))
+    monkeypatch.setattr(_transport, "_LOOK_S", 0.01)
+    monkeypatch.setattr(_transport, "pause", woken.set)
+    monkeypatch.setattr(_transport, "time", Mock(wraps=time, monotonic=lambda: next(hours)))
+    assert ask("/a") == "0 /a"
