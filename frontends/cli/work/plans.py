@@ -219,6 +219,7 @@ def _follow(plan: Plan, file: PlanFile, as_json: bool, publisher: pulls.Publishe
     if publisher and plan.info["state"] == "DONE":
         saved = publisher.plan(plan, file, by_place)
         branches = [{**made, "pull_request": saved.get(made["directory"])} for made in branches]
+        plan.refresh()  # the drafts have added to its cost
     elif publisher:
         warn("nothing is pushed until all steps are done")
     if as_json:

@@ -88,6 +88,7 @@ class Publisher:
             to = sources.task_destination(task, _path(repo), self.wishes)
             branch, work = sources.task_work(task, to, _path(repo), source, include)
             saved = self._publish([Pull(to, work)] if work.tip else [])
+        task.refresh()  # the drafts have added to its cost
         return {"branch": branch_row(branch), "pull_request": saved[0] if saved else None}
 
     def check_plan(self, file: PlanFile) -> None:
