@@ -44,6 +44,7 @@ def test_the_bill_has_all_that_the_model_has_served(tmp_path):
         assert (journal.exists(), other.exists()) == (False, True)
         assert not [one for one in (bob.directory / "chunks").iterdir() if b"decoy" in one.read_bytes()]
         assert "only counts remain" in typed(alice, "lent", "show", first["id"]).out
+        assert "(deleted)" in typed(alice, "lent", "list").out
         typed(alice, "lend", "slow", "--to", "bob", "--", "sleep", "600")
         bob.wait_until(lambda _: len(bob.call("agents")["offers"]) == 2, "the second offer")
         slow = submit(bob, "", "--type", "slow")["id"]

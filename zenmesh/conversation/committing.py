@@ -91,7 +91,7 @@ class Committing:
 
     async def _make(self, commits: Commits, message: str, hooks: bool) -> Branch | None:
         user = self._user
-        user.tell("git commits" + ", and runs your hooks" * hooks)
+        user.tell("Running `git commit`" + " with your hooks" * hooks)
         try:
             async with user.terminal() as has_terminal:
                 return await in_thread(partial(commits.make, message, OwnGit(hooks, True, has_terminal)))

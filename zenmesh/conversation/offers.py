@@ -49,7 +49,7 @@ def coding_offers(client: Client, type_: str | None = None, to: Sequence[str] = 
             if withdrawn := _withdrawn(client, status, offers, type_, to):
                 raise Rejected(withdrawn)
             policy = "" if type_ or allowed is None else f"; {allowed_text(allowed)}"
-            raise Rejected(_nothing(offers, type_, to, offline_members(status, to)) + policy)
+            raise Rejected(_nothing(offers, type_, to, offline_members(status, to), status["swarm"]) + policy)
         time.sleep(_LOOK_S)
 
 
@@ -92,14 +92,15 @@ def _offer(row: dict[str, Any]) -> Offer:
     return Offer(row["type"], row["swarm"], preset, abilities, models, efforts, works_on)
 
 
-def _nothing(others: list[Offer], type_: str | None, to: Sequence[str], offline: list[str]) -> str:
+def _nothing(others: list[Offer], type_: str | None, to: Sequence[str], offline: list[str], me: str) -> str:
     what = f"no agent of type {type_!r}" if type_ else "no coding agent"
     if not type_ and any(offer.preset for offer in others):
         what += " for your own files"
     types = ", ".join(sorted({offer.type for offer in others} - {CHECKER}))
-    advice = f"--type can name one of: {types}" if types else "a teammate lends one with `zenmesh lend --preset`"
+    lend = f"a teammate lends one with `zenmesh lend --preset`, or adds you with `zenmesh lend TYPE --add {me}`"
+    advice = f"--type can name one of: {types}" if types else lend
     if offline:
         names = ", ".join(offline[:_NAMED]) + f" and {len(offline) - _NAMED} more" * (len(offline) > _NAMED)
         away = f"{names} {'is' if len(offline) == 1 else 'are'} offline, and may lend one when back"
-        advice = f"{away}; {advice}" if types else f"{away}: see `zenmesh status`"
+        advice = f"{away}; {advice}"
     return f"{what} is on offer{' at ' * bool(to)}{', '.join(to)}; {advice}"

@@ -30,8 +30,8 @@ class Reach(StrEnum):
 
 
 _NOTES = {
-    Reach.MACHINE: "this ticket works on this machine alone, because the node listens on loopback only. For others,"
-    " start it with `--listen /ip4/0.0.0.0/tcp/4150`, or with a relay; see docs/start/teammates.md",
+    Reach.MACHINE: "this ticket works on this machine alone, because the node has only loopback addresses. For"
+    " others, it needs a network and `--listen /ip4/0.0.0.0/tcp/4150`, or a relay; see docs/start/teammates.md",
     Reach.PRIVATE: "this ticket has only private addresses, so it works on this network or VPN alone. For a teammate"
     f" elsewhere, {REMEDIES}. Then make a new ticket",
     Reach.IPV6: "outside this network or VPN, this ticket works only for a teammate with IPv6, and only if your"
