@@ -55,6 +55,12 @@ class CheckSubmitted(Struct, frozen=True):
     task: Task
 
 
+class TaskCharged(Struct, frozen=True):
+    """The usage of another task, such as a draft, was added to this one. It may have ended long ago."""
+
+    task: Task
+
+
 class TaskEnded(Struct, frozen=True):
     """A task has ended, in any state."""
 

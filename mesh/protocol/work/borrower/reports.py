@@ -28,7 +28,7 @@ from mesh.protocol.spending import MAX_TOKENS, Usage
 from mesh.protocol.task_events import TALK, Cost
 from mesh.protocol.work.borrower.checkpoints import Checkpoints
 from mesh.protocol.work.borrower.live import next_line
-from mesh.protocol.work.borrower.notices import TaskAsks
+from mesh.protocol.work.borrower.notices import TaskAsks, TaskCharged
 from mesh.protocol.work.borrower.steps.resolutions import Resolutions
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Attempt, Effect, Task, task_of
@@ -159,15 +159,16 @@ class Reports(Service):
         self._store.save_event(task, Cost(**task.usage.tokens_shown(), usd=task.usage.cost_shown()["usd"]))
         self._store.save(task, now)
         self._tasks.count_attempt(task, more, now)
-        self._charge(task.charged_to, more, now)
+        self._charge(task.charged_to, more, now, out)
         self._store.commit(now, out)
         self._ledger.borrowed(PeerId(attempt.lender), task.type, more, now, out)
 
-    def _charge(self, id_: str, more: Usage, now: Instant) -> None:
+    def _charge(self, id_: str, more: Usage, now: Instant, out: Outbox) -> None:
         with suppress(StoreError):  # the ledger still counts it
             if (found := self._store.get(id_)) is not None and (payer := self._store.whole(found)) is not None:
                 payer.usage += more
                 self._store.save(payer, now)
+                out.notify(TaskCharged(payer))
 
     def _limit_tokens(self, task: Task, now: Instant, out: Outbox) -> None:
         """Fail tasks whose total with their subtasks has reached a limit. A lender can limit only a single run."""

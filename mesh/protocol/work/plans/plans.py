@@ -21,7 +21,7 @@ from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import USD, dollars, micro_usd
 from mesh.protocol.work.borrower.answers import Answers, Refused, Row, refusable
-from mesh.protocol.work.borrower.notices import PlanEnded, TaskEnded, TaskReviewed, TasksRemoved
+from mesh.protocol.work.borrower.notices import PlanEnded, TaskCharged, TaskEnded, TaskReviewed, TasksRemoved
 from mesh.protocol.work.borrower.steps.inputs import changed_inputs
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.submission import Submission
@@ -76,7 +76,12 @@ class Plans(Service):
         return {kind: refusable(handle) for kind, handle in table.items()}
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
-        return {TaskEnded: self._on_ended, TaskReviewed: self._on_reviewed, TasksRemoved: self._on_removed}
+        return {
+            TaskEnded: self._on_ended,
+            TaskReviewed: self._on_reviewed,
+            TaskCharged: self._on_charged,
+            TasksRemoved: self._on_removed,
+        }
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
         if kind is RecordKind.PLAN:
@@ -215,6 +220,12 @@ class Plans(Service):
 
     def _on_reviewed(self, notice: TaskReviewed, now: Instant, out: Outbox) -> None:
         self._look_at(lambda step: step.change == notice.task, now, out)
+
+    def _on_charged(self, notice: TaskCharged, now: Instant, out: Outbox) -> None:
+        plan = self._plans.get(notice.task.in_plan)
+        if plan and (step := next((one for one in plan.steps if one.task == notice.task.id), None)):
+            step.micro_usd = notice.task.micro_usd_spent
+            self._save(plan, now, out)
 
     def _on_removed(self, notice: TasksRemoved, now: Instant, out: Outbox) -> None:
         for plan in list(self._plans.values()):

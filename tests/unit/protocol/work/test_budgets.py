@@ -266,3 +266,14 @@ def test_drafts_count_toward_the_cost_and_the_budget_of_their_conversation_after
     assert "has used its $1.00" in refused(sim, "alpha", TaskSubmit(continues=turn["id"])).message
     assert "has used its $1.00" in refused(sim, "alpha", TaskSubmit(type="indexer", settings_of=turn["id"])).message
     assert [run.order.max_micro_usd for run in agents.runs[1:]] == [500_000, 250_000]
+
+
+def test_a_draft_counts_toward_the_cost_of_a_plan_that_has_ended():
+    sim, agents = lenders(beta=METERED)
+    run_plan(sim, agents, "beta")
+    step = ended(sim, {"id": ask(sim, "alpha", ShowPlan(name="p"))["steps"][0]["task"]})
+    draft = submit(sim, charge_to=step["id"])
+    spend(sim, agents.runs[-1], 10, 0.25)
+    ended(sim, draft)
+    restart(sim, "alpha")
+    assert ask(sim, "alpha", ShowPlan(name="p"))["usd"] == 0.25
