@@ -16,8 +16,8 @@ from zenmesh.files.lender.untouched import Untouched
 SENT = {".gitignore": "*.log\n", "src/deep/one": "1", "src/deep/two": "2", "src/three": "3", "docs/four": "4"}
 WORK = [
     "touch -r src/deep/one ../time; printf 9 > src/deep/one; touch -r ../time src/deep/one",
-    "chmod 600 src/deep/one",
-    "chmod 700 src/deep",
+    "chmod 604 src/deep/one",
+    "chmod 705 src/deep",
     "rm src/deep/one",
     "mkdir src/deep/empty",
     "touch src/deep/new.log src/deep/new",
