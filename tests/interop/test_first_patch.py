@@ -155,7 +155,7 @@ def left(directory):
 def test_alone_one_terminal_leads_to_an_applied_change(users, model):
     """Alice begins anew. She keeps the fetched agent, since a node runs only where no registry can be reached."""
     alice, _ = users
-    alice.run("rm -r .zenmesh")
+    alice.run("rm -rf .zenmesh")
     cart = repository(alice.files / "shop", {"cart.py": "max\n"}) / "cart.py"
     alice.give()
     line = f"cd shop && TERM=xterm ANTHROPIC_BASE_URL={model.url} zenmesh chat"

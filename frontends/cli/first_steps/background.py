@@ -32,8 +32,8 @@ def down(home: HomeOption = None, as_json: JsonOption = False) -> None:
     hand_over({"home": str(path), "stopped": stopped}, as_json, lambda _: say(told))
 
 
-def up_in_background(home: Home, options: Mapping[str, object], as_json: bool) -> None:
-    """Finish `up --background`: save the given options, start the node, and wait for the answer to a join."""
+def up_in_background(home: Home, options: Mapping[str, object], as_json: bool) -> Result:
+    """Save the given options, start the node, wait for the answer to a join, and return the node's status."""
     from frontends.cli.node.start_screen import READY, follow, refusal
 
     save_options(home, {name: value for name, value in options.items() if value is not None})
@@ -48,16 +48,13 @@ def up_in_background(home: Home, options: Mapping[str, object], as_json: bool) -
     elif joins and not as_json:
         say(f"Joined the federation {node['federation_name']}.")
     show_running(home, node, "Your node runs in the background. `zenmesh down` stops it.", as_json)
+    return node
 
 
 def show_running(home: Home, status: Result, told: str, as_json: bool) -> None:
     """Print the result of an `up` that has no start screen, because its node is another process."""
-    from frontends.cli.node.start_screen import join_command
-
     result = {name: status[name] for name in ("pid", "swarm", "peer_id", "addresses", "lifecycle")}
     hand_over({"home": str(home.path), **result}, as_json, lambda _: say(told))
-    if not as_json and (command := join_command(status)):
-        say(f"A teammate asks to join with: {command}")
 
 
 def _start(home: Home) -> Result:

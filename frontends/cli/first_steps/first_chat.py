@@ -30,14 +30,14 @@ def offer_node(option: str | None) -> None:
     with suppress(NotRunning, ConfigError):
         ask(option, "status")
         return
-    from frontends.cli.first_steps.up import up
+    from frontends.cli.first_steps.up import up_for_chat
 
     is_new = not ((home := locate(option)) / FILE).exists()
     if is_new:
         say("A chat needs your node. It keeps your conversations, and listens for teammates whom you let in.")
         say("If you have a teammate's ticket, say no, and run `zenmesh up --background --join -`.")
     if holder_of(home) is not None or _agrees("Start your node in the background?"):
-        up(home=option, background=True, listen=_other_port() if is_new else None)
+        up_for_chat(option, _other_port() if is_new else None)
 
 
 def offer_agent(option: str | None, type_: str | None) -> None:

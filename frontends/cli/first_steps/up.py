@@ -102,19 +102,14 @@ def up(
     if relays:
         keep_relays(found, relays)
         tell(f"Saved the relay {', '.join(one.name for one in relays)}. Once it is connected, new tickets name it.")
-    nearby = _look(found, listen, mdns) if ticket is None and federation is None and not members else []
-    able = [member for member in nearby if member.pairs]
-    asks = bool(able) and not as_json and pairing.can_ask_user()
-    if asks and (member := pairing.offer(able)) is not None:
-        ticket = pairing.pair(found, member.peer, member.addresses)
     if ticket is not None:
         _join(found, ticket, next(iter(members), None))
     elif members:
         _join_at(found, members)
-    else:
+    elif federation is not None:
         _found_federation(found, federation, tell)
-        for line in pairing.other_federations(nearby):
-            warn(line) if as_json else say(line)
+    else:
+        ticket = _pair_or_found(found, listen, mdns, as_json)
     options = {"listen": listen or None, "mdns": mdns, "map_port": map_port, "bootstrap": members or None}
     if as_service:
         service.up_as_service(found, options, as_json)
@@ -125,14 +120,43 @@ def up(
         if relays or joining:
             status = follow(lambda: client_of(found).call("status"), tell, until_ready=joining)
         show_running(found, status, f"{status['swarm']} is up already, as process {status['pid']}.", as_json)
+        _tell_how_to_join(status, tell)
         if listen or mdns is not None or map_port is not None or (members and not joining):
             warn(_KEEPS_OPTIONS)
         return
     if background:
-        up_in_background(found, options, as_json)
+        _tell_how_to_join(up_in_background(found, options, as_json), tell)
         return
     tell("In another terminal: `zenmesh invite` brings in a teammate, and `zenmesh web` shows the federation.")
     nodes.run(listen=listen, bootstrap=members, mdns=mdns, home=home, as_json=as_json, map_port=map_port)
+
+
+def up_for_chat(home: str | None, listen: list[str] | None) -> None:
+    """Do what `up --background` does, without the address for teammates."""
+    found = _home(home, None, None, listen or [], None, say)
+    git_variables.save(found.path, from_shell=True)
+    _pair_or_found(found, listen, None, as_json=False)
+    up_in_background(found, {"listen": listen}, as_json=False)
+
+
+def _pair_or_found(home: Home, listen: list[str] | None, mdns: bool | None, as_json: bool) -> Ticket | None:
+    """Join a federation on this LAN if the user picks one, and return its ticket. Otherwise found one, if needed."""
+    nearby = _look(home, listen, mdns)
+    able = [member for member in nearby if member.pairs]
+    if able and not as_json and pairing.can_ask_user() and (member := pairing.offer(able)) is not None:
+        _join(home, ticket := pairing.pair(home, member.peer, member.addresses), None)
+        return ticket
+    _found_federation(home, None, (lambda _: None) if as_json else say)
+    for line in pairing.other_federations(nearby):
+        warn(line) if as_json else say(line)
+    return None
+
+
+def _tell_how_to_join(status: Result, tell: Tell) -> None:
+    from frontends.cli.node.start_screen import join_command
+
+    if command := join_command(status):
+        tell(f"A teammate asks to join with: {command}")
 
 
 def name_from(text: str, fallback: str) -> str:
