@@ -130,7 +130,8 @@ def _allow(home: str | None, settings: Result) -> None:
     file = consent_file(home_of(home).agents, hosts, tools)
     file.parent.mkdir(parents=True, exist_ok=True)
     file.write_text(f"{lend_options(hosts, tools)}\n")
-    warn(f"your own checks of this project may use {', '.join([*hosts, *tools])}. To end that, remove {file}")
+    needs = ", ".join([*hosts, *tools])
+    warn(f"your own checks of any project with just these needs may use {needs}. To end that, remove {file}")
 
 
 def _directory(name: str) -> Path:
