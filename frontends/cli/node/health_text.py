@@ -14,7 +14,7 @@ def health_text(health: dict[str, Any] | None, now_ms: float) -> str | None:
     """Return text such as `failed for 2 min 5 s, by alpha, beta`, or None for a member that nobody watches."""
     if health is None:
         return None
-    words = str(health["state"])
+    words = "offline" if health["state"] == "suspected" else str(health["state"])
     if health["since_ms"] is not None:
         words += f" for {duration_text(max(0.0, now_ms - health['since_ms']) / 1000)}"
     # name no accusers for an active member, because an accusation alone proves nothing

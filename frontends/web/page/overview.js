@@ -47,6 +47,7 @@ function describe(member, report, status, pools) {
     const offered = sum(offers, (offer) => offer.total);
     const agents = Math.max(offered, report?.status?.agents ?? 0);
     let state = member.health?.state ?? "active"; // a federation that its creator governs judges nobody's health
+    if (state === "suspected") state = "offline";
     // In a very large federation, a node keeps links to some members only, and does not dial the others.
     const peer = status.peers.find((row) => row.peer_id === member.peer_id);
     if (state === "active" && peer && !member.connected) state = "unreachable";

@@ -6,7 +6,7 @@ import { percent } from "./format.js";
 const TONES = {
     good: ["done", "active", "approve", "approved", "free", "operational", "accepted", "passed"],
     busy: ["running", "busy", "leased", "booked", "open", "accepting", "working", "checking"],
-    warn: ["queued", "moving", "suspected", "draining", "starting", "uncertain", "taking over", "unreachable"],
+    warn: ["queued", "moving", "draining", "starting", "uncertain", "taking over", "unreachable"],
     attention: ["in review", "passed only with its tests"],
     bad: ["failed", "reject", "rejected", "expired", "aborted", "suspended", "quarantined", "offline"],
 };

@@ -245,7 +245,8 @@ def test_one_alone_is_refused_with_five_and_told_what_would_fix_it(tmp_path: Pat
             assert "quorum      MINORITY: 1 of 3 weight is in reach" in shown
             assert "it cannot   decide proposals, or let members join or leave\n" in shown
             assert "to fix it   start their nodes or repair the network: see `zenmesh peers`\n" in shown
-            assert re.search(r"alpha .*suspected for \d+ s  ", shown)
+            assert re.search(r"alpha .*offline for \d+ s  ", shown)
+        assert {row["health"]["state"] for row in gamma.json("members")["members"]} == {"active", "suspected"}
 
 
 def test_where_the_creator_governs_nothing_is_proposed(tmp_path: Path) -> None:
