@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 from pathlib import Path
 
@@ -11,15 +12,20 @@ __all__ = ["VERSION", "commit"]
 
 
 def commit() -> str | None:
-    """Return this code's git commit, with "-dirty" if it has changes. A wheel stores it in `commit.txt`."""
+    """Return this code's git commit, with "-dirty" if it has changes.
+
+    A build and `git archive` write it into `commit.txt`. In a checkout, that file has a placeholder.
+    """
     package = Path(__file__).parent
-    if (package / "commit.txt").exists():
-        return (package / "commit.txt").read_text().strip()
+    if not (noted := (package / "commit.txt").read_text().strip()).startswith("$"):
+        return noted
     if not (package.parent / ".git").exists():  # git would answer for a repository further up
         return None
     command = ["git", "-C", str(package), "describe", "--always", "--abbrev=12", "--dirty", "--exclude=*"]
+    # In a hook, git's variables name the hook's repository.
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("GIT_")}
     try:
-        ran = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+        ran = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, env=environment)
     except OSError:
         return None
     return ran.stdout.strip() or None
