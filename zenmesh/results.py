@@ -1477,6 +1477,7 @@ class Status(Swarm):
     work: NotRequired[Work]
     reviews: NotRequired[Annotated[int, _doc("changes that wait for this node's owner")]]
     backups: NotRequired[Annotated[dict[str, BackupCopy], _doc("of this queen, by peer id")]]
+    version: NotRequired[Annotated[str, _doc("of the zenmesh that the node runs, since 0.6")]]
 
 
 # The result of each operation. With several, the request decides which.

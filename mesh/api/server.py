@@ -31,6 +31,7 @@ from mesh.protocol.features import FEATURES
 from mesh.protocol.work.talk.conversation_list import ShowConversation
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ConfigError, ZenmeshError, no_listening
+from zenmesh._version import VERSION
 
 READY = "OPERATIONAL"
 _METRICS, _HEALTH = "/metrics", "/healthz"
@@ -253,7 +254,7 @@ class Api:
             outcome = await self._control.execute(operation)
         if isinstance(operation, GetStatus) and isinstance(outcome, Success):
             own = {"rss_bytes": process.resident_bytes(), "cpu_s": process.cpu_seconds(), "features": list(_FEATURES)}
-            return Success(result={**outcome.result, **own})
+            return Success(result={**outcome.result, **own, "version": VERSION})
         if isinstance(operation, ShowConversation) and isinstance(outcome, Success):  # a next turn asks nothing else
             return Success(result={**outcome.result, "features": list(_FEATURES)})
         return outcome

@@ -22,6 +22,7 @@ from frontends.cli.maintenance import service
 from frontends.cli.node import nodes, pairing
 from frontends.cli.node.federations import member_address
 from frontends.cli.node.relay import keep_relays, typed_relays
+from frontends.cli.node.status_text import other_version
 from frontends.cli.options import HomeOption, JsonOption, MapPortOption
 from mesh.protocol.commands import Join
 from wire.errors import NotRunning, UsageError
@@ -121,6 +122,8 @@ def up(
             status = follow(lambda: client_of(found).call("status"), tell, until_ready=joining)
         show_running(found, status, f"{status['swarm']} is up already, as process {status['pid']}.", as_json)
         _tell_how_to_join(status, tell)
+        for warning in other_version(status):
+            warn(warning)
         if listen or mdns is not None or map_port is not None or (members and not joining):
             warn(_KEEPS_OPTIONS)
         return

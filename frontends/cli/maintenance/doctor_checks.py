@@ -30,6 +30,7 @@ from frontends.cli.lending.model_trial import try_model
 from frontends.cli.maintenance.doctor_lending import lending_findings
 from frontends.cli.maintenance.doctor_machine import Finding, platform_findings, service_findings
 from frontends.cli.maintenance.doctor_reach import reach_finding, relay_findings
+from frontends.cli.node.status_text import other_version
 from mesh.agents.gateway.control import key_problem
 from mesh.agents.gateway.private.tokens import token_problem
 from mesh.agents.pool import RETIRED
@@ -187,6 +188,8 @@ def _node(subject: _Subject) -> Iterator[Check]:
         return
     state = State.OK if status["lifecycle"] == "OPERATIONAL" else State.WARNING
     yield Check(name="node", state=state, found=f"{status['lifecycle']}: {status['lifecycle_reason']}")
+    for warning in other_version(status):
+        yield Check(name="version", state=State.WARNING, found=warning)
     if status["read_only"]:
         yield Check(name="signing", state=State.WARNING, found=str(status["read_only"]))
 

@@ -13,6 +13,7 @@ from frontends.cli.governance.decision_text import details_text
 from frontends.cli.node.health_text import POWERS
 from frontends.text.times import duration_text
 from wire.text import counted, shortened
+from zenmesh._version import VERSION
 from zenmesh.errors import UsageError
 
 if TYPE_CHECKING:  # the node imports this module too, and needs no client
@@ -88,9 +89,16 @@ def attention(status: Result, activity: Activity) -> list[str]:
         *(f"{counted(count, f'{type_} agent')} cannot work: {why}" for (type_, why), count in problems.items()),
         *(f"task {task['id'][:8]} waits: {task['reason']}" for task in activity.queued if task["reason"]),
         *_decisions(status),
+        *other_version(status),
         *status["warnings"],
         *(f"mDNS: {problem}" for problem in status["mdns_problems"]),
     ]
+
+
+def other_version(status: Result) -> Iterator[str]:
+    """Warn if the node runs another release than this command. An upgrade leaves it so until its restart."""
+    if (version := status.get("version", "0.5 or older")) != VERSION:
+        yield f"the node runs zenmesh {version}, and this command is {VERSION}: restart a node after its upgrade"
 
 
 def without_vote_text(member: dict[str, str], *, own: bool) -> str:

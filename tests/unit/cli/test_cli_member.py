@@ -208,6 +208,12 @@ def test_status_of_an_older_node_is_shown(alpha: Machine, capsys: pytest.Capture
     )
 
 
+def test_status_says_that_a_node_has_outlived_an_upgrade(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "the node runs zenmesh" not in alpha("status").out
+    monkeypatch.setattr("mesh.api.server.VERSION", "0.5.9")
+    assert "- the node runs zenmesh 0.5.9, and this command is " in alpha("status").out
+
+
 def test_status_of_a_machine_without_multicast(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
     show_status({**alpha.json("status"), "mdns_problems": ["no interface can send multicast"]})
     assert "- mDNS: no interface can send multicast\n" in capsys.readouterr().out
