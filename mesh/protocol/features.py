@@ -6,6 +6,7 @@ features in HELLO. Work that needs a feature goes only to nodes that named it.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Container, Iterable
 from enum import StrEnum
 from typing import Self
@@ -81,9 +82,15 @@ NEEDS = {  # messages that a node sends unasked, and the feature that their rece
 }
 
 
+def release_number(version: str) -> tuple[int, ...]:
+    """Return a version's first two numbers, to compare it. Text without them comes before every release."""
+    found = re.match(r"(\d{1,9})\.(\d{1,9})", version)
+    return tuple(map(int, found.groups())) if found else ()
+
+
 def first_release_with(features: Iterable[Feature]) -> str:
     """Return the first release that has all these features. There must be at least one."""
-    return max((one.since for one in features), key=lambda release: [*map(int, release.split("."))])
+    return max((one.since for one in features), key=release_number)
 
 
 def needed_for(*features: Feature) -> str:

@@ -7,14 +7,16 @@ from typing import Annotated, Literal
 
 import typer
 
-from frontends.cli.asking import Result, hand_over, node_of, typed_text, write_new
-from frontends.cli.console import facts, on_terminal, say, table
+from frontends.cli.asking import Result, hand_over, node_of, typed_text, warn, write_new
+from frontends.cli.console import agrees, can_ask, facts, on_terminal, say, table
 from frontends.cli.governance.deciding import Asked, approve, deadline_of, details_of, tell_decision
 from frontends.cli.governance.decision_text import Names, decision_facts, details_text, names_in, shown_id
+from frontends.cli.governance.members import GONE
 from frontends.cli.options import CredentialsOption, DeadlineOption, JsonOption, NodeOption, WaitOption
 from frontends.text.times import duration_text
-from wire.errors import UsageError
+from wire.errors import Rejected, UsageError
 from zenmesh._session import given
+from zenmesh._version import node_too_old
 
 ACTIONS = (
     "allocate_agents, preempt_lease, set_priority, admit, expel, reinstate, set_weight, set_parameter, set_policy, "
@@ -102,13 +104,26 @@ def _show_vote(result: Result) -> None:
 
 def upgrade(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> int:
     """Vote for the newest rules. Once they are decided, nodes and relays that do not know them must be upgraded."""
-    from consensus.governance.state import RULES
+    from consensus.governance.state import RULES, RULES_SINCE
+    from mesh.protocol.features import release_number
 
-    consensus = node_of(home, credentials).status().get("consensus")
+    node, needed = node_of(home, credentials), RULES_SINCE[RULES]
+
+    def is_behind(row: Result) -> bool:
+        return release_number(row.get("version") or "") < release_number(needed)
+
+    if is_behind(status := node.status()):
+        raise node_too_old("the newest rules")
+    consensus = status.get("consensus")
     if consensus and (rules := consensus["protocol_version"]) >= RULES:  # the earlier voters were a quorum
         told = f"The federation has the newest rules already, of version {rules}."
         hand_over({"protocol_version": rules}, as_json, lambda _: say(told))
         return 0
+    if behind := [row for row in node.call("members")["members"] if row["state"] not in GONE and is_behind(row)]:
+        names = ", ".join(sorted(f"{row['swarm']} ({row['version'] or 'version unknown'})" for row in behind))
+        warn(f"under the new rules, a node stops until it has zenmesh {needed} or newer. Not seen with that: {names}")
+        if can_ask() and not as_json and not agrees("A vote is final. Vote for the new rules now?"):
+            raise Rejected("no vote was cast")
     return approve(home, credentials, "set_protocol_version", {"version": RULES}, as_json)
 
 

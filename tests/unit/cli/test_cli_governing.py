@@ -249,6 +249,33 @@ def test_one_alone_is_refused_with_five_and_told_what_would_fix_it(tmp_path: Pat
         assert {row["health"]["state"] for row in gamma.json("members")["members"]} == {"active", "suspected"}
 
 
+@pytest.mark.matrix
+@pytest.mark.parametrize(
+    ("version", "answer", "warns", "votes"),
+    [
+        ("0.5", "\n", True, False),
+        ("0.5", "y\n", True, True),
+        ("0.5", None, True, True),
+        ("0.10.0", "\n", False, True),
+    ],
+)
+def test_an_upgrade_names_the_members_that_it_would_stop(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str, answer: str | None, warns: bool, votes: bool
+) -> None:
+    monkeypatch.setattr("mesh.protocol.discovery.handshake.SOFTWARE", f"zenmesh/{version}")
+    monkeypatch.setattr("frontends.cli.governance.governing.can_ask", lambda: answer is not None)
+    monkeypatch.setattr("sys.stdin", io.StringIO(answer))
+    with serving_sim(sim_of(2, set_protocol_version=None), tmp_path, "alpha") as (alpha,):
+        ran = alpha("federation", "upgrade")
+        assert ran.err.count(f"Not seen with that: beta ({version})\n") == warns
+        assert (ran.code == 0, len(alpha.json("proposals")["proposals"])) == (votes, votes)
+
+
+def test_an_old_node_proposes_no_rules_that_it_lacks(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mesh.api.server.VERSION", "0.5.0")
+    assert "your node is too old for the newest rules" in alpha("federation", "upgrade").error(2)
+
+
 def test_where_the_creator_governs_nothing_is_proposed(tmp_path: Path) -> None:
     sim = formed("alpha", "beta", config=CREATORS_RULE)
     with serving_sim(sim, tmp_path, "beta") as (beta,):
