@@ -88,6 +88,17 @@ def test_npm_gets_public_tarballs_and_a_lock_file_needs_no_page(run, index):
     assert index.authorized == [f"GET /npm{path}"]
 
 
+def test_every_tag_of_npm_is_read_from_the_page_of_its_package(run, index):
+    tags = {"latest": "1.0.0", "next-2": "2.0.0-rc.1"}
+    page = {"dist-tags": tags, "versions": {number: {"version": number} for number in tags.values()}}
+    index.add_page("/npm/@shop%2ftagged", json.dumps(page).encode())
+    index.authorized.clear()
+    assert get(run, f"{REGISTRY}/@shop/tagged/next-2").json()["version"] == "2.0.0-rc.1"
+    assert get(run, f"{REGISTRY}/-/package/@shop%2ftagged/dist-tags").json() == tags
+    assert get(run, f"{REGISTRY}/@shop/tagged/beta").status_code == 404
+    assert set(index.authorized) == {"GET /npm/@shop%2ftagged"}
+
+
 def test_a_tarball_at_another_path_is_found_and_a_broken_page_is_an_error(run, index):
     index.add_page("/npm/odd", json.dumps({"versions": {"1.0.0": {"dist": {"tarball": "/moved"}}}}).encode())
     index.redirects["/moved"] = "/blobs/7"

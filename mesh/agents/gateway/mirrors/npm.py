@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import re
+
 import httpx
 import msgspec
 
 from mesh.agents.gateway.mirrors.names import NPM
 from mesh.agents.gateway.mirrors.pages import Answers, Source
-from mesh.agents.gateway.private.routes import KINDS, NPM_PAGE, NPM_TARBALL
+from mesh.agents.gateway.private.routes import KINDS, NPM_NAME, NPM_TARBALL
+
+_PAGE = re.compile(rf"(?P<name>{NPM_NAME})(?:/(?P<version>[^/]+))?", re.ASCII)  # a version may be a tag
+_TAGS = re.compile(rf"-/package/(?P<name>{NPM_NAME})/dist-tags", re.ASCII)
 
 _Table = dict[str, msgspec.Raw]  # a page may have 100 MB, so only what changes is decoded
 
@@ -21,7 +26,10 @@ async def answers(source: Source, url: httpx.URL, accept: str) -> Answers:
             version = _table(_table(page.body).get("versions")).get(asked["version"])
             if tarball := _table(_table(version).get("dist")).get("tarball"):
                 yield page.url.join(msgspec.json.decode(tarball, type=str))
-    elif (asked := NPM_PAGE.fullmatch(path)) and (page := await source.page(_page_of(source, asked["name"]), accept)):
+    elif asked := _TAGS.fullmatch(path):
+        if page := await source.page(_page_of(source, asked["name"]), KINDS["npm"].accept):
+            yield page._replace(type="application/json", body=bytes(_table(page.body).get("dist-tags", b"{}")))
+    elif (asked := _PAGE.fullmatch(path)) and (page := await source.page(_page_of(source, asked["name"]), accept)):
         listing, name, wanted = _table(page.body), asked["name"], asked["version"]
         versions = {number: _public(name, number, one) for number, one in _table(listing.get("versions")).items()}
         if tagged := _table(listing.get("dist-tags")).get(wanted):

@@ -22,7 +22,8 @@ MAX_NAMES = 3  # that are tried for one file
 NAME = r"[A-Za-z0-9][\w.~-]{0,213}"  # npm's own routes begin with "-" or "_"
 _SCOPE = rf"(?:(?:@|%40){NAME}(?:/|%2[fF]))?"
 _VERSION = r"\d+\.\d+\.\d[\w.+-]*"
-NPM_PAGE = re.compile(rf"(?P<name>{_SCOPE}{NAME})(?:/(?P<version>{_VERSION}|latest))?", re.ASCII)
+NPM_NAME = _SCOPE + NAME
+NPM_PAGE = re.compile(rf"{NPM_NAME}(?:/(?:{_VERSION}|latest))?", re.ASCII)  # with any tag, OWNER/REPO would match
 NPM_TARBALL = re.compile(  # Artifactory may repeat the scope
     rf"(?P<name>{_SCOPE}(?P<short>{NAME}))/-/{_SCOPE}(?P=short)-(?P<version>{_VERSION})\.tgz", re.ASCII
 )
