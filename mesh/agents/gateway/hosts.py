@@ -12,7 +12,7 @@ import socket
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
 
 import h11
 import trio
@@ -71,6 +71,10 @@ class Proxy:
             self._report((error := _not_listed(host, port)).lacks)
             raise error
 
+    async def check_address(self, host: str, port: int) -> None:
+        """Raise Refused if the proxy would not connect to the address of this host."""
+        await allowed_addresses(host, port, self._allowed)
+
     def _report(self, entry: str) -> None:
         if _ENTRY.fullmatch(entry) and entry not in self._refused and len(self._refused) < MAX_REFUSED:
             self._refused.add(entry)
@@ -118,6 +122,19 @@ def _is_public(address: IPv4Address | IPv6Address) -> bool:
     return address.is_global and not address.is_multicast and not address.is_reserved
 
 
+def joined(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def target_of(request: h11.Request) -> tuple[SplitResult, str, int]:
+    """Return the address in a request to the proxy, with its host and port. Raises Refused."""
+    try:
+        target = urlsplit(("http://" if request.method == b"CONNECT" else "") + request.target.decode())
+        return target, target.hostname or "", target.port or 80
+    except ValueError:
+        raise Refused("the request names no host") from None
+
+
 async def serve_host(
     request: h11.Request,
     connection: Connection,
@@ -125,20 +142,15 @@ async def serve_host(
     on_reached: Callable[[str], None] | None = None,
 ) -> None:
     """Open a tunnel for CONNECT, or pass on one request of plain HTTP. Raises Refused."""
-    tunnel = request.method == b"CONNECT"
-    try:
-        target = urlsplit(("http://" if tunnel else "") + request.target.decode())
-        host, port = target.hostname or "", target.port or 80
-    except ValueError:
-        raise Refused("the request names no host") from None
+    target, host, port = target_of(request)
     if target.scheme != "http" or request.method not in (b"CONNECT", b"GET", b"HEAD"):
         raise Refused("the proxy takes CONNECT, and GET or HEAD for http:// addresses")
     async with await _connect(host, await allowed_addresses(host, port, allowed), port) as far:
         if on_reached is not None:
-            on_reached(f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
+            on_reached(joined(host, port))
         near = connection.stream
         assert isinstance(near, trio.SocketStream), "the request came straight from the run's socket"
-        if tunnel:
+        if request.method == b"CONNECT":
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_copy, near, far, connection.unread)
                 await _copy(far, near, b"HTTP/1.1 200 Connection established\r\n\r\n")

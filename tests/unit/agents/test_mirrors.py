@@ -6,11 +6,13 @@ import http.client
 import json
 import socket
 import ssl
+from contextlib import contextmanager
 from pathlib import Path
 
 import httpx
 import pytest
 
+from bootstrap.home.config import _pool
 from mesh.agents.gateway.mirrors.names import NPM, PYPI, PYPI_FILES
 from mesh.agents.gateway.private.tokens import BUNDLE, IndexToken
 from tests.support.gateways import gateway
@@ -40,17 +42,22 @@ def run(index, tmp_path_factory):
         yield open_run()
 
 
+@contextmanager
+def tunnel(run, address):
+    with socket.socket(socket.AF_UNIX) as plain:
+        plain.connect(run.socket)
+        plain.sendall(f"CONNECT {address} HTTP/1.1\r\nhost: {address}\r\n\r\n".encode())
+        assert plain.recv(100).startswith(b"HTTP/1.1 200")
+        yield plain
+
+
 def get(run, address, **headers):
     url, tls = httpx.URL(address), ssl.create_default_context(cafile=Path(run.socket).with_name(BUNDLE))
     client = http.client.HTTPConnection(url.host)
-    with socket.socket(socket.AF_UNIX) as plain:
-        plain.connect(run.socket)
-        plain.sendall(f"CONNECT {url.host}:443 HTTP/1.1\r\nhost: {url.host}\r\n\r\n".encode())
-        assert plain.recv(100).startswith(b"HTTP/1.1 200")
-        with tls.wrap_socket(plain, server_hostname=url.host) as client.sock:
-            client.request("GET", url.raw_path.decode(), headers=headers)
-            with client.getresponse() as answer:
-                return httpx.Response(answer.status, headers=answer.getheaders(), content=answer.read())
+    with tunnel(run, f"{url.host}:443") as plain, tls.wrap_socket(plain, server_hostname=url.host) as client.sock:
+        client.request("GET", url.raw_path.decode(), headers=headers)
+        with client.getresponse() as answer:
+            return httpx.Response(answer.status, headers=answer.getheaders(), content=answer.read())
 
 
 def test_all_pages_of_pypi_name_a_public_file_that_can_be_fetched(run):
@@ -143,3 +150,22 @@ def test_a_page_that_has_moved_to_another_host_is_refused_with_its_name(run, ind
         answer = get(run, f"https://{PYPI}/simple/gone/")
     assert (answer.status_code, other.requests) == (403, [])
     assert other.host in answer.text
+
+
+@pytest.mark.parametrize(("is_named", "status"), [(False, 403), (True, 501)])  # 501 comes from the index itself
+def test_an_upload_reaches_a_mirror_only_if_the_lender_has_named_its_host(index, is_named, status):
+    def ask(method, host=index.host):
+        client = http.client.HTTPConnection(index.host)
+        with tunnel(run, host) as client.sock:
+            client.request(method, "/simple/greet/")
+            with client.getresponse() as answer:
+                return answer.status
+
+    table = {"indexes": [f"pypi={index.pypi}"], "allow_hosts": [index.host] * is_named}
+    pool = _pool({"type": "test", "command": ["true"], **table}, 1)
+    with gateway(
+        indexes=pool.indexes, allow_hosts=pool.allow_hosts, read_only_hosts=pool.read_only_hosts
+    ) as open_run:
+        run = open_run()
+        assert ask("GET") == 200
+        assert ask("PUT") == ask("POST", index.host.replace(":", ":0")) == status

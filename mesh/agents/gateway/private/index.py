@@ -15,7 +15,7 @@ import trio
 
 from mesh.agents.gateway.client import client_for
 from mesh.agents.gateway.connection import Refused
-from mesh.agents.gateway.hosts import Proxy
+from mesh.agents.gateway.hosts import Proxy, joined
 from mesh.agents.gateway.messages import PrivateIndex
 from mesh.agents.gateway.mirrors.pages import Page
 from mesh.agents.gateway.private.routes import KINDS, file_of
@@ -129,17 +129,16 @@ class Index:
         """Return where a page's redirect leads, if it is followed. Raises Refused."""
         if self.login or self.is_here(url := page.join(location)):
             return self.note(page, location)
-        self._proxy.demand(url.host, _port_of(url))
+        self._proxy.demand(url.host, port_of(url))
         return url
 
 
 def address_of(url: httpx.URL) -> str:
     """Return HOST:PORT, as a request for a tunnel names it."""
-    host = f"[{url.host}]" if ":" in url.host else url.host
-    return f"{host}:{_port_of(url)}"
+    return joined(url.host, port_of(url))
 
 
-def _port_of(url: httpx.URL) -> int:
+def port_of(url: httpx.URL) -> int:
     return url.port or (443 if url.scheme == "https" else 80)
 
 
