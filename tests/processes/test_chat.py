@@ -137,7 +137,7 @@ def test_a_chat_offers_a_node_first(tmp_path: Path, shop: Path) -> None:
             with Terminal(home, shop, "chat") as chat:
                 chat.shows("Start your node in the background?")
                 chat.press(ENTER)
-                chat.shows("zenmesh up --bootstrap /ip")
+                chat.shows("Your node runs in the background")
                 chat.shows("Which agent")
                 chat.press("n" + ENTER)
                 assert chat.exit_status() == 2
