@@ -219,9 +219,18 @@ def test_a_hidden_tab_stops_its_wait_and_a_reader_cannot_talk(scene: Scene, tmp_
     expect(scene.answer).to_contain_text("waiting")
     show = "hidden => { Object.defineProperty(document, 'hidden', {value: hidden, configurable: true});"
     show += "dispatchEvent(new Event('visibilitychange')) }"
-    with page.expect_event("requestfailed", lambda request: request.url.endswith("task/events")):
+
+    def waits(request):
+        return '"attached":true' in (request.post_data or "")
+
+    page.evaluate(show, True)
+    page.route("**/task/events", lambda route: waits(route.request) or route.continue_())  # no event ends the wait
+    with page.expect_request(waits) as wait:
+        page.evaluate(show, False)
+    with page.expect_event("requestfailed", lambda request: request is wait.value):
         page.evaluate(show, True)
-    with page.expect_request(lambda request: '"attached":true' in (request.post_data or "")):
+    page.unroute_all(behavior="ignoreErrors")
+    with page.expect_request(waits):
         page.evaluate(show, False)
 
     file, url = tmp_path / "guest.pem", scene.url.replace("http:", "https:")
@@ -230,7 +239,7 @@ def test_a_hidden_tab_stops_its_wait_and_a_reader_cannot_talk(scene: Scene, tmp_
     with page.context.browser.new_page(client_certificates=[certificate], ignore_https_errors=True) as guest:
         guest.goto(f"{url}/login")
         guest.get_by_role("link", name="Conversations").click()
-        guest.locator(f'a[href$="{task.id}"]').click()
+        guest.locator(f'.talks a[href$="{task.id}"]').click()
         scene.say("now ask")
         expect(guest.get_by_role("region", name="Question")).to_contain_text("Which colour?")
         expect(guest.locator(".thread form")).to_have_count(0)
