@@ -85,6 +85,7 @@ class _Work:
             "--listen=127.0.0.1",
             f"--port={port}",
             f"--base-path={top}",
+            "--reuseaddr",
             "--export-all",
             "--enable=receive-pack",
         )

@@ -113,11 +113,17 @@ def _open_files(pid: int) -> list[str]:
 
 
 def free_port(host: str = "127.0.0.1") -> int:
-    """Return a TCP port that was free a moment ago.
-    It is below the ephemeral range, so that no outgoing connection takes it while a node restarts.
+    """Return a free TCP port, for a server that sets SO_REUSEADDR.
+
+    It is below the ephemeral range, so that no outgoing connection takes it while a node restarts. It is left in
+    TIME_WAIT, so that no other call returns it while its server starts, in any process.
     """
     while True:
         port = SystemRandom().randrange(10_000, 32_000)
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as sock, contextlib.suppress(OSError):
             sock.bind((host, port))
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            sock.listen()
+            with socket.create_connection((host, port)):
+                sock.accept()[0].close()
             return port

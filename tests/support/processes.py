@@ -313,6 +313,8 @@ class Federation:
         for home in homes[1:]:
             home.join(homes[0].invite())
             home.run(mdns=mdns)
+        for home in homes[1:]:
+            home.wait_ready()  # if one cannot join, its own log says why
         for home in homes:
             home.wait_until(
                 lambda status: status["lifecycle"] == "OPERATIONAL" and len(status["members"]) == len(names),

@@ -15,7 +15,6 @@ import os
 import platform
 import re
 import shutil
-import socket
 import subprocess
 import tarfile
 import urllib.request
@@ -25,6 +24,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from bootstrap.live_chaos.relays import free_port
 from tests.support.npm import CACHE, INSTALL_S
 from tests.support.processes import patiently
 
@@ -115,8 +115,7 @@ class Registry:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory / "registry"
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.host = f"127.0.0.1:{free.getsockname()[1]}"
+        self.host = f"127.0.0.1:{free_port()}"
 
     def __enter__(self) -> Registry:
         self._directory.mkdir()

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from bootstrap.live_chaos.conditions import LinkConditions
-from bootstrap.live_chaos.relays import NODE_HOST, RELAY_HOST, Relays
+from bootstrap.live_chaos.relays import NODE_HOST, RELAY_HOST, Relays, free_port
 
 QUIET_S = 0.3  # the wait for silence; too short a wait could pass a broken relay, but never fail a good one
 PATIENCE_S = 20.0
@@ -178,3 +178,11 @@ def test_closing_lets_go_of_everyone_even_across_a_cut() -> None:
         assert far.recv(1) == b""
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection(address, PATIENCE_S)
+
+
+def test_a_port_is_not_handed_out_again_while_its_server_starts(monkeypatch):
+    first = free_port()
+    draws = iter([first, *range(10_000, 32_000)])
+    monkeypatch.setattr("random.SystemRandom.randrange", lambda *_: next(draws))
+    assert free_port() != first
+    socket.create_server((RELAY_HOST, first)).close()
