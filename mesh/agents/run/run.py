@@ -665,7 +665,7 @@ class Run:
     async def _disk_excess(self, untouched: Untouched | None = None) -> str:
         most, space = self._context.pool.disk_mib, self._context.workspace
         with suppress(ZenmeshError, OSError):  # the agent moved directories under the measurement
-            if most and not space.is_empty and await in_thread(space.disk_usage, untouched) > most << 20:
+            if most and not space.is_small and await in_thread(space.disk_usage, untouched) > most << 20:
                 return f"it used more than {most} MiB of disk"
         return ""
 

@@ -26,7 +26,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from copy import copy
 from enum import Enum, auto
-from itertools import islice
 from pathlib import Path
 
 from mesh.agents.workspaces import trees
@@ -38,7 +37,7 @@ from zenmesh import files
 from zenmesh.files.git.ignoring import rule_for
 from zenmesh.files.lender.moving import move_into, move_out
 from zenmesh.files.lender.untouched import Untouched
-from zenmesh.files.trees.disk import opened, parent_of, stamp, write_pieces
+from zenmesh.files.trees.disk import is_small, opened, parent_of, stamp, write_pieces
 
 Tell = Callable[[str], None]  # gets a sentence about each file that was left out
 
@@ -218,13 +217,11 @@ class Workspace:
         return all(map(_is_untouched, self._of_task))
 
     @property
-    def is_empty(self) -> bool:
-        """Whether the agent has no file at all, so that `disk_usage` need not count. This is quick."""
-        own = self.work, *self._of_task
-        if all(map(_is_untouched, (*own, self.tmp, self.shm))) and not os.path.lexists(self._other_tmp):
-            with suppress(OSError), os.scandir(self.top) as entries:
-                return next(islice(entries, len(own), None), None) is None
-        return False
+    def is_small(self) -> bool:
+        """Whether the agent got no files, and made too few to pass any limit on `disk_usage`. This is quick."""
+        if self.baseline.stamps or os.path.lexists(self._other_tmp):
+            return False
+        return is_small((self.top, self.tmp, self.shm))
 
     @property
     def has_state(self) -> bool:

@@ -85,10 +85,27 @@ def test_any_mode_as_an_ordinary_user(unprivileged):
         (task / name).chmod(mode)
     assert files.deleted(files.pack_changes(task, store, baseline, told.append), store) == []
     assert told == [f"{name} may not be read: left out" for name in ("a/b", "b", "c")]
+    assert not disk.is_small([task])
     assert files.disk_usage(task) > 50_000
     task.chmod(0)
     files.remove(task)
     assert not task.exists()
+
+
+@pytest.mark.parametrize(
+    ("script", "small"),
+    [
+        ("mkdir a; echo x > a/b; ln -s / root; mkfifo pipe", True),
+        ("mkdir a; head -c 600000 /dev/urandom | tee b > a/b", False),
+        ("touch $(seq 100)", False),
+        ("mkdir -p $(seq -s/ 100)", False),
+        ("cd ..; mv top other; ln -s other top", False),
+    ],
+)
+def test_a_quick_look_takes_nothing_for_small_that_may_hold_a_mebibyte(tmp_path, script, small):
+    (top := tmp_path / "top").mkdir()
+    sh(top, script)
+    assert disk.is_small([top]) == small
 
 
 def test_a_sparse_file_is_refused_before_it_is_read(tmp_path):

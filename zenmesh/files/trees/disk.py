@@ -1,7 +1,7 @@
 """Walks and removes directories that somebody else controls.
 
 Every step is one name relative to an open directory, and no step follows a link. So the owner of the files cannot
-lead us elsewhere, even by replacing them while we work. Nothing recurses.
+lead us elsewhere, even by replacing them while we work. No depth overflows the stack.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import stat
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from itertools import chain, islice
 from pathlib import Path
 
 from zenmesh._manifest import CHUNK, MAX_DEPTH, MAX_PATH, Kind
@@ -23,6 +24,7 @@ CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
 UNREADABLE = "may not be read"
 REPLACED = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENXIO, errno.EINVAL)  # the file changed after listing
 _LONGEST = 2 * MAX_PATH  # a path stops growing here, or the paths of a very deep tree would fill the memory
+_FEW = 32  # names; reading them costs less than a switch to a thread
 
 Skip = Callable[[bytes, os.stat_result], bool]  # gets a path and its status
 See = Callable[[bytes, os.stat_result], None]
@@ -192,6 +194,28 @@ def disk_usage(directory: Path, see: See | None = None) -> int:
             if status.st_nlink > 1:
                 linked.add(status.st_ino)
     return total
+
+
+def is_small(directories: Iterable[Path]) -> bool:
+    """Return True if the directories surely hold less than 1 MiB. It looks at a few names only, so it is quick."""
+    with suppress(OSError):
+        found = chain.from_iterable(_top_down(None, os.fspath(directory)) for directory in directories)
+        blocks = [status.st_blocks or 1 for status in islice(found, _FEW)]
+        return len(blocks) < _FEW and 512 * sum(blocks) < 1 << 20
+    return False
+
+
+def _top_down(parent: int | None, name: str) -> Iterator[os.stat_result]:
+    """Yield the status of all that is in a directory. It reads no further than it is asked to."""
+    here = os.open(name, DIRECTORY, dir_fd=parent)
+    try:
+        with os.scandir(here) as entries:
+            for entry in entries:
+                yield (status := entry.stat(follow_symlinks=False))
+                if stat.S_ISDIR(status.st_mode):
+                    yield from _top_down(here, entry.name)
+    finally:
+        os.close(here)
 
 
 def _bottom_up(top: Path, *, unlock: bool) -> Iterator[tuple[int, bytes, bytes, os.stat_result]]:
