@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
@@ -28,8 +29,8 @@ LOOK_S = 1  # the polling interval for `on_change`
 class Plan:
     """A plan that the node keeps. `info` is what the node last said about it. `Client.plan(name)` finds it again."""
 
-    def __init__(self, session: Session, info: dict[str, Any], branch: str = "", file: Path | None = None) -> None:
-        self._session, self._branch, self._file = session, branch, file
+    def __init__(self, session: Session, info: dict[str, Any], branch: str = "") -> None:
+        self._session, self._branch = session, branch
         self.info = cast("PlanInfo", info)
         self.name = self.info["name"]
 
@@ -75,15 +76,14 @@ class Plan:
         from zenmesh.files.borrower import origins
 
         made = {}
-        for step in {step["origin"]: step for step in self.info["steps"] if step["origin"]}.values():
+        for step in _last_steps(self.info):
             if step["state"] == "DONE":
                 self._warn_of_steps_before(step)
                 task = self.task(step["name"])
                 origin = origins.recall(bytes.fromhex(task.info.get("sent_files") or "00"))
                 owner, describe = branch_owner(self.name), describer(task) if describer else None
-                branch = task._branch(
-                    name or self._branch or self.name, None, None, (), owner, inert, describe, self._file
-                )
+                file = origins.plan_file_of(task.id)
+                branch = task._branch(name or self._branch or self.name, None, None, (), owner, inert, describe, file)
                 made[origin.directory if origin else step["name"]] = branch
         return made
 
@@ -130,7 +130,7 @@ def run(
         dry_run=dry_run,
     )
     try:
-        return Plan(session, session.retry("plan/run", fields), file.branch, file.path.resolve())
+        plan = Plan(session, session.retry("plan/run", fields), file.branch)
     except Rejected as refusal:
         own = {step.name for step in file.steps}
         for name, why in (refusal.faults or {}).items():
@@ -138,6 +138,25 @@ def run(
                 file.fault(("steps", name, "type"), why)
         file.raise_faults()
         raise
+    if not dry_run:
+        _remember(plan.info, file, restricted=session.restrictions is not None)
+    return plan
+
+
+def _last_steps(plan: PlanInfo) -> list[PlanStepInfo]:
+    """Return the last step of each repository. Its changes make the branch."""
+    return list({step["origin"]: step for step in plan["steps"] if step["origin"]}.values())
+
+
+def _remember(plan: PlanInfo, file: PlanFile, *, restricted: bool) -> None:
+    """Note what the node does not know: the plan's file, and whether its steps follow the user's settings."""
+    from zenmesh.conversation import notes
+    from zenmesh.files.borrower import origins
+
+    for step in _last_steps(plan):
+        origins.note_plan_file(step["task"], file.path.resolve())
+    for turn in ({"id": step["task"]} for step in plan["steps"] if restricted and step["origin"]):
+        notes.remember(turn, replace(notes.recall(turn), restricted=True))
 
 
 def _check_branches(file: PlanFile, steps: list[Step]) -> None:

@@ -12,7 +12,8 @@ from tests.support.coding import typed
 from tests.support.commands import Machine
 from tests.support.processes import Federation
 from tests.support.terminal import ENTER, Terminal
-from tests.support.trees import repository, sh
+from tests.support.trees import repository, sh, write
+from zenmesh import Client
 
 pytestmark = pytest.mark.processes
 
@@ -111,12 +112,26 @@ def test_a_plan_names_the_files_that_an_earlier_step_has_left_at_its_lender(cli,
     assert line.endswith(": new files that git ignores (dist): left out")
 
 
-def test_the_branch_of_a_plan_merges_beside_its_untracked_file(cli, tmp_path):
+def test_the_branch_of_a_plan_merges_beside_its_untracked_file(alpha, cli, tmp_path):
     repo = repository(tmp_path / "project", {"a": "a\n"})
     steps = STEP.format("one", "touch b") + STEP.format("two", "touch c") + 'needs = ["one"]\ncheck = "true"\n'
     (file := repo / "inside.toml").write_text(steps.replace("project", "."))
     assert "inside.toml" not in cli("plan", "run", str(file), "--wait").err
+    with Client(alpha.directory) as client:
+        client.plan("inside").branches("found")
+    assert sh(repo, "git ls-tree --name-only found").split() == ["a", "b", "c"]
     assert sh(repo, "git merge -q inside; git ls-files").split() == ["a", "b", "c"]
+
+
+def test_the_branch_of_a_plan_follows_a_later_exclude_in_the_settings(alpha, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    repo = write(repository(tmp_path / "project", {"a": "a\n"}), {"salaries": "private"})
+    (file := tmp_path / "later.toml").write_text(STEP.format("one", "touch b"))
+    with Client(alpha.directory, restrictions="default") as client:
+        (plan := client.run_plan(file)).wait(60)
+        write(tmp_path, {"zenmesh/settings.toml": 'exclude = ["salaries"]'})
+        plan.branches()
+    assert sh(repo, "git ls-tree --name-only later").split() == ["a", "b"]
 
 
 def test_a_step_that_the_node_refuses_is_named_by_its_line(cli, tmp_path):

@@ -108,6 +108,18 @@ def branch_of(task: str, sent: bytes) -> str | None:
     return None if (origin := recall(sent)) is None else origin.branch
 
 
+def note_plan_file(task: str, file: Path) -> None:
+    """Record the file of the plan that has `task` as a step."""
+    write_note(_of_task("plans", task), os.fsencode(file))
+
+
+def plan_file_of(task: str) -> Path | None:
+    """Return the file of the plan that has `task` as a step, if this user has run it."""
+    with suppress(OSError):
+        return Path(os.fsdecode(_of_task("plans", task).read_bytes()))
+    return None
+
+
 def left_out(top: Path) -> list[bytes]:
     """Return the untracked files and directories that the rules of a repository have left out."""
     try:
@@ -165,8 +177,12 @@ def _left_out(top: Path) -> Path:
 
 
 def _branch(task: str) -> Path:
+    return _of_task("branches", task)
+
+
+def _of_task(kind: str, task: str) -> Path:
     name = sha256(task.encode()).hexdigest()[:32]
-    return state_directory() / "branches" / name[:2] / name
+    return state_directory() / kind / name[:2] / name
 
 
 def _place(root: bytes) -> Path:
