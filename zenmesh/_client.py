@@ -158,6 +158,10 @@ class Client:
             authorship.remember(task.id, handover[1])
         for warning in task.info.get("warnings", ()):
             self._session.warn(warning)
+        if sent := fields.get("files"):
+            from zenmesh._new_rules import warn_of_earlier_tasks
+
+            warn_of_earlier_tasks(self._session, str(sent))
         return task
 
     def check(self, tasks: str | Sequence[str], *, check: str | None = None, setup: str | None = None) -> Task:

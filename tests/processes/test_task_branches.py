@@ -134,6 +134,22 @@ def test_the_branch_of_a_plan_follows_a_later_exclude_in_the_settings(alpha, tmp
     assert sh(repo, "git ls-tree --name-only later").split() == ["a", "b"]
 
 
+def test_a_new_rule_names_the_open_steps_that_still_have_its_file(cli, tmp_path):
+    repo = repository(tmp_path / "project", {"a": "a\n", "salaries": "private"})
+    steps = STEP.format("one", "sleep 600") + STEP.format("two", "true") + 'needs = ["one"]\n'
+    (file := tmp_path / "slow.toml").write_text(steps)
+    ids = [step["task"][:8] for step in cli.json("plan", "run", str(file))["steps"]]
+    status = "plan", "status", "slow"
+    submit = "task", "submit", "--type", "shell", "--repo", str(repo), "--text", "true"
+    before = cli(*status).err
+    write(repo, {".zenmeshignore": "salaries\n"})
+    shown, first, second = (cli(*command).err for command in (status, submit, submit))
+    cli("plan", "cancel", "slow")
+    assert "have salaries, which your rules now keep at home: `zenmesh plan cancel slow`" in shown
+    assert all(word in first for word in (*ids, "have salaries"))
+    assert "salaries" not in before + second + cli(*status).err
+
+
 def test_a_step_that_the_node_refuses_is_named_by_its_line(cli, tmp_path):
     repository(tmp_path / "project", {"a": "a\n"})
     steps = STEP.format("one", "true") + STEP.format("two", "true").replace("shell", "shel")

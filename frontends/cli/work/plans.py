@@ -92,7 +92,11 @@ def status(
     name: PlanArgument, home: NodeOption = None, credentials: CredentialsOption = None, as_json: JsonOption = False
 ) -> None:
     """Show the steps of a plan."""
-    hand_over(node_of(home, credentials).plan(_name_of(name)).info, as_json, _show_with_advice)
+    from zenmesh._new_rules import warn_of_open_steps
+
+    plan = node_of(home, credentials).plan(_name_of(name))
+    hand_over(plan.info, as_json, _show_with_advice)
+    warn_of_open_steps(plan._session, plan.info)
 
 
 def list_(home: NodeOption = None, credentials: CredentialsOption = None, as_json: JsonOption = False) -> None:
