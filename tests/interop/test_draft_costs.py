@@ -4,7 +4,7 @@ import pytest
 
 from frontends.text.costs import usd_text
 from tests.support import npm
-from tests.support.coding import KEY, git, last_task, lend, repository
+from tests.support.coding import KEY, git, last_task, lend, repository, typed
 from tests.support.processes import Federation
 from tests.support.scripted_model import Say, ScriptedModel, Shell
 from tests.support.terminal import Terminal
@@ -29,3 +29,4 @@ def test_a_draft_adds_to_the_cost_of_its_conversation(tmp_path):
             usd = bob.call("conversation/show", {"conversation": turn["id"]})["cost"]["usd"]
             assert usd > turn["cost"]["usd"] + 0.01
             chat.shows(usd_text(usd))
+        assert "Write a commit message" in typed(bob, "lent", "list").out

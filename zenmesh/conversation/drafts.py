@@ -14,6 +14,7 @@ from hashlib import sha256
 from pathlib import Path
 
 from zenmesh._client import Client
+from zenmesh._draft_jobs import COMMIT, PULL_REQUEST
 from zenmesh._submission import TaskOptions
 from zenmesh._task import Task
 from zenmesh._text import clean, shortened
@@ -35,9 +36,9 @@ SUBJECTS = 10  # of the log, as examples of its style
 REQUESTS = 5
 MAX_PART = 30_000  # characters of the diff, and of each other part of the prompt
 
-_COMMIT = """Write a commit message for the diff below: a subject, and a short body if the reason is not plain.
+_COMMIT = f"""{COMMIT} below: a subject, and a short body if the reason is not plain.
 Follow the style of the recent subjects."""
-_PULL_REQUEST = """Write a pull request for the diff below: a title on the first line, in the style of the recent
+_PULL_REQUEST = f"""{PULL_REQUEST} below: a title on the first line, in the style of the recent
 subjects, and then a short text in Markdown for a reviewer. If there is a template, fill it in. Tick no box that the
 diff does not prove, and claim no test run."""
 _RULES = """Describe only what the diff has. Do not quote the requests, and do not mention the user or yourself.

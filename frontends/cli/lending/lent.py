@@ -85,7 +85,7 @@ def _row(run: Result) -> list[object]:
         ", ".join(run["models"]) or None,
         usd_cell(run["cost"]),
         run.get("counts", {}).get("hosts", len(run["hosts"])) or None,
-        "(deleted)" if run.get("deleted") else shortened(" ".join(run["summary"].split()), BRIEF),
+        shortened(" ".join(run["summary"].split()), BRIEF) or ("(deleted)" if run.get("deleted") else ""),
     ]
 
 

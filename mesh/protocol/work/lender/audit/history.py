@@ -34,6 +34,7 @@ from mesh.protocol.work.messages import TaskOrder
 from mesh.protocol.work.usage import DAY_MS, KEEP_DAYS
 from wire import cbor
 from wire.time import Instant
+from zenmesh._draft_jobs import job_of
 
 MAX_ENTRIES = 10_000  # per borrower, so that one borrower cannot push out the entries of others
 MAX_NAMES = 32  # the most models, and the most hosts, in one entry
@@ -98,7 +99,7 @@ class Entry(Struct, frozen=True, array_like=True, kw_only=True):
     hosts: tuple[str, ...] = ()
     refused_hosts: tuple[str, ...] = ()
     counts: Counts = Counts()
-    deleted: bool = False  # its borrower has removed the task, so it keeps no text
+    deleted: bool = False  # its borrower has removed the task, so it keeps none of his texts
 
 
 class History(Service):
@@ -227,7 +228,7 @@ class History(Service):
 
     def _write(self, entry: Entry, out: Outbox) -> None:
         if entry.deleted:
-            entry = replace(entry, summary="", error="", hosts=(), refused_hosts=())
+            entry = replace(entry, summary=job_of(entry.summary), error="", hosts=(), refused_hosts=())
         self._keep(entry)
         out.persist(RecordKind.LENT_RUN, cbor.encode_struct(entry))
 

@@ -139,6 +139,15 @@ def test_what_an_agent_did_outlives_a_restart_and_its_removal_leaves_only_counts
     assert "decoy" not in repr((left, sim["beta"].files, sim["beta"].records))
 
 
+def test_a_removed_draft_still_says_what_it_was():
+    sim, _ = lenders(beta=METERED)
+    for prompt in (b'"Write a commit message for the diff below: decoy"', b'"Write a decoy"'):
+        ended(sim, submit(sim, input=prompt))
+    ask(sim, "alpha", TaskRemove(all=True))
+    restart(sim, "beta")
+    assert [run["summary"] for run in runs_at(sim)] == ["Write a commit message for the diff", ""]
+
+
 def test_a_borrower_who_runs_much_pushes_out_only_his_own_commands(monkeypatch):
     monkeypatch.setattr(activity, "MAX_KEPT", 40_000)
     sim, agents = lenders(beta=METERED)
