@@ -23,6 +23,7 @@ from frontends.text.turns import review_lines
 from zenmesh import Busy, Client, Conversation, NotRunning, Task, ZenmeshError
 from zenmesh._async import in_thread
 from zenmesh._submission import is_rewind
+from zenmesh.conversation.conversation import has_own_check
 
 if TYPE_CHECKING:
     from zenmesh.files import Change
@@ -155,7 +156,7 @@ class Follower:
             self._view.tell(f"… {hidden:,} earlier turns: `zenmesh conversation show {turns[0]['id'][:8]}`")
         for turn in turns[-EARLIER_TURNS:]:
             self._show_prompt(turn)
-            self._show_end(turn, with_result=True, ran=_has_own_check(turn))
+            self._show_end(turn, with_result=True, ran=has_own_check(turn))
 
     def _show_prompt(self, turn: Turn) -> None:
         if not is_rewind(turn):
@@ -263,14 +264,6 @@ class Follower:
             view.print(
                 BLANK, Marked("■ ", plain("Interrupted. Tell the agent what to do instead.", "yellow"), "yellow")
             )
-
-
-def _has_own_check(turn: TaskInfo) -> bool:
-    """Return False if the turn has changed no file, so that its check tells nothing new."""
-    from zenmesh.files.git.returned import tree_id
-
-    check, unchanged = turn.get("check"), tree_id(bytes.fromhex(turn.get("sent_files") or ""), {})
-    return turn["summary"] == "/check" or bool(check and check.get("tree") != unchanged)
 
 
 def change_rows(changes: list[Change], most: int) -> list[Marked]:

@@ -34,6 +34,14 @@ def limits_after(last: TaskInfo) -> dict[str, Any]:
     return limits | {name: min(own, limits.get(name, own)) for name, own in notes.recall(last).limits.items()}
 
 
+def has_own_check(turn: TaskInfo) -> bool:
+    """Return False if the turn has changed no file, so that its check tells nothing new."""
+    from zenmesh.files.git.returned import tree_id
+
+    check, unchanged = turn.get("check"), tree_id(bytes.fromhex(turn.get("sent_files") or ""), {})
+    return turn["summary"] == "/check" or bool(check and check.get("tree") != unchanged)
+
+
 def next_turn(
     client: Client,
     last: Task | str | None,
