@@ -124,7 +124,7 @@ class OwnBranch:
         patch = Patch(*task._roots(), task._session.chunks(), lambda path, what: None, files, checked=task._checked)
         known = git.known_in(files.place)
         unseen = {entry.path for entry in files.sent.files()}.union(patch.tree) - known.tracked
-        others = uncommitted(files.place, known).union(unseen, git.unwatched_in(files.place))
+        others = uncommitted(files.place, known).union(unseen, known.unwatched)
         others.difference_update(under((one[:-1] for one in known.submodules), others - unseen))
         with working_tree(files.place) as disk, tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
             committed = GitFiles(files.place, CommitWriter(self._top, files.sent.prefix, Path(scratch)), disk.get)

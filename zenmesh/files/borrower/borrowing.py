@@ -222,7 +222,7 @@ def _check_not_excluded(place: Path, rules: Rules) -> None:
 
 def _with_own_rule(survey: Survey) -> set[bytes]:
     """Return the tracked files that are ignored or unwatched. If renamed, a branch would drop or leak them."""
-    return {*git.unwatched_in(survey.place), *map(os.fsencode, survey.git.tracked if survey.git else ())}
+    return {*survey.known.unwatched, *map(os.fsencode, survey.git.tracked if survey.git else ())}
 
 
 def _first_difference(path: bytes, other: bytes) -> tuple[bytes, bytes]:

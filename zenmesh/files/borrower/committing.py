@@ -175,7 +175,7 @@ class _Plan:
         self._disk, self.writer, self.head, self._known = disk, writer, head, known
         self._base = base = BaseTree(turns[-1].sent, store)
         self._changed = uncommitted(disk.directory, known)
-        self._unreachable = _unreachable(disk.directory, known)
+        self._unreachable = _unreachable(known)
         self._refused: dict[bytes, str] = {}  # the agent's changes that stay uncommitted, and why
         turn_steps = [self._step_of(turn, store, is_last=turn is turns[-1]) for turn in turns]
         commits = _commits_of(base, turns[-1].result, self._changed - self._unreachable.keys())
@@ -391,10 +391,10 @@ def _digests(place: Path, paths: Collection[bytes]) -> dict[bytes, bytes]:
         return {path: blob.digest for path in paths if (blob := disk.get(path))}
 
 
-def _unreachable(place: Path, known: git.Known) -> dict[bytes, str]:
+def _unreachable(known: git.Known) -> dict[bytes, str]:
     """Return the files that no commit of this repository takes, each with the reason."""
     inner = under((path[:-1] for path in known.submodules), known.tracked | known.untracked)
-    unwatched = dict.fromkeys(git.unwatched_in(place), "is marked skip-worktree or assume-unchanged")
+    unwatched = dict.fromkeys(known.unwatched, "is marked skip-worktree or assume-unchanged")
     return unwatched | dict.fromkeys(inner, "is in a submodule")
 
 
