@@ -242,6 +242,14 @@ def test_her_own_branch_replaces_only_commits_that_it_has_had(repo):
 
 
 @pytest.mark.long
+def test_a_secret_that_a_later_commit_removes_is_named(repo):
+    key = f"-----BEGIN {'PRIVATE'} KEY-----{'A' * 70}"
+    script = f"echo x > .env; echo {key} > deploy; git add -A; git commit -qm oops; rm .env; : > deploy"
+    (text,) = (one.text for one in prepared(repo, script).concerns if one.kind == "private")
+    assert text.endswith(": .env, deploy")
+
+
+@pytest.mark.long
 def test_secrets_and_lost_lines_of_any_commit_are_named(repo):
     script = f"echo x | tee copy > prod.env; git add -A; git commit -qm ghp_{'a1' * 18}; rm copy"
     file, lost, message = prepared(repo, script).concerns

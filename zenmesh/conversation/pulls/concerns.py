@@ -11,6 +11,7 @@ from zenmesh._text import clean, counted, shortened
 from zenmesh.conversation.pulls.pushing import Push
 from zenmesh.conversation.pulls.work import Work
 from zenmesh.files.borrower.secret_files import looks_secret
+from zenmesh.files.git import git
 from zenmesh.files.git.building import names_of
 from zenmesh.files.git.inert import inert
 from zenmesh.files.git.versions import versions_in, with_lost_lines
@@ -77,11 +78,19 @@ def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
         yield Concern("hook", f"your pre-push hook may run the agent's changes in your working tree: {applied}")
 
 
+def _new_secrets(push: Push) -> Iterator[bytes]:
+    """Yield the new files that look like secrets. One that a later commit deletes or empties is published too."""
+    options = "--name-only", "--no-renames", "--root", "-c"
+    added = set(map(os.fsencode, push.log("--format=", *options, "--diff-filter=A")))
+    for commit in push.new if added else ():
+        changed = git.names(push.repository.run("diff-tree", "-r", "-z", "--no-commit-id", *options, commit))
+        versions = versions_in(push.repository.top, commit, added.intersection(changed))
+        yield from (path for path, blob in versions.items() if looks_secret(path, blob.size, blob.read))
+
+
 def _private(push: Push, work: Work, paths: Collection[str]) -> list[str]:
     """Return the new files that look like secrets, and the changed ones that today's rules keep from a lender."""
-    added = list(map(os.fsencode, push.log("--format=", "--name-only", "--no-renames", "--root", "--diff-filter=A")))
-    last = versions_in(push.repository.top, push.commit, added)
-    found = {path for path, blob in last.items() if looks_secret(path, blob.size, blob.read)}
+    found = set(_new_secrets(push))
     if work.drafts:
         prefix, is_excluded = work.drafts.files.sent.prefix, work.drafts.files.rules.exclusion()
         below = (path for path in map(os.fsencode, paths) if path.startswith(prefix))
