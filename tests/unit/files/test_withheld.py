@@ -27,6 +27,13 @@ def test_an_untracked_secret_stays_until_she_adds_or_includes_it(talk):
     assert talk.turn("cat deploy a.env", include=["a.env"]) == KEY
 
 
+def test_copies_of_an_env_file_stay_too(talk):
+    copies = ".env~", "#.env#", ".env-prod", ".env_old", ".envrc.local", "prod.env.bak"
+    others = [".env-example", ".environment", "jest.env.js"]
+    write(talk.home, dict.fromkeys(copies, "password") | dict.fromkeys(others, ""))
+    assert talk.turn("git ls-files '*env*'").split() == others
+
+
 def test_the_agent_keeps_its_own_file_until_she_fills_it_in(talk):
     talk.turn("echo KEY= > .env")
     assert talk.apply() == [".env"]

@@ -12,7 +12,9 @@ TOKEN = re.compile(  # the well-known forms
     r"[\w-]{16,}|\beyJ[\w-]{8,999}\.eyJ[\w-]{8,}\.[\w-]*|\b(?:hf|npm)_[A-Za-z0-9]{30,}",
     re.ASCII,
 )
-_ENV = re.compile(rb"\.env(rc|\.(?!example|sample|template|dist).*)?|.+\.env")
+_ENV = re.compile(  # with the copies that people and editors make
+    rb"\.env(rc)?([-._~](?!example|sample|template|dist).*)?|.+\.env(~|\.(bak|old|orig|save|swp))?|#.*\.env(\..+)?#"
+)
 _KEY = re.compile(rb"-----BEGIN [A-Z ]*PRIVATE KEY|PuTTY-User-Key-File|AGE-SECRET-KEY-")
 _KEY_SIZES = range(64, 16 * KIB)
 
