@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -15,9 +16,11 @@ from wire.errors import UsageError
 from zenmesh._manifest import Kind, shown
 from zenmesh._project import FILE
 from zenmesh.files import DirectoryError
+from zenmesh.files.borrower.survey import Survey
 from zenmesh.files.project.commit_packing import file_of, rows_of
 from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.trees.errors import some
+from zenmesh.files.trees.paths import IGNORE_FILE
 
 
 def project_fields(table: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
@@ -43,11 +46,13 @@ def project_warnings(pool: Pool, sandbox: Sandbox) -> list[str]:
         project = project_in(file_of(repository, commit, FILE), warnings.append)
     except (DirectoryError, UsageError) as error:
         raise UsageError(f"--works-on: {error}") from None
-    count = sum(row.kind is not Kind.DIRECTORY for row in rows)
+    paths = [row.path for row in rows if row.kind is not Kind.DIRECTORY]
     warnings.append(
-        f"borrowers can read every file that is committed on {branch} in {pool.works_on} (now {count:,}), "
+        f"borrowers can read every file that is committed on {branch} in {pool.works_on} (now {len(paths):,}), "
         "but no history, other branch or uncommitted file"
     )
+    if names := _excluded_on_disk(repository.top, paths):
+        warnings.append(f"borrowers can also read {names}, until you commit your {IGNORE_FILE} on {branch}")
     if withheld:
         warnings.append(f"agents get no submodules and no files with keys: {some(list(map(shown, withheld)))}")
     if not project.check:
@@ -57,3 +62,11 @@ def project_warnings(pool: Pool, sandbox: Sandbox) -> list[str]:
     if not pool.about:
         warnings.append('tell borrowers what the project is: --about "TEXT"')
     return warnings
+
+
+def _excluded_on_disk(top: Path, paths: list[bytes]) -> str:
+    """Name the paths that the ignore files of the working tree exclude. A pool follows only those of its base."""
+    with suppress(DirectoryError, OSError):  # a bare repository has no working tree
+        is_excluded = Survey(top.resolve(), repo=True, note=False).rules.exclusion()
+        return some([shown(path) for path in paths if is_excluded(path)])
+    return ""

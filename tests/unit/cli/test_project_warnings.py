@@ -1,0 +1,20 @@
+"""`lend --works-on` says what borrowers can read."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from frontends.cli.lending.lend_project import project_warnings
+from tests.support.trees import repository, sh, write
+
+
+@pytest.mark.long
+def test_an_ignore_file_that_the_base_lacks_is_pointed_out(tmp_path):
+    def said(top):
+        return "\n".join(project_warnings(Mock(works_on=str(top), base="main"), Mock(hidden=())))
+
+    api = write(repository(tmp_path / "api", {"a": "", "hr/salaries": ""}), {"hr/.zenmeshignore": "salaries\n"})
+    sh(api, "git branch -M main; git clone -q --bare . ../bare")
+    assert "can also read hr/salaries, until you commit your .zenmeshignore on main" in said(api)
+    sh(api, "git add -A; git commit -qm private")
+    assert "salaries" not in said(api) + said(tmp_path / "bare")
