@@ -239,7 +239,7 @@ def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
             count = len(known_files(Path(pool.knows).expanduser(), sandbox.hidden))
         except DirectoryError as error:
             raise UsageError(f"--knows: {error}") from None
-        yield f"borrowers can read every file in {pool.knows} that git does not ignore (now {count:,})"
+        yield f"borrowers can read every file in {pool.knows} that your rules do not keep at home (now {count:,})"
     if pool.works_on:
         yield from project_warnings(pool, sandbox)
     elif private := [rule for rule in pool.images if "@" not in rule and has_login(rule)]:

@@ -1,8 +1,7 @@
-"""Copies a lender's project (`lend --knows`) for agents to read. The copy omits the files that git ignores."""
+"""Copies a lender's project (`lend --knows`) for agents to read. The copy has what `--repo` would send."""
 
 from __future__ import annotations
 
-import logging
 import os
 import shutil
 import stat
@@ -11,10 +10,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
-
-from zenmesh import files
-
-LOGGER = logging.getLogger("zenmesh.agents")
 
 _UPDATING = threading.Lock()  # the agents of a pool share its copy
 
@@ -25,7 +20,7 @@ def known_files(source: Path, hidden: Iterable[Path] = ()) -> dict[str, os.stat_
     secrets = tuple(os.path.realpath(path) + "/" for path in hidden)
     is_real = cache(lambda directory: os.path.realpath(directory) == directory)
     found = {}
-    for name in map(os.fsdecode, files.repository_paths(Path(top), LOGGER.debug)):
+    for name in map(os.fsdecode, _allowed(Path(top))):
         path = os.path.join(top, name)
         if is_real(os.path.dirname(path)) and not f"{path}/".startswith(secrets):
             with suppress(FileNotFoundError, NotADirectoryError):
@@ -54,6 +49,17 @@ def update_copy(source: Path, copy: Path, hidden: Iterable[Path] = ()) -> None:
             with suppress(FileNotFoundError, PermissionError):  # the lender is working on it
                 shutil.copy(source / name, copy / name, follow_symlinks=False)
                 os.utime(copy / name, ns=(seen.st_atime_ns, seen.st_mtime_ns), follow_symlinks=False)
+
+
+def _allowed(top: Path) -> list[bytes]:
+    """Return the paths that the owner's rules allow to leave. Raises DirectoryError."""
+    from zenmesh.files.borrower.survey import Survey  # most nodes never need it
+    from zenmesh.files.trees.errors import explained
+
+    with explained(top):
+        survey = Survey(top, repo=True, note=False)
+        paths = survey.known.tracked | survey.known.untracked
+        return sorted(paths - survey.rules.refused(paths, survey.git).keys())
 
 
 def _version(seen: os.stat_result) -> tuple[int, int, int]:

@@ -13,6 +13,7 @@ from frontends.cli.lending.lend_quota import DEFAULT_QUOTA, with_quota
 from mesh.agents.workspaces.knows import update_copy
 from tests.support.coding import repository
 from tests.support.commands import command, conforms, machine
+from tests.support.trees import sh
 from wire.errors import UsageError
 
 URL = "http://127.0.0.1:1"
@@ -199,6 +200,17 @@ def test_the_known_copy_follows_the_project_and_has_no_secrets(tmp_path):
     (project / "d").symlink_to((project / "d").rename(tmp_path / "private"))
     assert updated() == updated() == {".gitignore", "a", "b"}
     assert (copy / "a").read_text() == "newer"
+
+
+@pytest.mark.long
+def test_the_known_copy_loses_what_a_task_would_keep_at_home(tmp_path):
+    project = repository(tmp_path / "shop", dict.fromkeys(("a", "salaries", "settings", "vault"), "old"))
+    update_copy(project, copy := tmp_path / "copy")
+    sh(project, "echo salaries > .zenmeshignore; git update-index --skip-worktree settings")
+    sh(project, "echo password | tee settings .env")
+    sh(project, "git config filter.git-crypt.clean cat; echo 'vault filter=git-crypt' > .gitattributes")
+    update_copy(project, copy)
+    assert sorted(os.listdir(copy)) == [".gitattributes", ".zenmeshignore", "a"]
 
 
 @pytest.mark.sandbox
