@@ -35,7 +35,9 @@ def test_worktrees_and_submodules(loan, tmp_path):
     sh(loan.directory, "git submodule -q add ../module; git commit -qm module; git worktree add -q ../second")
     second = LentDirectory(tmp_path / "second", loan.task)
     second.turn("true")
-    assert second.told == ["module is a submodule that is not checked out: left out"]
+    assert second.told == [
+        "module is a submodule that is not checked out: left out. `git submodule update --init --recursive` gets it"
+    ]
     sh(second.directory, "git submodule -q update --init; touch module/a.o")
     assert second.turn("cd module; ls -A; echo more >> inner.py; touch new.py b.o").split() == [
         ".gitignore",

@@ -186,7 +186,8 @@ def known_in(directory: Path) -> Known:
                 if row.startswith(_UNWATCHED):
                     known.unwatched[path] = row.split(b" ", 3)[2]
             elif (place := directory / os.fsdecode(path)).is_symlink() or not (place / ".git").exists():
-                known.foreign[path] = "is a submodule that is not checked out: left out"
+                remedy = "`git submodule update --init --recursive` gets it"
+                known.foreign[path] = f"is a submodule that is not checked out: left out. {remedy}"
             elif path + b"/" not in known.submodules:  # in a merge conflict it is listed up to three times
                 known.submodules.append(path + b"/")
                 waiting.append(path + b"/")
