@@ -64,3 +64,14 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
     """Lead each link to a folder to that folder's page."""
     here = (ROOT / page.file.src_uri).parent
     return LINK.sub(lambda link: f"{link[0].rstrip('/')}.md" if (here / link[0]).is_dir() else link[0], markdown)
+
+
+def on_page_content(html: str, **_: object) -> str:
+    """Unescape each "|" in a table, as GitHub does. MkDocs leaves the backslash in code."""
+    return re.sub(r"<td.*</td>", lambda cell: cell[0].replace("\\|", "|"), html)
+
+
+def on_post_build(config: MkDocsConfig) -> None:
+    """Let the search take any text."""
+    with Path(config.site_dir, "search/worker.js").open("ab") as worker:
+        worker.write(Path(__file__).with_name("site_search.js").read_bytes())

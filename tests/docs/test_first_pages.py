@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import tomllib
 
 from tests.support.commands import command
@@ -33,3 +34,7 @@ def test_no_topic_has_two_pages() -> None:
     sections = ("start", "guides", "operating", "reference")
     names = [page.name for section in sections for page in (ROOT / "docs" / section).glob("*.md")]
     assert sorted(names) == sorted(set(names))
+
+
+def test_nested_lists_have_the_four_spaces_that_the_site_needs() -> None:
+    assert [page.name for page in documents() if re.search(r"\n {1,3}- ", page.text)] == []
