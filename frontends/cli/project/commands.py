@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import shlex
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
@@ -28,10 +29,12 @@ from zenmesh._project import FILE, project_fields
 from zenmesh._session import given
 from zenmesh._settings import TaskOptions
 from zenmesh._target import is_home
+from zenmesh.conversation.offers import STARTING_S, offline_members
 from zenmesh.conversation.trial import submit_trial
 from zenmesh.images.names import parse
 
 LOG_LINES = 30
+LOOK_S = 0.2
 CANNOT_START = (126, 127)  # the exit statuses for a program that is missing
 
 DirectoryArgument = Annotated[str, typer.Argument(metavar="[DIR]", help="The project. Default: this directory.")]
@@ -159,11 +162,21 @@ def _show_outcome(task: Task, settings: Result) -> None:
 
 def _type_at(node: Client, swarm: str) -> str:
     """Return the type of a lender's only coding agent, or else of her only agent. Raises UsageError."""
+    end = time.monotonic() + STARTING_S  # either node may just have started
+    while not (types := _types_at(node, swarm)) and time.monotonic() < end:
+        time.sleep(LOOK_S)
+    if len(types) == 1:
+        return types.pop()
+    if types:
+        raise UsageError(f"{swarm} offers you {', '.join(sorted(types))}: name one with --type")
+    if offline_members(node.status(), [swarm]):
+        raise UsageError(f"{swarm} is offline: try again when that node runs")
+    raise UsageError(f"{swarm} offers you no agent now: `zenmesh agents` shows who does")
+
+
+def _types_at(node: Client, swarm: str) -> set[str]:
     listed = node.call("agents")
     rows = [
         row for row in (*listed["offers"], *listed["agents"]) if row["swarm"] == swarm and not row.get("works_on")
     ]
-    types = {row["type"] for row in [row for row in rows if row.get("coding_agent")] or rows} - {CHECKER}
-    if len(types) != 1:
-        raise UsageError(f"{swarm} offers you {', '.join(sorted(types)) or 'no agent now'}: name one with --type")
-    return str(types.pop())
+    return {row["type"] for row in [row for row in rows if row.get("coding_agent")] or rows} - {CHECKER}

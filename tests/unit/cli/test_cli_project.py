@@ -6,9 +6,11 @@ import json
 import os
 import re
 import subprocess
+from types import SimpleNamespace
 
 import pytest
 
+from frontends.cli.project import commands
 from frontends.cli.project.proposal import propose
 from mesh.agents.gateway.mirrors.names import NPM
 from tests.support.commands import command, conforms
@@ -175,3 +177,21 @@ def test_init_writes_once_and_check_needs_commands(tmp_path):
         written.append(result["written"])
     assert (written, (tmp_path / FILE).read_text()) == ([False, True, False], result["text"])
     assert "is no directory" in command("project", "init", str(tmp_path / "missing")).err
+
+
+def test_a_trial_waits_for_the_offer_of_a_lender_who_has_just_started(monkeypatch):
+    monkeypatch.setattr(commands, "LOOK_S", 0)
+    offers = iter([[], [], [{"swarm": "alice", "type": "coder"}]])
+    node = SimpleNamespace(call=lambda _: {"agents": [], "offers": next(offers)})
+    assert commands._type_at(node, "alice") == "coder"
+
+
+@pytest.mark.parametrize(("connected", "reason"), [(False, "alice is offline"), (True, "alice offers you no agent")])
+def test_a_trial_says_why_its_lender_has_no_offer(monkeypatch, connected, reason):
+    monkeypatch.setattr(commands, "STARTING_S", 0)
+    alice = {"swarm": "alice", "swarm_id": "a", "state": "ACTIVE", "connected": connected}
+    node = SimpleNamespace(
+        call=lambda _: {"agents": [], "offers": []}, status=lambda: {"swarm_id": "b", "members": [alice]}
+    )
+    with pytest.raises(UsageError, match=reason):
+        commands._type_at(node, "alice")
