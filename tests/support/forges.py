@@ -83,7 +83,6 @@ class MockForge:
     RENAMED = "bob/shop", "bob/shop-1"
 
     def __init__(self) -> None:
-        self.port = free_port()
         self.pulls: list[dict[str, Any]] = []
 
     @contextmanager
@@ -115,7 +114,9 @@ class MockForge:
         with ExitStack() as stack:
             self.socket = Path(stack.enter_context(tempfile.TemporaryDirectory()), "api")  # its path must be short
             by_socket = socketserver.UnixStreamServer(str(self.socket), Handler)
-            for server in (by_socket, socketserver.TCPServer(("127.0.0.1", self.port), Handler)):
+            by_port = socketserver.TCPServer(("127.0.0.1", 0), Handler)
+            self.port = by_port.server_address[1]
+            for server in (by_socket, by_port):
                 threading.Thread(target=stack.enter_context(server).serve_forever, args=[0.02], daemon=True).start()
                 stack.callback(server.shutdown)
             yield self
