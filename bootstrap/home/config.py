@@ -18,14 +18,12 @@ from enum import StrEnum
 from ipaddress import IPv6Address, ip_address
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
 from bootstrap.home.multiaddrs import TypedAddress, parse_typed
 from consensus.fields import NAME_RULE, is_name
 from consensus.governance.actions import ACTIONS
 from consensus.governance.proposals import Choice
 from mesh.agents.gateway.apis import APIS
-from mesh.agents.gateway.mirrors.names import mirrors_in
 from mesh.agents.gateway.named_prices import named_price
 from mesh.agents.gateway.private.tokens import IndexToken
 from mesh.agents.presets import PRESETS
@@ -546,8 +544,6 @@ def _pool(table: Mapping[str, object], number: int) -> Pool:
         except ValueError as error:
             raise ConfigError(f"{place}.{name}", value, str(error)) from None
     hosts = *map(index_host, checked["indexes"]), *(IndexToken.parse(one).host for one in checked["index_tokens"])
-    mirrors = (urlsplit(url).netloc for url in mirrors_in(checked["indexes"]).values())
-    checked["read_only_hosts"] = tuple(host for host in mirrors if host not in checked["allow_hosts"])
     checked["allow_hosts"] = tuple(dict.fromkeys((*checked["allow_hosts"], *hosts)))
     pool = Pool(cost_milli=checked.pop("cost"), **checked)
     for name, rule in _conflicts(pool):

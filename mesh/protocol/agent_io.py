@@ -119,7 +119,6 @@ class Pool:
     images_mib: int = IMAGES_MIB  # for all images of the node, while this pool pulls one
     blocked: tuple[str, ...] = ()  # swarms that get no agent of this node, whatever `lend_to` says
     price_table: str = ""  # the directory of a fetched `genai-prices`; empty: the one that zenmesh came with
-    read_only_hosts: tuple[str, ...] = ()  # that are in `allow_hosts` only because a mirror is there
 
     @property
     def confined(self) -> bool:

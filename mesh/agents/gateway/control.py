@@ -235,7 +235,6 @@ class Gateway:
             premium_tiers=pool.premium_tiers,
             indexes=indexes,
             mirrors=mirrors_in(pool.indexes),
-            read_only_hosts=pool.read_only_hosts,
         )
 
     async def _serve_on_demand(self) -> None:

@@ -71,10 +71,6 @@ class Proxy:
             self._report((error := _not_listed(host, port)).lacks)
             raise error
 
-    async def check_address(self, host: str, port: int) -> None:
-        """Raise Refused if the proxy would not connect to the address of this host."""
-        await allowed_addresses(host, port, self._allowed)
-
     def _report(self, entry: str) -> None:
         if _ENTRY.fullmatch(entry) and entry not in self._refused and len(self._refused) < MAX_REFUSED:
             self._refused.add(entry)

@@ -60,7 +60,6 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
     premium_tiers: bool = False
     indexes: tuple[PrivateIndex, ...] = ()
     mirrors: dict[str, str] = {}  # the address of each, by its kind
-    read_only_hosts: tuple[str, ...] = ()  # those of `hosts` for which the gateway answers: mirrors
 
 
 class Learned(msgspec.Struct, frozen=True, kw_only=True):

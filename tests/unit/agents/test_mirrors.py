@@ -12,7 +12,6 @@ from pathlib import Path
 import httpx
 import pytest
 
-from bootstrap.home.config import _pool
 from mesh.agents.gateway.mirrors.names import NPM, PYPI, PYPI_FILES
 from mesh.agents.gateway.private.tokens import BUNDLE, IndexToken
 from tests.support.gateways import gateway
@@ -152,20 +151,7 @@ def test_a_page_that_has_moved_to_another_host_is_refused_with_its_name(run, ind
     assert other.host in answer.text
 
 
-@pytest.mark.parametrize(("is_named", "status"), [(False, 403), (True, 501)])  # 501 comes from the index itself
-def test_an_upload_reaches_a_mirror_only_if_the_lender_has_named_its_host(index, is_named, status):
-    def ask(method, host=index.host):
-        client = http.client.HTTPConnection(index.host)
-        with tunnel(run, host) as client.sock:
-            client.request(method, "/simple/greet/")
-            with client.getresponse() as answer:
-                return answer.status
-
-    table = {"indexes": [f"pypi={index.pypi}"], "allow_hosts": [index.host] * is_named}
-    pool = _pool({"type": "test", "command": ["true"], **table}, 1)
-    with gateway(
-        indexes=pool.indexes, allow_hosts=pool.allow_hosts, read_only_hosts=pool.read_only_hosts
-    ) as open_run:
-        run = open_run()
-        assert ask("GET") == 200
-        assert ask("PUT") == ask("POST", index.host.replace(":", ":0")) == status
+def test_the_gateway_answers_for_a_port_with_a_leading_zero_too(run):
+    tls = ssl.create_default_context(cafile=Path(run.socket).with_name(BUNDLE))
+    with tunnel(run, f"{PYPI}:0443") as plain, tls.wrap_socket(plain, server_hostname=PYPI) as secure:
+        assert ("DNS", PYPI) in secure.getpeercert()["subjectAltName"]

@@ -129,16 +129,16 @@ class Index:
         """Return where a page's redirect leads, if it is followed. Raises Refused."""
         if self.login or self.is_here(url := page.join(location)):
             return self.note(page, location)
-        self._proxy.demand(url.host, port_of(url))
+        self._proxy.demand(url.host, _port_of(url))
         return url
 
 
 def address_of(url: httpx.URL) -> str:
     """Return HOST:PORT, as a request for a tunnel names it."""
-    return joined(url.host, port_of(url))
+    return joined(url.host, _port_of(url))
 
 
-def port_of(url: httpx.URL) -> int:
+def _port_of(url: httpx.URL) -> int:
     return url.port or (443 if url.scheme == "https" else 80)
 
 

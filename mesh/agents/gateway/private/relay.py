@@ -1,4 +1,4 @@
-"""Answers a run's requests for the host of a private index or a mirror, and for the mirror's public hosts.
+"""Answers a run's requests for the host of a private index, and for the public hosts that a mirror stands for.
 
 It adds the lender's token, and takes it out of the answers.
 """
@@ -8,10 +8,9 @@ from __future__ import annotations
 import logging
 import os
 import ssl
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing, suppress
 from pathlib import Path
-from urllib.parse import urlsplit
 
 import h11
 import httpx
@@ -25,7 +24,7 @@ from mesh.agents.gateway.mirrors import npm, pypi
 from mesh.agents.gateway.mirrors.names import ANSWERED
 from mesh.agents.gateway.mirrors.pages import Mirror, Page
 from mesh.agents.gateway.private.certificates import identity_for
-from mesh.agents.gateway.private.index import MAX_REDIRECTS, Headers, Index, address_of, port_of, send
+from mesh.agents.gateway.private.index import MAX_REDIRECTS, Headers, Index, address_of, send
 from mesh.agents.gateway.private.tokens import BUNDLE
 
 LOGGER = logging.getLogger("zenmesh.gateway")
@@ -53,7 +52,6 @@ class Relay:
             index = Index(next(private, PrivateIndex(kind=kind, url=url, user=None, secret="")), self._blank, proxy)
             self._mirrors |= {f"{host}:443": (_MIRRORS[kind], index) for host in ANSWERED[kind]}
         self._servers = {address: httpx.URL(f"https://{address}") for address in self._mirrors}
-        self._servers |= {address_of(url): url for url in _read_only_servers(access)}
         self._servers |= {index.address: index.url for index in self._indexes}
         self._tls: ssl.SSLContext | None = None
         if hosts := frozenset(url.host for url in self._servers.values() if url.scheme == "https"):
@@ -88,8 +86,6 @@ class Relay:
         except (httpx.InvalidURL, ValueError):
             raise Refused("the request names no path") from None
         if address_of(url) not in self._mirrors:
-            if not any(index.is_here(url) for index in self._indexes):
-                await self._proxy.check_address(url.host, port_of(url))
             await self._from_index(request, url, connection)
         elif not await self._from_mirror(request, url, connection):
             if not self._proxy.allows(url.host, 443):
@@ -187,14 +183,6 @@ class Relay:
                 yield data[:cut]
         if held:
             yield held
-
-
-def _read_only_servers(access: Access) -> Iterator[httpx.URL]:
-    """Yield an address for each port that the read-only hosts allow."""
-    for mirror in map(urlsplit, access.mirrors.values()):
-        if mirror.netloc in access.read_only_hosts:
-            for scheme in [mirror.scheme] if mirror.port else ["http", "https"]:
-                yield httpx.URL(f"{scheme}://{mirror.netloc}")
 
 
 def _address_in(tunnel: h11.Request) -> str:
