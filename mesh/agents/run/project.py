@@ -158,11 +158,11 @@ class ProjectSteps:
         try:
             changes = await in_thread(self._files.changes)
         except DirectoryError:  # nothing can go back, and the run ends with this error. The agent may still mend it
-            with self._live.waiting("check", self.commands.check):
+            with self._live.waiting("check", on_one_line(self.commands.check)):
                 return await self._run(self.commands.check, self.with_services())
         if failed := await self._set_up_for(changes):
             return failed
-        with self._live.waiting("check", self.commands.check):
+        with self._live.waiting("check", on_one_line(self.commands.check)):
             outcome = await self._check_once()
             if outcome.exit_status or outcome.tree is None or not outcome.tree.edited:
                 return outcome
@@ -264,7 +264,7 @@ class ProjectSteps:
         aside = await in_thread(local.set_aside)
         before = set(await in_thread(paths_in, space.task, space.baseline))
         about.setup = ""
-        with self._live.waiting("setup", self.commands.setup):
+        with self._live.waiting("setup", on_one_line(self.commands.setup)):
             await self._link_image()
             outcome, read = await self._run_observed(inputs)
         await in_thread(self._ignore_new_files, before)
@@ -376,6 +376,11 @@ class ProjectSteps:
         self._live.flush()
         output = "\n".join([*map(plain, bytes(tail).splitlines()), *filter(None, [ended.failure])])
         return Check(ended.status or int(bool(ended.failure)), output[-MAX_CHECK_OUTPUT:])
+
+
+def on_one_line(command: str) -> str:
+    """Return a command as a progress line or an error shows it."""
+    return "; ".join(filter(None, map(str.strip, command.replace("\\\n", "").splitlines())))
 
 
 def failure(what: str, command: str, outcome: Check) -> str:

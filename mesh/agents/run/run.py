@@ -29,7 +29,7 @@ from mesh.agents.run.git_steps import ONE_COMMIT, GitSteps
 from mesh.agents.run.image import enter_image
 from mesh.agents.run.live import LiveOutput
 from mesh.agents.run.mid_turn import checkpoint, save_meanwhile
-from mesh.agents.run.project import ProjectSteps, failure
+from mesh.agents.run.project import ProjectSteps, failure, on_one_line
 from mesh.agents.run.run_files import RunFiles, keep_workspace
 from mesh.agents.run.states import NEXT, RunState, Start
 from mesh.agents.run.talk import Talk
@@ -510,7 +510,9 @@ class Run:
             return
         if failed is not None and not (self._files.goes_on and self._context.pool.mode is Mode.ACP):
             cause = cause_of(failed.output, self.refused)
-            self.fail(f"its set-up `{commands.setup}` failed with exit status {failed.exit_status}{cause}")
+            self.fail(
+                f"its set-up `{on_one_line(commands.setup)}` failed with exit status {failed.exit_status}{cause}"
+            )
         elif failed is not None:
             self.note([f"the set-up failed with exit status {failed.exit_status}, and the agent is told so"])
             self.tell_agent(failure("set-up", commands.setup, failed))
@@ -561,7 +563,7 @@ class Run:
             told = [f"Note: {sentence}." for sentence in self._project.told]
             self.feedback = "\n\n".join([failure(what, command, check), *told, FIX_THE_CAUSE])
         else:
-            why = f"its {what} `{command}` failed with exit status {check.exit_status}"
+            why = f"its {what} `{on_one_line(command)}` failed with exit status {check.exit_status}"
             self.outcome = replace(ended, check=check, error=why)
 
     async def _needs_check(self, ended: RunEnded) -> bool:

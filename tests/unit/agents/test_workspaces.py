@@ -140,11 +140,11 @@ async def test_what_a_set_up_makes_is_no_change_even_if_git_does_not_ignore_it(t
 
 
 async def test_a_set_up_that_fails_ends_the_task_and_is_not_kept(tmp_path):
-    project = Project(setup="mkdir deps; echo no such package >&2; exit 3")
+    project = Project(setup="mkdir deps\necho no such package >&2\nexit 3\n")
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         for conversation in "12":
             ended = await driver.script("touch ran", **turn(driver, tmp_path, conversation, project=project))
-            assert ended.error.endswith("failed with exit status 3: no such package")
+            assert ended.error.endswith(">&2; exit 3` failed with exit status 3: no such package")
             assert (ended.lost, changed(driver, ended)) == (False, [])
 
 
