@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import shutil
 import stat
@@ -10,6 +11,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
+
+LOGGER = logging.getLogger("zenmesh.agents")
 
 _UPDATING = threading.Lock()  # the agents of a pool share its copy
 
@@ -59,7 +62,9 @@ def _allowed(top: Path) -> list[bytes]:
     with explained(top):
         survey = Survey(top, repo=True, note=False)
         paths = survey.known.tracked | survey.known.untracked
-        return sorted(paths - survey.rules.refused(paths, survey.git).keys())
+        refused = survey.rules.refused(paths, survey.git)
+    LOGGER.debug("the rules keep %d files out of the copy of %s", len(refused), top)
+    return sorted(paths - refused.keys())
 
 
 def _version(seen: os.stat_result) -> tuple[int, int, int]:
