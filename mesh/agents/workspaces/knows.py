@@ -1,4 +1,4 @@
-"""Copies a lender's project (`lend --knows`) for agents to read. The copy has what `--repo` would send."""
+"""Copies a lender's project (`lend --knows`) for agents to read. The copy follows that project's ignore files."""
 
 from __future__ import annotations
 
