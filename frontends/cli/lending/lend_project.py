@@ -17,10 +17,12 @@ from zenmesh._manifest import Kind, shown
 from zenmesh._project import FILE
 from zenmesh.files import DirectoryError
 from zenmesh.files.borrower.survey import Survey
+from zenmesh.files.git.rules import Rules
 from zenmesh.files.project.commit_packing import file_of, rows_of
 from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.trees.errors import some
 from zenmesh.files.trees.paths import IGNORE_FILE
+from zenmesh.personal.settings_file import own_excludes
 
 
 def project_fields(table: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
@@ -53,6 +55,10 @@ def project_warnings(pool: Pool, sandbox: Sandbox) -> list[str]:
     )
     if names := _excluded_on_disk(repository.top, paths):
         warnings.append(f"borrowers can also read {names}, until you commit your {IGNORE_FILE} on {branch}")
+    if names := some([shown(path) for path in filter(Rules(own_excludes()).exclusion(), paths)]):
+        warnings.append(
+            f"borrowers can also read {names}, despite your settings: commit a {IGNORE_FILE} on {branch}"
+        )
     if withheld:
         warnings.append(f"agents get no submodules and no files with keys: {some(list(map(shown, withheld)))}")
     if not project.check:

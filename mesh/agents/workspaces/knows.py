@@ -1,4 +1,4 @@
-"""Copies a lender's project (`lend --knows`) for agents to read. The copy follows that project's ignore files."""
+"""Copies a lender's project (`lend --knows`) for agents to read. The copy has what `--repo` would send."""
 
 from __future__ import annotations
 
@@ -55,14 +55,16 @@ def update_copy(source: Path, copy: Path, hidden: Iterable[Path] = ()) -> None:
 
 
 def _allowed(top: Path) -> list[bytes]:
-    """Return the paths that the owner's rules allow to leave. Raises DirectoryError."""
+    """Return the paths that the owner's rules allow to leave. Raises DirectoryError and UsageError."""
     from zenmesh.files.borrower.survey import Survey  # most nodes never need it
+    from zenmesh.files.git.rules import Rules
     from zenmesh.files.trees.errors import explained
+    from zenmesh.personal.settings_file import own_excludes
 
     with explained(top):
         survey = Survey(top, repo=True, note=False)
         paths = survey.known.tracked | survey.known.untracked
-        refused = survey.rules.refused(paths, survey.git)
+        refused = survey.completed(survey.rules.joined(Rules(own_excludes()))).refused(paths, survey.git)
     LOGGER.debug("the rules keep %d files out of the copy of %s", len(refused), top)
     return sorted(paths - refused.keys())
 

@@ -13,7 +13,7 @@ from frontends.cli.lending.lend_quota import DEFAULT_QUOTA, with_quota
 from mesh.agents.workspaces.knows import update_copy
 from tests.support.coding import repository
 from tests.support.commands import command, conforms, machine
-from tests.support.trees import sh
+from tests.support.trees import sh, write
 from wire.errors import UsageError
 
 URL = "http://127.0.0.1:1"
@@ -211,6 +211,20 @@ def test_the_known_copy_loses_what_a_task_would_keep_at_home(tmp_path):
     sh(project, "git config filter.git-crypt.clean cat; echo 'vault filter=git-crypt' > .gitattributes")
     update_copy(project, copy)
     assert sorted(os.listdir(copy)) == [".gitattributes", ".zenmeshignore", "a"]
+
+
+@pytest.mark.long
+def test_the_known_copy_follows_the_excludes_of_the_settings(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    project = repository(tmp_path / "shop", dict.fromkeys(("a", "hr/salaries.csv"), ""))
+    update_copy(project, copy := tmp_path / "copy")
+    write(tmp_path, {"zenmesh/settings.toml": 'exclude = "*.csv"'})
+    update_copy(project, copy)
+    assert os.listdir(copy) == ["a"]
+    write(tmp_path, {"zenmesh/settings.toml": "exclude = *.csv"})
+    with pytest.raises(UsageError, match=r"settings\.toml"):
+        update_copy(project, copy)
+    assert os.listdir(copy) == ["a"]
 
 
 @pytest.mark.sandbox
