@@ -430,6 +430,8 @@ NAMES = {
     },
     "mesh.agents.workspaces.kept_trees": {"LOOK_S": "mesh.agents.workspaces.cache.LOOK_S"},
     "mesh.agents.workspaces.kept_workspaces": {"LOOK_S": "mesh.agents.workspaces.cache.LOOK_S"},
+    "mesh.agents.workspaces.works_on": {"REVIEWED": "mesh.agents.run.git_steps.REVIEWED"},
+    "zenmesh.files.borrower.git_sending": {"has_history": "zenmesh.files.git.commits.has_history"},
     "mesh.agents.workspaces.workspace": {"Keeps": "Retention"},
     "mesh.protocol.lifecycle": {"Surroundings": "LifecycleInputs"},
     "mesh.protocol.messages": {"Leaps": "StateSyncMode"},

@@ -1,4 +1,7 @@
-"""Carries out the orders for reviews (`mesh.protocol.work.review_io`), and those to notify the owner."""
+"""Carries out the orders for reviews (`mesh.protocol.work.review_io`), and those to notify the owner.
+
+The code for the owner's repository loads on first use: it takes memory, and most nodes have no reviews.
+"""
 
 from __future__ import annotations
 
@@ -33,11 +36,7 @@ from mesh.runtime.reporting import LOGGER
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ZenmeshError
 from zenmesh.files.git.commits import GitData
-from zenmesh.files.project.own_repository import OwnRepository
-from zenmesh.files.project.proposal import Proposal
-from zenmesh.files.project.starting import AcceptedChange, has_moved, merged
 from zenmesh.files.trees.errors import explained
-from zenmesh.handover.masking import Secrets
 
 BRANCHING = 4  # branches at once, so that a large change holds up no other
 COMPARE_S = 5.0  # for all bases of one request
@@ -117,6 +116,11 @@ class ReviewWorker:
 
 def make_branch(order: MakeBranch, chunks: ChunkStore) -> BranchMade:
     """Make the branch of an accepted change, or return it if it was made before. This blocks."""
+    from zenmesh.files.project.own_repository import OwnRepository
+    from zenmesh.files.project.proposal import Proposal
+    from zenmesh.files.project.starting import AcceptedChange, merged
+    from zenmesh.handover.masking import Secrets
+
     name = order.branch or f"zenmesh/{re.sub(r'[^a-z0-9_-]', '-', order.asker)}-{order.review[:8]}"
     try:
         proposal = Proposal(
@@ -144,6 +148,9 @@ def make_branch(order: MakeBranch, chunks: ChunkStore) -> BranchMade:
 
 def moved_base(change: Based, chunks: ChunkStore) -> str:
     """Return the commit of a change's base if that has moved on. Empty if not, or if git cannot tell. This blocks."""
+    from zenmesh.files.project.own_repository import OwnRepository
+    from zenmesh.files.project.starting import has_moved
+
     with suppress(OSError, ZenmeshError), explained():
         repository = OwnRepository(Path(os.path.expanduser(change.repo)))
         tip = repository.tip(change.branch or repository.default_branch())

@@ -1,4 +1,7 @@
-"""Does the I/O for a node's own tasks: writes the archive, runs agents' calls, merges and measures results."""
+"""Does the I/O for a node's own tasks: writes the archive, runs agents' calls, merges and measures results.
+
+The code that reads results loads on first use: it takes memory, and only plans and best-of need it.
+"""
 
 from __future__ import annotations
 
@@ -21,8 +24,6 @@ from mesh.storage.task_archive import SqliteArchive
 from wire.errors import ZenmeshError
 from zenmesh._manifest import shown
 from zenmesh.files import Chunks
-from zenmesh.files.borrower import combining, measuring
-from zenmesh.files.borrower.unresolved import unresolved
 
 NAMED_TESTS = 20
 NAMED_UNREADABLE = 5
@@ -100,6 +101,8 @@ class TaskWorker:
 
 
 def _combined(order: CombineResults, store: Chunks) -> ResultsCombined:
+    from zenmesh.files.borrower import combining
+
     parts = {one.task: combining.Part(one.subject, one.sent, one.result, one.checked) for one in order.results}
     diffs = {task: combining.diff_for(order.files, part, store, order.diff_bytes) for task, part in parts.items()}
     own = [
@@ -114,11 +117,15 @@ def _combined(order: CombineResults, store: Chunks) -> ResultsCombined:
 
 
 def _unresolved(order: FindUnresolved, store: Chunks) -> UnresolvedFound:
+    from zenmesh.files.borrower.unresolved import unresolved
+
     found = unresolved(order.sent, order.start, order.result, order.conflicts, order.answer, store)
     return UnresolvedFound(task=order.task, marked=found.marked, untouched=found.untouched, kept=found.kept)
 
 
 def _measured(order: MeasureResult, store: Chunks) -> ResultMeasured:
+    from zenmesh.files.borrower import measuring
+
     found = measuring.measure(order.sent, order.start, order.result, order.check, store)
     size = Size(
         files=found.files,

@@ -47,7 +47,6 @@ from mesh.agents.workspaces.knows import update_copy
 from mesh.agents.workspaces.recovery import has_note
 from mesh.agents.workspaces.trash import Trash
 from mesh.agents.workspaces.warm import WarmWorkspaces
-from mesh.agents.workspaces.works_on import OwnProject
 from mesh.agents.workspaces.workspace import Retention, Workspace
 from mesh.protocol.agent_io import Lack, Pool, Project, RunEnded
 from mesh.storage.chunks import ChunkStore
@@ -144,7 +143,11 @@ class PoolContext:
         self.gateway = Gateway(pool) if uses_gateway(pool) or pool.type == CHECKER else None
         self.requests: list[Lack] = []  # the latest
         self.trees = KeptTrees(self.directory / "trees", host.trash, pool, host.cache, pool.closed and has_filter())
-        self.own = OwnProject(pool, host.chunks, sandbox.hidden) if pool.works_on else None
+        self.own = None
+        if pool.works_on:
+            from mesh.agents.workspaces.works_on import OwnProject  # most nodes never need it
+
+            self.own = OwnProject(pool, host.chunks, sandbox.hidden)
         self._project = Path(os.path.expanduser(pool.knows))
         self._copying = trio.Lock()
 

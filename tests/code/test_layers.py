@@ -44,14 +44,15 @@ def test_no_folder_of_the_protocol_has_more_than_twenty_modules() -> None:
 
 
 def loaded_by(module: str) -> set[str]:
-    """Return the top-level names of all modules that a fresh interpreter has loaded after it imports `module`."""
-    code = f"import sys, {module}; print(*sorted(name.partition('.')[0] for name in sys.modules))"
+    """Return the names of all modules that a fresh interpreter has loaded after it imports `module`."""
+    code = f"import sys, {module}; print(*sys.modules)"
     ran = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
     return set(ran.stdout.split())
 
 
-def test_a_node_loads_no_writer_of_toml() -> None:
-    assert "tomlkit" not in loaded_by("bootstrap.daemon.daemon")
+def test_a_node_starts_without_the_code_that_few_nodes_need() -> None:
+    rare = {"tomlkit", "zenmesh.files.project", "zenmesh.files.borrower.survey"}
+    assert not rare & loaded_by("bootstrap.daemon.daemon")
 
 
 @pytest.mark.parametrize("folder", PURE)

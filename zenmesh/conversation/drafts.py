@@ -23,9 +23,9 @@ from zenmesh.conversation.settings import has_coding_agent
 from zenmesh.errors import UsageError, ZenmeshError
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.conversation import Conversation as SentFiles
-from zenmesh.files.borrower.git_sending import has_history
 from zenmesh.files.git import git
 from zenmesh.files.git.commit_writer import plain_message
+from zenmesh.files.git.commits import has_history
 from zenmesh.files.git.inert import inert, quoted
 from zenmesh.files.git.versions import changed_between, pathspecs
 from zenmesh.files.trees.errors import explained

@@ -71,9 +71,10 @@ _DEFINED_IN = {
     "borrower.applying": ("apply", "undo"),
     "borrower.borrowing": ("download", "send_directory", "send_repository"),
     "borrower.branch": ("Branch", "check_branch", "make_branch"),
-    "borrower.git_sending": ("add_git", "has_history"),
+    "borrower.git_sending": ("add_git",),
     "borrower.patch": ("Change", "changes", "diff"),
     "borrower.turns": ("send_next_turn",),
+    "git.commits": ("has_history",),
     "git.git": ("repository_paths",),
     "lender.lending": ("Baseline", "pack_changes", "receive"),
     "trees.disk": ("disk_usage", "empty", "remove"),
@@ -88,9 +89,10 @@ if TYPE_CHECKING:
     from zenmesh.files.borrower.applying import apply, undo
     from zenmesh.files.borrower.borrowing import download, send_directory, send_repository
     from zenmesh.files.borrower.branch import Branch, check_branch, make_branch
-    from zenmesh.files.borrower.git_sending import add_git, has_history
+    from zenmesh.files.borrower.git_sending import add_git
     from zenmesh.files.borrower.patch import Change, changes, diff
     from zenmesh.files.borrower.turns import send_next_turn
+    from zenmesh.files.git.commits import has_history
     from zenmesh.files.git.git import repository_paths
     from zenmesh.files.lender.lending import Baseline, pack_changes, receive
     from zenmesh.files.trees.disk import disk_usage, empty, remove

@@ -56,9 +56,7 @@ def project_warnings(pool: Pool, sandbox: Sandbox) -> list[str]:
     if names := _excluded_on_disk(repository.top, paths):
         warnings.append(f"borrowers can also read {names}, until you commit your {IGNORE_FILE} on {branch}")
     if names := some([shown(path) for path in filter(Rules(own_excludes()).exclusion(), paths)]):
-        warnings.append(
-            f"borrowers can also read {names}, despite your settings: commit a {IGNORE_FILE} on {branch}"
-        )
+        warnings.append(f"borrowers can also read {names}, despite your settings: commit a {IGNORE_FILE} on {branch}")
     if withheld:
         warnings.append(f"agents get no submodules and no files with keys: {some(list(map(shown, withheld)))}")
     if not project.check:

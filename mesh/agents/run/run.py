@@ -25,7 +25,7 @@ from mesh.agents.gateway.messages import NOT_ASKED
 from mesh.agents.gateway.refused import with_refused
 from mesh.agents.run import earlier, steps
 from mesh.agents.run.causes import cause_of
-from mesh.agents.run.git_steps import ONE_COMMIT, GitSteps
+from mesh.agents.run.git_steps import ONE_COMMIT, REVIEWED, GitSteps
 from mesh.agents.run.image import enter_image
 from mesh.agents.run.live import LiveOutput
 from mesh.agents.run.mid_turn import checkpoint, save_meanwhile
@@ -40,14 +40,13 @@ from mesh.agents.sandbox.processes import Ended, Process
 from mesh.agents.sandbox.program import TASK_SOCKET
 from mesh.agents.threads import in_thread
 from mesh.agents.workspaces import recovery
-from mesh.agents.workspaces.works_on import REVIEWED, change_of
 from mesh.protocol.agent_io import Check, Mode, RunEnded, RunTask, RunUsage, TellRun
 from mesh.protocol.spending import NO_LIMITS, NO_USAGE, Limits, Quota
 from wire.errors import ZenmeshError
 from zenmesh import files
 from zenmesh.files.git.returned import tree_id
 from zenmesh.files.lender.untouched import Untouched
-from zenmesh.files.project.starting import Unusable
+from zenmesh.files.trees.errors import Unusable
 
 MEASURE_S = 0.25  # between two measurements of an agent's files, at least
 MEASURE_SHARE = 10  # the interval is also at least this many times the duration of the last measurement
@@ -470,6 +469,8 @@ class Run:
                 size = 0 if state is None else await in_thread(files.size_of, state, store)
                 ended = replace(ended, state=state, state_size=size)
             if order.works_on and ended.value is not None and ended.files and not self.talk.planning:
+                from mesh.agents.workspaces.works_on import change_of  # most nodes never need it
+
                 about = left_out.append, ended.check, list(map(space.without_paths, left_out))
                 ended = replace(ended, change=await in_thread(change_of, order, ended.files, store, *about))
             packed = True

@@ -38,8 +38,8 @@ from zenmesh.files.git.diffing import cut_warning, missing_from
 from zenmesh.files.project.commit_packing import CommitPacker, packed_file
 from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.project.proposal import Proposal
-from zenmesh.files.project.starting import AcceptedChange, Unusable, lacking, merged
-from zenmesh.files.trees.errors import some
+from zenmesh.files.project.starting import AcceptedChange, lacking, merged
+from zenmesh.files.trees.errors import Unusable, some
 from zenmesh.images.choosing import choose
 from zenmesh.images.names import allows, lack_of
 
@@ -47,10 +47,6 @@ LOGGER = logging.getLogger("zenmesh.agents")
 
 MAX_WITHHELD = 2000  # characters that name the withheld paths
 MAX_MISSING = 8  # files that the borrower's warning about a cut diff names
-REVIEWED = (
-    "This repository belongs to the swarm that lends you, and the request comes from another one. Its owner reviews "
-    "your changes and your commit messages, and reads your answer. You see one commit, without the project's history."
-)
 
 
 class OwnProject:

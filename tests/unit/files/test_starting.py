@@ -7,7 +7,8 @@ from tests.support.trees import sh
 from tests.unit.files.test_proposals import Store
 from zenmesh.files.project.commit_packing import CommitPacker, packed_file
 from zenmesh.files.project.own_repository import OwnRepository
-from zenmesh.files.project.starting import AcceptedChange, Unusable, has_moved, lacking, merged
+from zenmesh.files.project.starting import AcceptedChange, has_moved, lacking, merged
+from zenmesh.files.trees.errors import Unusable
 
 MOVE = "echo later > other; git add -A; git commit -qm later"
 SQUASH = "git merge -q --squash {}; git commit -qm squashed"

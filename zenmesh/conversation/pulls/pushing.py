@@ -11,7 +11,8 @@ from zenmesh.conversation.pulls.hook import applied_files, has_hook
 from zenmesh.errors import OperationFailed
 from zenmesh.files.git import git
 from zenmesh.files.project.own_repository import OwnRepository
-from zenmesh.files.project.starting import AcceptedChange, Unusable, merged
+from zenmesh.files.project.starting import AcceptedChange, merged
+from zenmesh.files.trees.errors import Unusable
 
 _OPTIONS = "--quiet", "--no-follow-tags", "--no-recurse-submodules"
 

@@ -43,13 +43,6 @@ from zenmesh.files.trees.store import Chunks, Entries, page_of, root_of
 Files = dict[str, Iterable[bytes]]
 
 
-def has_history(root: bytes, store: Chunks) -> bool:
-    """Return whether a sent root brings the history along. Raises DirectoryError."""
-    with explained():
-        record = GitData(root, store).sent()
-        return record is not None and record.history is not None
-
-
 def add_git(
     root: bytes,
     store: Chunks,

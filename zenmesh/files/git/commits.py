@@ -36,6 +36,7 @@ from zenmesh._manifest import (
 )
 from zenmesh._structs import prepare
 from zenmesh.files.trees.blobs import Blob
+from zenmesh.files.trees.errors import explained
 from zenmesh.files.trees.packer import ListingWriter
 from zenmesh.files.trees.store import Caps, Chunks, Contents, listed, root_of
 
@@ -183,6 +184,13 @@ class GitData:
         if entry.size > MAX_RECORD:
             raise ManifestError(f"its list of commits has over {MAX_RECORD // MIB} MiB")
         return decode(b"".join(self.contents.of(entry)), kind)
+
+
+def has_history(root: bytes, store: Chunks) -> bool:
+    """Return whether a sent root brings the history along. Raises DirectoryError."""
+    with explained():
+        record = GitData(root, store).sent()
+        return record is not None and record.history is not None
 
 
 def decode(data: bytes, kind: type[RecordT]) -> RecordT:

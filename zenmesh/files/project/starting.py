@@ -26,14 +26,10 @@ from zenmesh.files.project.commit_packing import exclusion_in
 from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.project.proposal import MARK
 from zenmesh.files.trees.blobs import Edits
-from zenmesh.files.trees.errors import DirectoryError, explained, some
+from zenmesh.files.trees.errors import Unusable, explained, some
 
 _SEARCHED = 20  # commits of the base that are tried as the squashed change
 _PATHS = 100  # of a change, by which these commits are chosen
-
-
-class Unusable(DirectoryError):
-    """No task can start from an accepted change until the owner acts. The borrower may read the message."""
 
 
 class AcceptedChange(NamedTuple):

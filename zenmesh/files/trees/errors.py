@@ -20,6 +20,10 @@ class DirectoryError(ZenmeshError):
     """A directory cannot be read, cannot be written, or holds what must not travel. The message is for people."""
 
 
+class Unusable(DirectoryError):
+    """No task can start from an accepted change until the owner acts. The borrower may read the message."""
+
+
 class Conflict(DirectoryError):
     """A change does not fit the files as they are now. Nothing was written."""
 
