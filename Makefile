@@ -59,10 +59,12 @@ help:
 	@echo "make clean      removes what the other targets made"
 
 # An environment that works keeps its Python: `venv` of another Python would leave a mix of both.
+# The import saves the adapter's byte code. A sandbox cannot, so each agent would compile it again.
 $(INSTALLED): requirements.lock pyproject.toml $(SHIMS:=/pyproject.toml)
 	test -f $@ && $(BIN)/python -I -c 'import pip' 2>/dev/null || $(PYTHON) -I -m venv --clear $(VENV)
 	$(INSTALL) --require-hashes -r requirements.lock
 	$(INSTALL) $(SHIMS) -e .
+	$(BIN)/python -c 'import mesh.agents.acp.adapter'
 	@touch $@
 
 # The stages of a test run would each compile the source, and a sandbox at each start.
