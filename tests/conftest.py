@@ -61,10 +61,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Put files with real processes first: they take longest, and short files fill the gaps at the end."""
+    """Put the files that take longest first, so that short files fill the gaps at the end."""
     tiers.mark_long(items)
     slow = {item.path for item in items if item.get_closest_marker("processes")}
-    items.sort(key=lambda item: item.path not in slow)
+    items.sort(key=lambda item: (not item.get_closest_marker("first"), item.path not in slow))
     for item in items:
         if "autojump_clock" in getattr(item, "fixturenames", ()):
             item.add_marker(pytest.mark.trio(run=_in_virtual_time), append=False)

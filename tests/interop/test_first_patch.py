@@ -23,7 +23,7 @@ from tests.support.scripted_model import Say, ScriptedModel, Shell
 from tests.support.terminal import CTRL_D, ENTER, Terminal
 from tests.support.user_session import UserSession
 
-pytestmark = [pytest.mark.processes, pytest.mark.netns, pytest.mark.systemd]
+pytestmark = [pytest.mark.processes, pytest.mark.netns, pytest.mark.systemd, pytest.mark.first]
 
 ROOT = Path(__file__).parents[2]
 ODD = "odd 100%h $HOME ${USER} \"q\" 'r' \\n;"

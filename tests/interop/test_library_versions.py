@@ -15,7 +15,7 @@ import pytest
 
 from tests.support.installing import ROOT, manual_sources, run
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.first]
 
 # The demo would also play without the stubs, and has neither a web server nor prices.
 IMPORTS = """

@@ -16,7 +16,7 @@ import pytest
 from tests.support import npm, registry
 from zenmesh import files
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.first]
 
 NOBODY = 65534
 TOP = Path(__file__).parents[2]

@@ -12,7 +12,7 @@ from tests.support.documents import ROOT
 from tests.support.forges import PROGRAMS
 from tests.support.loopback import QUIET
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.first]
 
 # Not `loopback_only`: bubblewrap covers parts of /proc, and the lender's sandbox cannot start below that.
 ISOLATED = "unshare", "--map-root-user", "--net", "--pid", "--kill-child", "--mount-proc"

@@ -14,7 +14,7 @@ import pytest
 from tests.support import pypi
 from tests.support.loopback import loopback_only
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.first]
 
 
 def test_a_swarm_lends_agents_from_a_ray_cluster(tmp_path):

@@ -16,7 +16,7 @@ from tests.support.coding import KEY, lend, submit, typed, wait_idle
 from tests.support.processes import Federation
 from tests.support.scripted_model import Raw, Say, ScriptedModel, Shell
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.first]
 
 ASKS = "python3 -c 'input()' 2>&1 | tail -1"
 
