@@ -11,7 +11,6 @@ benchmark `coding` needs.
 from __future__ import annotations
 
 import os
-import shutil
 import tempfile
 import time
 from collections.abc import Generator, Iterator
@@ -21,14 +20,12 @@ from typing import NamedTuple
 
 from benchmarks.coding import lacks_agents, memory_at_rest, wait_at_rest
 from benchmarks.report import Figure, left_out
-from benchmarks.repositories import MEAN_SIZE, make_repository
-from mesh.agents.workspaces.kept_trees import FREE_SHARE
+from benchmarks.repositories import make_repository
 from mesh.runtime.allocator import TRIM_PERIOD_S
 from tests.support import npm
 from tests.support.coding import KEY, git, lend
 from tests.support.processes import Federation, Home, zenmesh
 from tests.support.scripted_model import Answer, Request, Say, ScriptedModel, Shell, Step
-from zenmesh.files.lender.inventory import size_on_disk
 
 FILES = int(os.environ.get("ZENMESH_BENCH_FILES", "5000"))
 ROUNDS = 3  # of the later turns; the median counts
@@ -109,7 +106,6 @@ def turns_on(count: int, rounds: int = ROUNDS) -> Generator[Figure, None, float]
             (person.turn(continues=True), person.next_turn_after_commit(), person.turn(continues=False))
             for _ in range(rounds)
         ]
-        lacking = FREE_SHARE * size_on_disk(count, count * MEAN_SIZE) - shutil.disk_usage(name).free
         alice.cli("lend", "coder", "--warm-s", "0")  # or its agent would rest only much later
         wait_at_rest(alice)
         time.sleep(TRIM_PERIOD_S)
@@ -117,11 +113,7 @@ def turns_on(count: int, rounds: int = ROUNDS) -> Generator[Figure, None, float]
     next_, after_commit, new = (median(times.start for times in kind) for kind in zip(*later, strict=True))
     yield _figure("the next turn", next_, 2 * status + 0.5, "1 × (2 × git status + 0.5 s)", 5)
     yield _figure("the next turn after a commit", after_commit, next_, "1.5 × the next turn", 2)
-    if lacking > 0:
-        yield Figure(name="a new conversation, with all files written again", value=f"{new:.2f} s")
-        yield left_out("a new conversation on kept files", f"the lender needs {lacking / 1e9:.0f} GB more free disk")
-    else:
-        yield _figure("a new conversation at the same lender", new, next_, "2 × the next turn", 4)
+    yield _figure("a new conversation at the same lender", new, next_, "2 × the next turn", 4)
     end = median(times.end for one in later for times in one)
     yield _figure("from the model's answer to the applied change", end, 2 * status + 0.5, "", 4)
     yield Figure(name="the lender at rest afterwards", value=f"{memory / 1e6:.0f} MB", aim="under 100 MB")
