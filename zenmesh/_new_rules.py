@@ -12,9 +12,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from zenmesh._session import Session
-from zenmesh._submission import several
 from zenmesh._task import ENDED, _follow_excludes
-from zenmesh.conversation.settings import restrictions
+from zenmesh.conversation.settings import own_excludes
 from zenmesh.errors import ZenmeshError
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.withdrawn import withdrawn_from
@@ -50,8 +49,8 @@ def warn_of_open_steps(session: Session, plan: PlanInfo) -> None:
 
 def _note_exclusions(session: Session, place: Path, rules: Rules) -> bool:
     """Record the exclusions that hold for every task from `place`. Return True if they are new."""
-    patterns = several(restrictions(ignored=session.restrictions is None).get("exclude"))
-    common = Rules(tuple(patterns), ignore_files=rules.ignore_files, other_ignore_files=rules.other_ignore_files)
+    patterns = own_excludes(ignored=session.restrictions is None)
+    common = Rules(patterns, ignore_files=rules.ignore_files, other_ignore_files=rules.other_ignore_files)
     if not common.has_exclusions:
         return False
     note, digest = origins.state_directory() / "exclusions" / origins.name_of(place).hex(), origins.digest_of(common)

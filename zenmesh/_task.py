@@ -524,7 +524,7 @@ def _follow_excludes(turn: Mapping[str, Any]) -> None:
     from zenmesh.conversation import notes, settings
     from zenmesh.files.borrower import origins
 
-    if patterns := several(settings.restrictions(ignored=not notes.recall(turn).restricted).get("exclude")):
+    if patterns := settings.own_excludes(ignored=not notes.recall(turn).restricted):
         origins.add_excludes(bytes.fromhex(turn["sent_files"]), patterns)
 
 

@@ -51,6 +51,11 @@ def restrictions(*, ignored: bool = False) -> dict[str, Any]:
     return {name: values[name] for name in RESTRICTIONS if values.get(name)}
 
 
+def own_excludes(*, ignored: bool = False) -> tuple[str, ...]:
+    """Return the patterns of the files that she keeps at home in every project. Raises UsageError."""
+    return tuple(several(restrictions(ignored=ignored).get("exclude")))
+
+
 def restricted(
     session: Session,
     types: Sequence[str],

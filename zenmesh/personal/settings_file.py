@@ -15,7 +15,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from zenmesh._directories import settings_file
 from zenmesh._project import FILE as PROJECT_FILE
 from zenmesh._project import MAX_BYTES, parse_toml, read_toml_text
 from zenmesh._settings import Derived, Gets, Setting, offered_by
@@ -138,12 +137,6 @@ def _is_command(value: object) -> bool:
     with suppress(ValueError):
         return isinstance(value, str) and value.isprintable() and any(shlex.split(value)[:1])
     return False
-
-
-def own_excludes() -> tuple[str, ...]:
-    """Return the patterns of the files that this user keeps at home in every project. Raises UsageError."""
-    patterns = UserSettings(settings_file(), lambda _: None).values.get("exclude", ())
-    return (patterns,) if isinstance(patterns, str) else tuple(patterns)
 
 
 def _are_names(value: object) -> bool:

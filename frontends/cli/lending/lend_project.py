@@ -15,6 +15,7 @@ from mesh.protocol.agent_io import Pool
 from wire.errors import UsageError
 from zenmesh._manifest import Kind, shown
 from zenmesh._project import FILE
+from zenmesh.conversation.settings import own_excludes
 from zenmesh.files import DirectoryError
 from zenmesh.files.borrower.survey import Survey
 from zenmesh.files.git.rules import Rules
@@ -22,7 +23,6 @@ from zenmesh.files.project.commit_packing import file_of, rows_of
 from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.trees.errors import some
 from zenmesh.files.trees.paths import IGNORE_FILE
-from zenmesh.personal.settings_file import own_excludes
 
 
 def project_fields(table: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:

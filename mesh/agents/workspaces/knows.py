@@ -56,10 +56,10 @@ def update_copy(source: Path, copy: Path, hidden: Iterable[Path] = ()) -> None:
 
 def _allowed(top: Path) -> list[bytes]:
     """Return the paths that the owner's rules allow to leave. Raises DirectoryError and UsageError."""
+    from zenmesh.conversation.settings import own_excludes
     from zenmesh.files.borrower.survey import Survey  # most nodes never need it
     from zenmesh.files.git.rules import Rules
     from zenmesh.files.trees.errors import explained
-    from zenmesh.personal.settings_file import own_excludes
 
     with explained(top):
         survey = Survey(top, repo=True, note=False)
