@@ -1,4 +1,4 @@
-"""The benchmark `turns` on large repositories. The larger one fills 15 GB, and one of its rows needs 65 GB free."""
+"""The benchmark `turns` on large repositories. The larger one fills 15 GB."""
 
 from __future__ import annotations
 

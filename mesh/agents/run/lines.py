@@ -148,7 +148,7 @@ class LinesAgent:
                 self._proof = None
             if self._last is not None or self._begins_rest:  # the agent stays free, and a new run waits
                 if self._last is not None:
-                    await self._last.put_away()
+                    await self._last.put_away(self.run)
                 self._last = None
                 await in_thread(context.workspace.reset)
                 continue

@@ -269,9 +269,12 @@ class Run:
         self._filled(Start.WARM)
         return True
 
-    async def put_away(self) -> None:
+    async def put_away(self, next_run: Run | None = None) -> None:
         """Store the files that a warm run left in the agent's directories. Its process must have ended."""
-        await self._files.put_away()
+        if next_run is not None and await next_run._files.reuses_tree_of(self._files):
+            await self._files.put_away(lambda: not (next_run.has_files or next_run.outcome))
+        else:
+            await self._files.put_away()
 
     def release(self) -> None:
         """Release the run's hold on its workspace, so that no other agent waits for it."""

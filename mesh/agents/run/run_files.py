@@ -13,6 +13,7 @@ from __future__ import annotations
 import os
 import shutil
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
@@ -165,14 +166,26 @@ class RunFiles:
 
     async def _receive_sent(self) -> None:
         order, context, sent = self._order, self._context, self._order.files
-        # No reuse if the process stays: it could hold a file open, and write to it after the check.
-        if sent is not None and order.repo and order.borrower and not keeps_process(context.pool):
-            key = order.borrower, read_root(await in_thread(self._store.get, sent)).origin
+        if sent is not None and (key := await self._tree_key()):
             async with context.shared.trees.take(key, sent) as used:
                 size = await in_thread(self._space.receive_to_keep, sent, used)
             self._tree, sent = (key, size) if size else None, None
         await context.until_loaded()
         await in_thread(partial(self._space.receive, sent, order.state, repo=order.repo))
+
+    async def _tree_key(self) -> TreeKey | None:
+        """Return the key of the kept trees whose files this run may reuse."""
+        order = self._order
+        # No reuse if the process stays: it could hold a file open, and write to it after the check.
+        if order.files is None or not (order.repo and order.borrower) or keeps_process(self._context.pool):
+            return None
+        return order.borrower, read_root(await in_thread(self._store.get, order.files)).origin
+
+    async def reuses_tree_of(self, last: RunFiles) -> bool:
+        """Whether this run can take the unchanged files that `last` leaves."""
+        with suppress(OSError, ZenmeshError, ManifestError):  # `receive` reports it
+            return last._tree is not None and last._tree[0] == await self._tree_key()
+        return False
 
     def _drop_installs(self) -> None:
         """Remove installed programs from the agent's state.
@@ -326,15 +339,18 @@ class RunFiles:
                 self._context.host.warm.hold(self._workspace, self._context.changes.notify, self._order.owner),
             )
 
-    async def put_away(self) -> None:
-        """Move the files worth keeping out of the agent's directories. The agent's process must have ended."""
+    async def put_away(self, is_awaited: Callable[[], bool] | None = None) -> None:
+        """Move the files worth keeping out of the agent's directories. The agent's process must have ended.
+
+        The unchanged files stay at least while `is_awaited` says that a run is about to take them.
+        """
         left, tree, self._left, self._tree = self._left, self._tree, None, None
         if self.hold is not None:
             await in_thread(recovery.take_left, self._space.side)
         if left is not None:
             await keep_workspace(self._context, left)
         if tree is not None:
-            await self._context.shared.trees.keep(self._space, *tree)
+            await self._context.shared.trees.keep(self._space, *tree, is_awaited)
         self.release()
 
     def release(self) -> None:

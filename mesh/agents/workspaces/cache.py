@@ -77,6 +77,10 @@ class Entry(ABC):
         """Return the limit of its kind."""
         return Limit(None)
 
+    def is_in_use(self) -> bool:
+        """Whether its eviction has to wait."""
+        return self.lock.locked()
+
     def has_expired(self) -> bool:
         return self.used <= time.time() - self.kept_s()
 
@@ -221,7 +225,7 @@ class Cache:
                 for limit in limits:
                     counts[limit] += 1
                     sizes[limit] += size
-            elif not entry.lock.locked():
+            elif not entry.is_in_use():
                 self.drop(entry)
 
     # in the background

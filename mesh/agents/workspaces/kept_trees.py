@@ -7,6 +7,8 @@
 
 A large repository that is new here becomes such a tree while its chunks arrive, so its task only moves the files.
 
+A tree that is too large to keep still goes to a task that waits for it, since that task needs the same room anyway.
+
 Only the cache's memory knows which directories count. So none is used after a crash, and the next start removes them.
 """
 
@@ -14,7 +16,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -53,6 +55,10 @@ class _Tree(Entry):
     of_pool: Limit
     is_checked: bool = False
     arriving: bytes | None = None  # the root, while it is written ahead
+    is_awaited: Callable[[], bool] | None = None  # whether a task is about to take it
+
+    def is_in_use(self) -> bool:
+        return super().is_in_use() or (self.is_awaited is not None and self.is_awaited())
 
     def owner(self) -> str:
         return self.left_by
@@ -79,12 +85,12 @@ class KeptTrees:
         self._flag = directory / "arriving"
         self._expected: str | None = None  # the run whose repository is written ahead
 
-    async def keep(self, space: Workspace, key: Key, size: int) -> None:
+    async def keep(self, space: Workspace, key: Key, size: int, is_awaited: Callable[[], bool] | None = None) -> None:
         """Move a task's directory into the cache. All processes that could reach it must have ended."""
         path = self._directory / os.urandom(8).hex()
         if not await in_thread(self._move_in, space, path):
             return
-        tree = self._add(path, key, size, space.owner or "")
+        tree = self._add(path, key, size, space.owner or "", is_awaited)
         self._cache.later(partial(self._check_ahead, tree))
 
     def expect(self, order: ExpectRun, store: ChunkStore) -> None:
@@ -116,10 +122,13 @@ class KeptTrees:
         """Remove all trees."""
         await self._cache.remove(lambda entry: entry.path.parent == self._directory)
 
-    def _add(self, path: Path, key: Key, size: int, owner: str) -> _Tree:
+    def _add(
+        self, path: Path, key: Key, size: int, owner: str, is_awaited: Callable[[], bool] | None = None
+    ) -> _Tree:
         tree = _Tree(
             path=path, type=self._type, borrower=key[0], size=size, key=key, left_by=owner, of_pool=self._limit
         )
+        tree.is_awaited = is_awaited
         self._cache.add(tree)
         self._cache.evict()  # now, or its use would delay that
         return tree

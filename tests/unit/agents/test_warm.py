@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import glob
+import os
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 
@@ -11,6 +12,7 @@ import psutil
 import pytest
 
 from mesh.agents.run.run_files import OTHER_COMMIT
+from mesh.agents.workspaces import cache, kept_trees
 from mesh.protocol.agent_io import AgentGone, AllowWarm, Project
 from tests.support.agents import bubblewrap, eventually, working
 from tests.support.coding import git, repository
@@ -123,6 +125,28 @@ async def test_nobody_else_gets_the_process_and_the_workspace_stays(tmp_path):
             talk.last = own
             assert await talk.turn() == "1 a agent lib mine"
         assert not [one for one in talk.driver.history if isinstance(one, AgentGone)]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("fields", "is_reused"),
+    [({}, True), ({"borrower": "carol"}, False), ({"state": bytes(32)}, False)],
+    ids=["the same borrower", "another one", "it cannot begin"],
+)
+async def test_a_tree_that_is_too_large_to_keep_goes_to_the_task_that_waits(tmp_path, monkeypatch, fields, is_reused):
+    monkeypatch.setattr(kept_trees, "FREE_SHARE", 2**60)
+    monkeypatch.setattr(cache, "LOOK_S", 0.01)
+    async with talking(tmp_path) as talk:
+        await talk.turn(BEGIN)
+        talk.last, task = None, tmp_path / "agents/test-1/task"
+        with (task / ".gitignore").open() as file:  # so that no new file gets its inode number
+            await talk.driver.ended(await talk.start(LOOK, conversation="two", **fields))
+            if is_reused:
+                assert os.path.samestat(os.fstat(file.fileno()), (task / ".gitignore").stat())
+                assert (task / "a").read_text() == "a\n"
+                assert not (task / "deps").exists()
+                talk.driver.order(AllowWarm(allowed=False))
+            await eventually(lambda: os.fstat(file.fileno()).st_nlink == 0)
 
 
 @pytest.mark.long
