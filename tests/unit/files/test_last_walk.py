@@ -5,6 +5,7 @@ from __future__ import annotations
 import mmap
 import os
 import random
+import re
 from functools import partial
 
 import pytest
@@ -14,7 +15,7 @@ from mesh.storage.chunks import ChunkStore, missing
 from tests.support.processes import patiently
 from tests.support.trees import MemoryChunks, repository, scramble, sh
 from zenmesh import files
-from zenmesh.files.borrower import borrowing, stat_cache
+from zenmesh.files.borrower import borrowing, index_entries, stat_cache
 from zenmesh.files.lender.inventory import await_tick
 from zenmesh.files.trees.disk import walk
 from zenmesh.files.trees.memo import remembering
@@ -30,6 +31,7 @@ class Sender:
         self.source, self.chunks = repository(tmp_path / "source", FILES), ChunkStore(tmp_path / "chunks")
         self.told, self._walked = [], []
         monkeypatch.setattr(stat_cache, "SECTION_ENTRIES", 4)
+        monkeypatch.setattr(index_entries, "GROUP", 2)
         monkeypatch.setattr(stat_cache, "RACY_NS", 0)
         monkeypatch.setattr(borrowing, "walk", lambda top: (self._walked.append(one) or one for one in walk(top)))
 
@@ -97,10 +99,42 @@ def test_a_deletion_that_a_sparse_checkout_hides_from_git_is_sent(sender):
     assert sender.send("rm part6/66")
 
 
-def test_a_new_index_or_new_rules_or_lost_chunks_cause_one_whole_walk(sender):
+def test_edits_that_a_new_index_has_taken_in_are_sent_without_a_whole_walk(sender):
+    sender.begin("echo old > part7/ignored; echo ignored > .gitignore")
+    for script in (
+        "chmod 600 part4/44; git status",
+        "echo edit > part5/55; git commit -qam edit",
+        "echo edit > part1/11; git stash -q",
+        "git update-index --assume-unchanged part2/22",
+        "echo edit > part2/22",
+        "echo new > 'part3/a\n  ctime: 1'; git add -A; git commit -qm new",
+    ):
+        assert sender.send(script), script
+    sender.send("git rm -q part0/10; git add -f part7/ignored; git commit -qm 'as many files'")
+    sender.send("git mv part8 other; git mv part9 part8; git commit -qm 'the same inodes and times'")
+
+
+def test_an_index_in_an_unknown_format_causes_a_whole_walk(sender, monkeypatch):
     sender.begin()
-    for script in ("chmod 600 part4/44; git status", "echo edit > part5/55; git commit -qam edit"):
-        assert [sender.send(script), sender.send()] == [False, True]
+    monkeypatch.setattr(index_entries, "_ENTRY", re.compile(rb"ctime"))
+    assert not sender.send("echo edit > part5/55; git commit -qam edit")
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_any_commits(sender, seed):
+    sender.begin()
+    draw, short = random.Random(seed), 0
+    paths = draw.sample(sorted(FILES), len(FILES))  # each changes once: here no time passes between two sends
+    edits = "rm {0}", "echo edit > {0}", "mv {0} {0}.moved", "chmod 600 {0}", "rm {0}; mkdir {0}; touch {0}/inner"
+    steps = "git status", "git add -A", "git add -A; git commit -qm edits --allow-empty"
+    for _ in range(15):
+        script = [draw.choice(edits).format(paths.pop()) for _ in range(draw.randint(1, 4))]
+        short += sender.send("; ".join([*script, draw.choice(steps)]))
+    assert short > 5
+
+
+def test_new_rules_or_lost_chunks_cause_one_whole_walk(sender):
+    sender.begin()
     assert [sender.send(exclude=["66"]), sender.send()] == [False, False]
     sender.chunks.drop((), 0)
     assert [sender.send(), sender.send()] == [False, True]

@@ -1,7 +1,7 @@
 """Finds the sections of a repository that have not changed since its last walk, without walking them.
 
 Git has just compared each tracked file's inode, size, mtime and ctime with its index (`comparison.py`). If a file
-agreed with the index at the last walk and agrees with the same index now, it has not changed: git *vouches* for it.
+agreed with its entry at the last walk and agrees with the same entry now, it has not changed: git *vouches* for it.
 The status of all other paths is compared here:
 
 - directories, untracked files, and files that differ from the index or from the commit;
@@ -22,9 +22,11 @@ from functools import cached_property
 from operator import attrgetter
 
 import msgspec
+from msgspec.structs import replace
 
 from zenmesh._structs import prepare
 from zenmesh.files.borrower.comparison import Comparison
+from zenmesh.files.borrower.index_entries import IndexEntries
 from zenmesh.files.borrower.survey import Survey
 from zenmesh.files.git import git
 from zenmesh.files.git.rules import under
@@ -44,6 +46,14 @@ class LastWalk(msgspec.Struct, array_like=True):
     stamps: Stamps  # of the chosen paths that git did not vouch for
     keys: list[bytes]  # of the sections
     ends: list[bytes]  # the position of the last path of each section but the last
+    entries: list[bytes] = []  # `IndexEntries.hashes`
+
+    def following(self, index: int, entries: IndexEntries) -> LastWalk:
+        """Return what holds for another index, as after a commit. A section with a new entry loses its key."""
+        paths = entries.paths_not_in(self.entries)
+        changed = {self.section_of(path + after) for path in paths for after in (b"", b"\0")}  # as in `unchanged`
+        keys = [b"" if number in changed else key for number, key in enumerate(self.keys)]
+        return replace(self, index=index, unwatched=entries.unwatched, keys=keys, entries=entries.hashes)
 
     def section_of(self, path: bytes) -> int:
         return bisect_left(self.ends, position(path))

@@ -24,9 +24,9 @@ from zenmesh._manifest import FILES, HASH_SIZE, MIB, Checkout, Entry, Kind, List
 from zenmesh._structs import prepare
 from zenmesh._waiting import pause
 from zenmesh.files.borrower import origins
-from zenmesh.files.borrower.last_walk import STAMP, Candidates, LastWalk, Stamps, position, stamps_of
+from zenmesh.files.borrower.index_entries import read_entries
+from zenmesh.files.borrower.last_walk import STAMP, Candidates, LastWalk, position, stamps_of
 from zenmesh.files.borrower.modes import kinds_in_git
-from zenmesh.files.git import git
 from zenmesh.files.trees.disk import REPLACED, Found, parent_of
 from zenmesh.files.trees.errors import Report
 from zenmesh.files.trees.node import NodeChunks
@@ -117,19 +117,28 @@ def _walk_with_cache(
     top: int, walk: Walk, store: NodeChunks, cache: _Cache, candidates: Candidates | None, rules: bytes, kinds: Kinds
 ) -> tuple[list[_Walked], dict[bytes, _Section], LastWalk | None]:
     """Return the sections, those of them that need not be read, and the note for the next walk."""
-    last = cache.last
     candidates = None if kinds else candidates  # a disk without modes may have no ctimes either
-    if candidates and last and (last.index, last.rules) == (candidates.index(RACY_NS), rules):
+    if candidates and (last := _still_true(cache.last, candidates, rules)):
         stamps = candidates.look_at(unvouched := candidates.unvouched(last.unwatched), top)
         same = _held(cache, {last.keys[number] for number in last.unchanged(stamps)}, store)
         sections = _walked_between(same, last, walk)
         count = sum(len(one.found) for one in sections) + sum(one.listing.entries for one in same.values())
-        if count == candidates.count(unvouched, stamps) and candidates.index(RACY_NS) == last.index:
+        if sections and count == candidates.count(unvouched, stamps) and candidates.index(RACY_NS) == last.index:
             old = same | _held(cache, {one.key for one in sections} - same.keys(), store)
-            return sections, old, _note(last.index, rules, last.unwatched, stamps, sections)
+            return sections, old, _with_sections(replace(last, stamps=stamps), sections)
     sections = _walked(walk(None), kinds)
     old = _held(cache, {one.key for one in sections}, store)
-    return sections, old, _note_of_all(candidates, rules, sections) if candidates else last
+    return sections, old, _note_of_all(candidates, rules, sections) if candidates else cache.last
+
+
+def _still_true(last: LastWalk | None, candidates: Candidates, rules: bytes) -> LastWalk | None:
+    """Return what holds of the last walk under git's present index. A removed entry shows in the count."""
+    if last is None or last.rules != rules or (index := candidates.index(RACY_NS)) is None:
+        return None
+    if index == last.index:
+        return last
+    entries = read_entries(candidates.survey.place)
+    return None if entries is None else last.following(index, entries)
 
 
 def _walked(chosen: Iterable[Found], kinds: Kinds) -> list[_Walked]:
@@ -137,7 +146,10 @@ def _walked(chosen: Iterable[Found], kinds: Kinds) -> list[_Walked]:
 
 
 def _walked_between(same: Container[bytes], last: LastWalk, walk: Walk) -> list[_Walked]:
-    """Return all sections, and walk only where `last` has one that is not the `same`."""
+    """Return all sections, and walk only where `last` has one that is not the `same`.
+
+    Return none if such a section has lost its end, and so reaches into one that was not walked.
+    """
     changed = {number: list[Found]() for number, key in enumerate(last.keys) if key not in same}
     for found in walk(lambda one: any(number in changed for number in last.sections_below(one.path))):
         changed.get(last.section_of(found.path), []).append(found)
@@ -146,30 +158,28 @@ def _walked_between(same: Container[bytes], last: LastWalk, walk: Walk) -> list[
         if number in changed:
             waiting += changed[number]
         else:
-            sections += [
-                *_walked(waiting, {})[:-1],
-                _Walked(key, end, []),
-            ]  # the count shows if the rest was not empty
+            *whole, rest = _walked(waiting, {})
+            if rest.found:
+                return []
+            sections += [*whole, _Walked(key, end, [])]
             waiting = []
     return sections + (_walked(waiting, {}) if len(last.ends) in changed else [])
 
 
 def _note_of_all(candidates: Candidates, rules: bytes, sections: list[_Walked]) -> LastWalk | None:
     """Return the note of a whole walk, if it agrees with git, and git vouches for most of it."""
-    if candidates.index(RACY_NS) is None:
+    if candidates.index(RACY_NS) is None or (entries := read_entries(candidates.survey.place)) is None:
         return None
-    unvouched = candidates.unvouched(unwatched := git.unwatched_in(candidates.survey.place, as_stored=True))
+    unvouched = candidates.unvouched(entries.unwatched)
     stamps = stamps_of(one for section in sections for one in section.found if one.path in unvouched)
     count, index = sum(len(section.found) for section in sections), candidates.index(RACY_NS)
     if index is None or count != candidates.count(unvouched, stamps) or 2 * len(unvouched) > count:
         return None
-    return _note(index, rules, unwatched, stamps, sections)
+    return _with_sections(LastWalk(index, rules, entries.unwatched, stamps, [], [], entries.hashes), sections)
 
 
-def _note(index: int, rules: bytes, unwatched: list[bytes], stamps: Stamps, sections: list[_Walked]) -> LastWalk:
-    return LastWalk(
-        index, rules, unwatched, stamps, [one.key for one in sections], [one.end for one in sections[:-1]]
-    )
+def _with_sections(note: LastWalk, sections: list[_Walked]) -> LastWalk:
+    return replace(note, keys=[one.key for one in sections], ends=[one.end for one in sections[:-1]])
 
 
 def _key_of(section: list[Found], kinds: Kinds) -> bytes:

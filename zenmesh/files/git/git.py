@@ -47,7 +47,7 @@ _SMALL_WINDOWS = (
 _WITH_LIMITS = '{ ulimit -c 0; ulimit -d "$1"; ulimit -t "$2"; } 2>/dev/null; shift 2; exec "$@"'
 _NO_MEMORY = re.compile(rb"^fatal: .*(?:out of memory|attempting to allocate|cannot allocate memory)", re.I | re.M)
 _TRACKED_FILE = b"H 100"  # the tag and the start of the mode, in a row of `ls-files -v --stage`
-_UNWATCHED = (b"S", b"h", b"s", b"m")  # the tags there: S is skip-worktree, and a small letter assume-unchanged
+UNWATCHED = (b"S", b"h", b"s", b"m")  # the tags there: S is skip-worktree, and a small letter assume-unchanged
 _NOT_FOUND = 127  # a shell's exit code
 _NO_GIT = "this needs git, which is not installed"
 
@@ -183,7 +183,7 @@ def known_in(directory: Path) -> Known:
                 known.foreign[path] = "is a nested repository, not a submodule: left out"
             elif untracked or not row.startswith(b"160000", 2):
                 (known.untracked if untracked else known.tracked).add(path)
-                if row.startswith(_UNWATCHED):
+                if row.startswith(UNWATCHED):
                     known.unwatched[path] = row.split(b" ", 3)[2]
             elif (place := directory / os.fsdecode(path)).is_symlink() or not (place / ".git").exists():
                 remedy = "`git submodule update --init --recursive` gets it"
@@ -247,15 +247,14 @@ def id_of(blob: Blob | None) -> bytes:
     return digest.hexdigest().encode()
 
 
-def unwatched_in(directory: Path, *, as_stored: bool = False) -> list[bytes]:
+def unwatched_in(directory: Path) -> list[bytes]:
     """Return the tracked files whose edits git does not see: those marked skip-worktree or assume-unchanged.
 
     A sparse checkout disregards the first mark while the file exists, so it misses only the file's deletion.
-    `as_stored` returns such files too. This reads only the index: a caller that has a `Known` uses that.
+    This reads only the index: a caller that has a `Known` uses that.
     """
-    options = ("-c", "sparse.expectFilesOutsideOfPatterns=true") if as_stored else ()
-    rows = names(run(directory, *options, "ls-files", "-z", "-v").stdout)
-    return [row[2:] for row in rows if row.startswith(_UNWATCHED)]
+    rows = names(run(directory, "ls-files", "-z", "-v").stdout)
+    return [row[2:] for row in rows if row.startswith(UNWATCHED)]
 
 
 def filtered_among(top: Path, paths: Iterable[bytes], by: Container[bytes] | None = None) -> set[bytes]:
