@@ -17,6 +17,6 @@ def run() -> Iterator[Figure]:
         yield left_out("the start of a turn in a large repository", why)
         return
     large = yield from turns_on(LARGE)
-    larger = yield from turns_on(LARGER, rounds=1)
+    larger = yield from turns_on(LARGER)
     name = "the first turn, with ten times the files"
     yield Figure(name=name, value=f"{larger:.1f} s", ratio=larger / large, limit=LIMIT)

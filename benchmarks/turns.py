@@ -89,7 +89,7 @@ def run() -> Iterator[Figure]:
         yield from turns_on(FILES)
 
 
-def turns_on(count: int, rounds: int = ROUNDS) -> Generator[Figure, None, float]:
+def turns_on(count: int) -> Generator[Figure, None, float]:
     """Yield the figures for a repository of `count` files, and return the seconds of its first turn's start."""
     with tempfile.TemporaryDirectory() as name, ScriptedModel(KEY) as model, Federation(Path(name)) as federation:
         alice, bob = federation.form("alice", "bob")
@@ -104,7 +104,7 @@ def turns_on(count: int, rounds: int = ROUNDS) -> Generator[Figure, None, float]
         yield _figure("the first turn", first, clone, "2 × the clone", 7)
         later = [
             (person.turn(continues=True), person.next_turn_after_commit(), person.turn(continues=False))
-            for _ in range(rounds)
+            for _ in range(ROUNDS)
         ]
         alice.cli("lend", "coder", "--warm-s", "0")  # or its agent would rest only much later
         wait_at_rest(alice)
