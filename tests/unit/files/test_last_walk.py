@@ -114,6 +114,14 @@ def test_edits_that_a_new_index_has_taken_in_are_sent_without_a_whole_walk(sende
     sender.send("git mv part8 other; git mv part9 part8; git commit -qm 'the same inodes and times'")
 
 
+@pytest.mark.parametrize("count", range(4))
+def test_committed_deletions_are_sent_beside_added_files_that_are_gone(sender, monkeypatch, count):
+    monkeypatch.setattr(stat_cache, "SECTION_ENTRIES", 1)
+    sender.begin()
+    gone = "".join(f"; touch new{one}; git add new{one}; rm new{one}" for one in range(count))
+    sender.send(f"git rm -q part5/[2-4]5; git commit -qm less {gone}")
+
+
 def test_an_index_in_an_unknown_format_causes_a_whole_walk(sender, monkeypatch):
     sender.begin()
     monkeypatch.setattr(index_entries, "_ENTRY", re.compile(rb"ctime"))

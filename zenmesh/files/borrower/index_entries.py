@@ -1,4 +1,4 @@
-"""Finds the entries of git's index that differ from those of an earlier index, without keeping that one.
+"""Sums up git's index, so that a later send finds where it has changed without a copy of it.
 
 The entries are cut into groups by their paths, and only a hash of each group is kept. An entry is what
 `git ls-files --debug` prints: the path, its marks, and the inode, size and times that git compares with the disk.
@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import re
 import zlib
-from collections.abc import Iterable
 from hashlib import sha256
 from itertools import pairwise
 from pathlib import Path
+from typing import NamedTuple
 
 from zenmesh.files.git import git
 
@@ -19,29 +19,31 @@ GROUP = 128  # entries, on average
 
 _ENTRY = re.compile(rb". [^\0]+\0  ctime: .*\n  mtime: .*\n  dev: .*\n  uid: .*\n  size: .*\n")
 
+Groups = dict[bytes, tuple[bytes, bytes]]  # by the hash of each: its first and its last position
 
-class IndexEntries:
+
+class IndexEntries(NamedTuple):
     """The entries below one directory."""
 
-    def __init__(self, rows: list[bytes]) -> None:
-        cuts = [at for at, row in enumerate(rows) if not zlib.crc32(_path_of(row)) % GROUP]
-        groups = (rows[start:end] for start, end in pairwise([0, *cuts, len(rows)]))
-        self._groups = {sha256(b"".join(group)).digest(): group for group in groups}
-        self.hashes = list(self._groups)
-        self.unwatched = [_path_of(row) for row in rows if row.startswith(git.UNWATCHED)]
-
-    def paths_not_in(self, hashes: Iterable[bytes]) -> list[bytes]:
-        """Return the paths of the groups that an index with these `hashes` lacked."""
-        return [_path_of(row) for one in self._groups.keys() - hashes for row in self._groups[one]]
+    groups: Groups
+    unwatched: list[bytes]  # as in `git.unwatched_in`
 
 
 def read_entries(place: Path) -> IndexEntries | None:
     """Return None if git prints another format, since it does not promise this one. Raises DirectoryError."""
     # Without this setting, a sparse checkout hides skip-worktree while a file exists, but misses its deletion.
     text = git.run(place, "-c", "sparse.expectFilesOutsideOfPatterns=true", "ls-files", "-z", "-v", "--debug").stdout
-    rows = _ENTRY.findall(text)
-    return IndexEntries(rows) if sum(map(len, rows)) == len(text) else None
+    if sum(map(len, rows := _ENTRY.findall(text))) != len(text):
+        return None
+    paths, groups = [row[2 : row.index(0)] for row in rows], Groups()
+    cuts = {at for at, path in enumerate(paths) if not zlib.crc32(path) % GROUP}
+    for start, end in pairwise(sorted({0, *cuts, len(rows)})):
+        positions = sorted(map(position, paths[start:end]))
+        groups[sha256(b"".join(rows[start:end])).digest()] = positions[0], positions[-1]
+    unwatched = [path for row, path in zip(rows, paths, strict=True) if row.startswith(git.UNWATCHED)]
+    return IndexEntries(groups, unwatched)
 
 
-def _path_of(row: bytes) -> bytes:
-    return row[2 : row.index(0)]
+def position(path: bytes) -> bytes:
+    """Return the key by which a walk orders its paths."""
+    return path.replace(b"/", b"\0")

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 
 from zenmesh._structs import prepare
 from zenmesh.files.borrower.comparison import Comparison
-from zenmesh.files.borrower.index_entries import IndexEntries
+from zenmesh.files.borrower.index_entries import Groups, IndexEntries, position
 from zenmesh.files.borrower.survey import Survey
 from zenmesh.files.git import git
 from zenmesh.files.git.rules import under
@@ -46,14 +46,15 @@ class LastWalk(msgspec.Struct, array_like=True):
     stamps: Stamps  # of the chosen paths that git did not vouch for
     keys: list[bytes]  # of the sections
     ends: list[bytes]  # the position of the last path of each section but the last
-    entries: list[bytes] = []  # `IndexEntries.hashes`
+    groups: Groups  # of the index
 
     def following(self, index: int, entries: IndexEntries) -> LastWalk:
-        """Return what holds for another index, as after a commit. A section with a new entry loses its key."""
-        paths = entries.paths_not_in(self.entries)
-        changed = {self.section_of(path + after) for path in paths for after in (b"", b"\0")}  # as in `unchanged`
-        keys = [b"" if number in changed else key for number, key in enumerate(self.keys)]
-        return replace(self, index=index, unwatched=entries.unwatched, keys=keys, entries=entries.hashes)
+        """Return what holds for another index, as after a commit. Sections with other entries lose their keys."""
+        keys = self.keys.copy()
+        for _, (first, last) in self.groups.items() ^ entries.groups.items():
+            for number in range(self.section_of(first), self.section_of(last + b"\0") + 1):  # as in `unchanged`
+                keys[number] = b""
+        return replace(self, index=index, unwatched=entries.unwatched, keys=keys, groups=entries.groups)
 
     def section_of(self, path: bytes) -> int:
         return bisect_left(self.ends, position(path))
@@ -111,11 +112,6 @@ class Candidates:
     def count(self, unvouched: set[bytes], stamps: Stamps) -> int:
         """Return how many entries a walk must find."""
         return len(self.files) - len(unvouched & self.files) + len(stamps)
-
-
-def position(path: bytes) -> bytes:
-    """Return the key by which a walk orders its paths."""
-    return path.replace(b"/", b"\0")
 
 
 def stamps_of(found: Iterable[Found]) -> Stamps:

@@ -24,8 +24,8 @@ from zenmesh._manifest import FILES, HASH_SIZE, MIB, Checkout, Entry, Kind, List
 from zenmesh._structs import prepare
 from zenmesh._waiting import pause
 from zenmesh.files.borrower import origins
-from zenmesh.files.borrower.index_entries import read_entries
-from zenmesh.files.borrower.last_walk import STAMP, Candidates, LastWalk, position, stamps_of
+from zenmesh.files.borrower.index_entries import position, read_entries
+from zenmesh.files.borrower.last_walk import STAMP, Candidates, LastWalk, stamps_of
 from zenmesh.files.borrower.modes import kinds_in_git
 from zenmesh.files.trees.disk import REPLACED, Found, parent_of
 from zenmesh.files.trees.errors import Report
@@ -132,7 +132,7 @@ def _walk_with_cache(
 
 
 def _still_true(last: LastWalk | None, candidates: Candidates, rules: bytes) -> LastWalk | None:
-    """Return what holds of the last walk under git's present index. A removed entry shows in the count."""
+    """Return what holds of the last walk under git's present index."""
     if last is None or last.rules != rules or (index := candidates.index(RACY_NS)) is None:
         return None
     if index == last.index:
@@ -175,7 +175,7 @@ def _note_of_all(candidates: Candidates, rules: bytes, sections: list[_Walked]) 
     count, index = sum(len(section.found) for section in sections), candidates.index(RACY_NS)
     if index is None or count != candidates.count(unvouched, stamps) or 2 * len(unvouched) > count:
         return None
-    return _with_sections(LastWalk(index, rules, entries.unwatched, stamps, [], [], entries.hashes), sections)
+    return _with_sections(LastWalk(index, rules, entries.unwatched, stamps, [], [], entries.groups), sections)
 
 
 def _with_sections(note: LastWalk, sections: list[_Walked]) -> LastWalk:
