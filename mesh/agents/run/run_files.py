@@ -182,8 +182,9 @@ class RunFiles:
         return order.borrower, read_root(await in_thread(self._store.get, order.files)).origin
 
     async def reuses_tree_of(self, last: RunFiles) -> bool:
-        """Whether this run can take the unchanged files that `last` leaves."""
+        """Whether this run can take the unchanged files that `last` leaves, and has room while they are there."""
         with suppress(OSError, ZenmeshError, ManifestError):  # `receive` reports it
+            await in_thread(self.check_room, self._order.files, self._order.state, self._order.changes)
             return last._tree is not None and last._tree[0] == await self._tree_key()
         return False
 

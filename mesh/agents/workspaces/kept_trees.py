@@ -7,7 +7,7 @@
 
 A large repository that is new here becomes such a tree while its chunks arrive, so its task only moves the files.
 
-A tree that is too large to keep still goes to a task that waits for it, since that task needs the same room anyway.
+A tree that is too large to keep still goes to a task that waits for it, unless the disk is too full for that task.
 
 Only the cache's memory knows which directories count. So none is used after a crash, and the next start removes them.
 """

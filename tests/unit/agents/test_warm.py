@@ -6,11 +6,13 @@ import glob
 import os
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
+from types import SimpleNamespace
 
 import msgspec
 import psutil
 import pytest
 
+from mesh.agents.run import run_files
 from mesh.agents.run.run_files import OTHER_COMMIT
 from mesh.agents.workspaces import cache, kept_trees
 from mesh.protocol.agent_io import AgentGone, AllowWarm, Project
@@ -147,6 +149,20 @@ async def test_a_tree_that_is_too_large_to_keep_goes_to_the_task_that_waits(tmp_
                 assert not (task / "deps").exists()
                 talk.driver.order(AllowWarm(allowed=False))
             await eventually(lambda: os.fstat(file.fileno()).st_nlink == 0)
+
+
+@pytest.mark.long
+async def test_a_tree_does_not_stay_for_a_task_that_lacks_room_beside_it(tmp_path, monkeypatch):
+    def usage(_):
+        trees = f"{tmp_path}/agents/test-1/task/a", f"{tmp_path}/agents/.private/pools/*/trees/*/tree"
+        return SimpleNamespace(free=0 if any(map(glob.glob, trees)) else 1 << 40)
+
+    monkeypatch.setattr(kept_trees, "FREE_SHARE", 2**60)
+    async with talking(tmp_path) as talk:
+        await talk.turn(BEGIN)
+        talk.last = None
+        monkeypatch.setattr(run_files, "shutil", SimpleNamespace(disk_usage=usage))
+        assert (await talk.turn(conversation="two")).startswith("1 a ")
 
 
 @pytest.mark.long
