@@ -231,9 +231,14 @@ def in_order(entries: Iterable[Entry]) -> Iterator[Entry]:
         yield entry
 
 
+def position(path: bytes) -> bytes:
+    """Return the key that paths are sorted by: the path, with a separator that sorts before all other bytes."""
+    return path.replace(b"/", b"\0")
+
+
 def order(entry: Entry) -> bytes:
-    """Return the key that entries are sorted by: the path, with a separator that sorts before all other bytes."""
-    return entry.path.replace(b"/", b"\0")
+    """Return the key that entries are sorted by."""
+    return position(entry.path)
 
 
 def check_path(path: bytes) -> None:

@@ -122,6 +122,13 @@ def test_committed_deletions_are_sent_beside_added_files_that_are_gone(sender, m
     sender.send(f"git rm -q part5/[2-4]5; git commit -qm less {gone}")
 
 
+def test_a_commit_in_a_sent_subdirectory_needs_no_whole_walk(sender):
+    sh(sender.source, "mkdir inner; git mv part* inner; git commit -qm inner")
+    sender.source /= "inner"
+    sender.begin()
+    assert sender.send("echo edit > part5/55; git rm -q part2/22; git commit -qam edit")
+
+
 def test_an_index_in_an_unknown_format_causes_a_whole_walk(sender, monkeypatch):
     sender.begin()
     monkeypatch.setattr(index_entries, "_ENTRY", re.compile(rb"ctime"))

@@ -13,6 +13,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
+from zenmesh._manifest import position
 from zenmesh.files.git import git
 
 GROUP = 128  # entries, on average
@@ -42,8 +43,3 @@ def read_entries(place: Path) -> IndexEntries | None:
         groups[sha256(b"".join(rows[start:end])).digest()] = positions[0], positions[-1]
     unwatched = [path for row, path in zip(rows, paths, strict=True) if row.startswith(git.UNWATCHED)]
     return IndexEntries(groups, unwatched)
-
-
-def position(path: bytes) -> bytes:
-    """Return the key by which a walk orders its paths."""
-    return path.replace(b"/", b"\0")

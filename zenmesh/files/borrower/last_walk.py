@@ -24,9 +24,10 @@ from operator import attrgetter
 import msgspec
 from msgspec.structs import replace
 
+from zenmesh._manifest import position
 from zenmesh._structs import prepare
 from zenmesh.files.borrower.comparison import Comparison
-from zenmesh.files.borrower.index_entries import Groups, IndexEntries, position
+from zenmesh.files.borrower.index_entries import Groups, IndexEntries
 from zenmesh.files.borrower.survey import Survey
 from zenmesh.files.git import git
 from zenmesh.files.git.rules import under

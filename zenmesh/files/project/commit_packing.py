@@ -23,6 +23,7 @@ from zenmesh._manifest import (
     Listing,
     chunks_of_page,
     hashes_of,
+    position,
     read_root,
     shown,
     stays_inside,
@@ -141,7 +142,7 @@ def _select(
     directories = {path.rpartition(b"/")[0] for path in files} - {b""}
     directories.update([parent for path in directories for parent in parents(path)])
     rows = [*files.values(), *(Row(path, Kind.DIRECTORY) for path in directories)]
-    return sorted(rows, key=lambda row: row.path.replace(b"/", b"\0")), withheld, excluded
+    return sorted(rows, key=lambda row: position(row.path)), withheld, excluded
 
 
 def _check_settings(repository: OwnRepository, commit: str, files: dict[bytes, Row]) -> None:

@@ -23,6 +23,7 @@ from zenmesh._manifest import (
     hashes_of,
     in_order,
     order,
+    position,
     read_page,
     read_root,
     shown,
@@ -143,7 +144,7 @@ class Entries(Mapping[bytes, Entry]):
     def all_below(self, directory: bytes) -> Iterator[Entry]:
         """As `below`, with the directories."""
         prefix = directory + b"/" if directory else b""
-        start = prefix.replace(b"/", b"\0")
+        start = position(prefix)
         first = bisect_right(self._names, start, lo=1, key=self._start) - 1 if self._names else 0
         pages = map(self._page, self._names[first:])
         entries = (page[at] for page in pages for at in range(bisect_left(page, start, key=order), len(page)))
