@@ -184,8 +184,9 @@ class RunFiles:
     async def reuses_tree_of(self, last: RunFiles) -> bool:
         """Whether this run can take the unchanged files that `last` leaves, and has room while they are there."""
         with suppress(OSError, ZenmeshError, ManifestError):  # `receive` reports it
-            await in_thread(self.check_room, self._order.files, self._order.state, self._order.changes)
-            return last._tree is not None and last._tree[0] == await self._tree_key()
+            if last._tree is not None and last._tree[0] == await self._tree_key():
+                await in_thread(self.check_room, self._order.files, self._order.state, self._order.changes)
+                return True
         return False
 
     def _drop_installs(self) -> None:
