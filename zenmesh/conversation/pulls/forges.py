@@ -23,6 +23,7 @@ from zenmesh.errors import OperationFailed
 KNOWN = {"github.com": "gh", "gitlab.com": "glab"}
 
 _URL = re.compile(r"https?://[^\s<>]{1,2000}")
+_COMMIT = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +36,7 @@ class Found:
     base: str
     title: str
     body: str
+    head: str = ""  # its last commit, at which it was merged or closed. A user's command need not tell it
 
     def __post_init__(self) -> None:
         are_texts = all(isinstance(text, str) for text in (self.url, self.state, self.base, self.title, self.body))
@@ -42,6 +44,8 @@ class Found:
             raise ValueError("a field has the wrong type")
         if self.state not in ("open", "closed", "merged"):
             raise ValueError("its state is not open, closed or merged")
+        if self.head and not _COMMIT.fullmatch(self.head):
+            raise ValueError("its head is not the id of a commit")
 
 
 class Forge(ABC):
@@ -122,7 +126,8 @@ class GitHub(Forge):
 
     def _read(self, row: Mapping[str, Any]) -> Found:
         state = "merged" if row.get("merged_at") else row["state"]
-        return Found(row["number"], row["html_url"], state, row["base"]["ref"], row["title"], row["body"] or "")
+        base, head = row["base"]["ref"], row["head"].get("sha") or ""
+        return Found(row["number"], row["html_url"], state, base, row["title"], row["body"] or "", head)
 
 
 class GitLab(Forge):
@@ -174,7 +179,8 @@ class GitLab(Forge):
 
     def _read(self, row: Mapping[str, Any]) -> Found:
         state = "open" if row["state"] in ("opened", "locked") else row["state"]
-        return Found(row["iid"], row["web_url"], state, row["target_branch"], row["title"], row["description"] or "")
+        base, head = row["target_branch"], row.get("sha") or ""
+        return Found(row["iid"], row["web_url"], state, base, row["title"], row["description"] or "", head)
 
 
 class OwnCommand(Forge):
@@ -196,7 +202,8 @@ class OwnCommand(Forge):
     def _read(self, row: Any) -> Found:
         if not isinstance(row, dict):
             raise ValueError("it is no object")
-        return Found(row["number"], row["url"], row["state"], row["base"], row["title"], row["body"] or "")
+        head = row.get("head") or ""
+        return Found(row["number"], row["url"], row["state"], row["base"], row["title"], row["body"] or "", head)
 
 
 def forge_for(setting: str, programs: Programs, source: Remote, target: Remote, branch: str) -> Forge:
