@@ -72,6 +72,7 @@ def _control_socket(home: Path) -> Path:
         found = path.parent.lstat()
     except (OSError, ValueError, IndexError):
         return direct
-    if (found.st_mode, found.st_uid) != (stat.S_IFDIR | 0o700, os.geteuid()):  # in /tmp, another user could make it
+    mode = found.st_mode & ~stat.S_ISGID  # a directory inherits this bit, for example on a volume
+    if (mode, found.st_uid) != (stat.S_IFDIR | 0o700, os.geteuid()):  # in /tmp, another user could make it
         raise NotRunning(f"{path.parent} is not your private directory, so its socket may not be your node's")
     return path

@@ -26,17 +26,20 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path, PurePosixPath
 
 from bootstrap.home import checksummed_file
-from bootstrap.home.home import Home, private_directory
+from bootstrap.home.defaults import read_defaults, write_defaults
+from bootstrap.home.format import CONFIG, FILE, LOCK, mark_unfinished
+from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import holds_root_key
-from bootstrap.home.ownership import hand_to_owner
 from mesh.storage.files import FILE_MODE, POSIX, disk_errors, replace_file
 from wire.errors import ConfigError
 
 MANIFEST = "MANIFEST"
+ARCHIVED_CONFIG = "config.archived.toml"  # the config.toml of an archive, if the home had one already
 
 _KIND = "home archive"
+_UNPACKED = ".unpacked"  # inside the new home, which may be the only directory of its disk that this user can write
 _LEFT_OUT = re.compile(
-    r"lock|restored|access|service\.env|lost\+found|control\..*|.*\.damaged|[^/]*\.tar"
+    r"lock|restored|config\.archived\.toml|access|service\.env|lost\+found|control\..*|.*\.damaged|[^/]*\.tar"
     r"|node\.log(\.1)?|(claude|codex|gemini)\.key"  # the API key of a first chat, like those in service.env
     r"|(?!agents/)(.*/)?\..*"  # hidden files: unfinished writes, and files of editors and desktops
     r"|agents/(\.private|[^/]+(/(work|task|out)|-standby/\d+|\.log(\.1)?))"
@@ -64,29 +67,49 @@ def export_home(home: Home, file: Path, *, with_root_key: bool = False) -> list[
 
 
 def restore_home(file: Path, path: Path) -> Home:
-    """Make the home `path` from the archive `file`.
+    """Make the home `path` from the archive `file`. A config.toml at `path` stays.
 
     Raises:
         ConfigError: the archive is unreadable, damaged or no archive of a home; or there is something at `path`.
         StoreError: the disk refused.
     """
-    path = path.expanduser().resolve()
-    if not Home(path).is_free():
-        raise ConfigError(str(path), "not empty", "a home is restored into a new or an empty directory")
-    with disk_errors(path):
-        POSIX.make_directory(path.parent)
-        partial = private_directory(path)
-    try:
-        _extract(file, partial)
-        Home(partial).mark_restored()
-        Home(partial).check_format()
-        with disk_errors(path):
-            hand_to_owner(partial)
-            POSIX.rename(partial, path)
-            POSIX.sync_directory(path.parent)
-    finally:
-        shutil.rmtree(partial, ignore_errors=True)
-    return Home(path)
+    home = Home(path.expanduser().resolve())
+    unpacked = Home(home.path / _UNPACKED)
+    with home.making():
+        mark_unfinished(home.path, [_UNPACKED])
+        with disk_errors(unpacked.path):
+            POSIX.make_directory(unpacked.path)
+        _extract(file, unpacked.path)
+        unpacked.mark_restored()
+        version = unpacked.check_format()
+        if home.has_config:
+            _fit_to_config(unpacked, home)
+        _move_up(unpacked, home)
+        home.mark_format(version)
+    return home
+
+
+def _fit_to_config(unpacked: Home, home: Home) -> None:
+    """Set the archive's config.toml aside, since `home` has one. The swarm keeps its names."""
+    archived = read_defaults(unpacked.path) | unpacked.given_settings()
+    names = {name: archived[name] for name in ("swarm", "project") if name in archived}
+    settings = read_defaults(unpacked.path) | names
+    home.check_settings(settings)
+    write_defaults(unpacked.path, settings)
+    if unpacked.has_config:
+        with disk_errors(unpacked.path):
+            POSIX.rename(unpacked.config_file, unpacked.path / ARCHIVED_CONFIG)
+
+
+def _move_up(unpacked: Home, home: Home) -> None:
+    """Move the checked files into the home, but for `format`. config.toml goes last, because no retry removes it."""
+    with disk_errors(home.path):
+        names = sorted(set(os.listdir(unpacked.path)) - {FILE, LOCK, CONFIG})
+        mark_unfinished(home.path, [_UNPACKED, *names])
+        for name in [*names, CONFIG] if unpacked.has_config else names:
+            POSIX.rename(unpacked.path / name, home.path / name)
+        shutil.rmtree(unpacked.path)
+        POSIX.sync_directory(home.path)
 
 
 def _files_of(directory: Path, within: str = "") -> Iterator[str]:

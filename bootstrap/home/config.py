@@ -19,6 +19,7 @@ from ipaddress import IPv6Address, ip_address
 from pathlib import Path
 from typing import Any
 
+from bootstrap.home.defaults import read_defaults
 from bootstrap.home.multiaddrs import TypedAddress, parse_typed
 from consensus.fields import NAME_RULE, is_name
 from consensus.governance.actions import ACTIONS
@@ -691,11 +692,16 @@ FIELDS: dict[str, _Field] = {
 
 def load_config(path: Path) -> Config:
     """Read and check the file `path`. A ConfigError names the file and line, or the field, its value and the rule."""
+    return check_config(read_defaults(path.parent) | read_fields(path))
+
+
+def read_fields(path: Path) -> dict[str, Any]:
+    """Return the unchecked fields of the file `path`. Raises ConfigError."""
     remedy = "fix it, or restore a backup"
     text = ""
     try:
         text = saved_text(path.read_bytes())
-        values = tomllib.loads(text)
+        return tomllib.loads(text)
     except FileNotFoundError:
         rule = 'restore a backup, or write two lines into it: swarm = "NAME" and project = "NAME"'
         raise ConfigError(str(path), "missing", rule) from None
@@ -706,7 +712,6 @@ def load_config(path: Path) -> Config:
         raise ConfigError(str(path), f"line {line}", f"neither UTF-8 nor UTF-16 text; {remedy}") from None
     except tomllib.TOMLDecodeError as error:
         raise ConfigError(str(path), "not TOML", f"{error}{_where(str(error), text)}; {remedy}") from None
-    return check_config(values)
 
 
 def _where(error: str, text: str) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import tomllib
@@ -14,17 +15,21 @@ import tomlkit
 from tomlkit.items import Table
 
 from bootstrap.home.config import Config, check_config, load_config
-from mesh.storage.files import replace_file
+from bootstrap.home.defaults import read_defaults
+from mesh.storage.files import disk_errors, replace_file
+from wire.errors import ConfigError
 from wire.text import saved_text
 
 _REMOVED = "zenmesh removes this line"
+_READ_ONLY = (errno.EROFS, errno.EACCES, errno.EPERM, errno.EBUSY)  # a file that is a mount point gives EBUSY
 
 
 class ConfigFile:
     """The text of a config.toml. Changes stay in memory until `save`."""
 
     def __init__(self, path: Path) -> None:
-        self._path = path
+        self._path = path.resolve()
+        self._defaults = read_defaults(path.parent)
         try:
             self._original = path.read_bytes()
             self._text = saved_text(self._original).replace("\r\n", "\n")
@@ -70,22 +75,32 @@ class ConfigFile:
 
     def checked(self) -> Config:
         """Parse the current text. Raises ConfigError."""
-        return check_config(tomllib.loads(self._text))
+        return check_config(self._defaults | tomllib.loads(self._text))
 
     def save(self) -> None:
-        """Replace the file atomically."""
+        """Replace the file atomically, if a field has changed. Raises ConfigError if it is read-only."""
+        if tomllib.loads(self._text) == tomllib.loads(saved_text(self._path.read_bytes())):
+            return
         self._write(self._text.replace("\n", "\r\n" if b"\r\n" in self._original else "\n").encode())
 
     def restore(self) -> None:
         """Put back the file as it was."""
-        self._write(self._original)
+        if self._path.read_bytes() != self._original:
+            self._write(self._original)
 
     def _tables(self) -> list[dict[str, Any]]:
         return [{**table} for table in tomllib.loads(self._text).get("agents", [])]
 
     def _write(self, content: bytes) -> None:
         before = self._path.stat()
-        replace_file(self._path, [content])
+        with disk_errors(self._path):
+            try:
+                replace_file(self._path, [content])
+            except OSError as error:
+                if error.errno not in _READ_ONLY:
+                    raise
+                rule = "make this change in the source of that file, and restart the node"
+                raise ConfigError(str(self._path), "read-only", rule) from None
         self._path.chmod(before.st_mode)
         if os.geteuid() == 0:  # the node may run as another user
             os.chown(self._path, before.st_uid, before.st_gid)
@@ -97,6 +112,6 @@ def editing(path: Path) -> Iterator[ConfigFile]:
     directory = os.open(path.parent, os.O_RDONLY)
     try:
         fcntl.flock(directory, fcntl.LOCK_EX)
-        yield ConfigFile(path.resolve())
+        yield ConfigFile(path)
     finally:
         os.close(directory)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import pwd
+import re
+from collections.abc import Iterable
 from pathlib import Path
 
 from bootstrap.home import checksummed_file
@@ -13,8 +15,13 @@ FORMAT = 2
 UNFINISHED = 0  # a home that is being made
 FILE = "format"
 LOCK = "lock"
+CONFIG = "config.toml"
 DEFAULT_HOME = "~/.zenmesh"
 RESTORE = "restore a backup with `zenmesh home restore`"
+
+# File systems and Kubernetes put these into a volume. They are no part of a home, and zenmesh never touches them.
+OF_THE_VOLUME = re.compile(r"lost\+found|\.snapshots?|\.zfs|\.\.data|\.\.\d[\d_.]*")
+_BEGUN = re.compile(rf"{LOCK}|\.{FILE}\..*\.tmp")  # the files of a new home before it has a format
 
 
 def locate(option: str | None) -> Path:
@@ -42,6 +49,32 @@ def format_of(home: Path) -> int:
     return int(text)
 
 
+def mark_unfinished(home: Path, unpacked: Iterable[str] = ()) -> None:
+    """Mark the home as being made. A restore names the entries that it adds, so that they can be removed again."""
+    checksummed_file.write(home / FILE, "home format", {"version": str(UNFINISHED), "unpacked": "/".join(unpacked)})
+
+
+def unpacked_in(home: Path) -> list[str]:
+    """Return the names that `mark_unfinished` has noted. Raises ConfigError."""
+    names = checksummed_file.read(home / FILE, "home format", RESTORE).get("unpacked")
+    return names.split("/") if names else []
+
+
+def occupants(directory: Path) -> list[str]:
+    """Return the sorted names in `directory` that keep it from becoming a home. Raises OSError."""
+    names = sorted(os.listdir(directory))
+    return [name for name in names if not (name == CONFIG or OF_THE_VOLUME.fullmatch(name) or _BEGUN.fullmatch(name))]
+
+
+def occupied(path: Path) -> ConfigError:
+    """Return the error for a path that cannot become a home."""
+    rule = "a home needs a new or an empty directory: name another with --home"
+    if not path.is_dir():
+        return ConfigError(str(path), "no directory", rule)
+    found = "a home is there already" if (path / "keys").exists() else f"it has {occupants(path)[0]!r}"
+    return ConfigError(str(path), "not empty", f"{found}, and {rule}")
+
+
 def check_format(home: Path) -> int:
     """Return the layout's version, if it is supported. Raises ConfigError."""
     if not (home / FILE).exists():
@@ -52,10 +85,13 @@ def check_format(home: Path) -> int:
             rule = f"its `{FILE}` file is missing; {RESTORE}"
         elif callers is not None:
             rule = f"sudo looks for another home than you do: add --home {callers}"
+        elif home.is_file() or (home.is_dir() and os.access(home, os.R_OK) and occupants(home)):
+            rule = f"not a zenmesh home; {occupied(home).rule}"
         raise ConfigError("home", str(home), rule)
     version = format_of(home)
     if version == UNFINISHED:
-        rule = f"`zenmesh init` was interrupted here, by a full disk perhaps: run it again, with --home {home}"
+        command = "`zenmesh home restore`" if unpacked_in(home) else "`zenmesh init`"
+        rule = f"{command} was interrupted here, by a full disk perhaps: run it again, with --home {home}"
         raise ConfigError("home", str(home), rule)
     if version > FORMAT:
         rule = f"made by a newer zenmesh (this one knows formats up to {FORMAT}); install that version"

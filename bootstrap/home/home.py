@@ -2,6 +2,7 @@
 
     format          which version of this layout; a newer one is refused, an older one is migrated after a copy
     config.toml     the user's configuration                     (bootstrap.home.config)
+    config.defaults the options of `init`, if config.toml was there   (bootstrap.home.defaults)
     keys/           root.key, node.key, queen-<term>.key, backup.key   (bootstrap.home.keyfiles)
     genesis         of the federation; may be handed out
     member.cert     the root-signed certificate of this swarm
@@ -19,7 +20,8 @@
     control.sock    where its daemon answers                     (bootstrap.home.socket_path)
 
 Every file but config.toml has a checksum. An error names a bad file and the remedy. Directories are 0700, files 0600.
-During creation, `format` marks the home as unfinished, and a second attempt starts over.
+During creation, `format` marks the home as unfinished, and a second attempt starts over. A home may be the
+top of a volume, so it is made in place. A config.toml that is there is never replaced or removed.
 
     home = Home.create(path, {"swarm": "alpha", "project": "demo"}, keys)
     home = Home.open(path)
@@ -32,24 +34,40 @@ import contextlib
 import errno
 import fcntl
 import os
-import re
+import shlex
 import shutil
 import sys
 import tempfile
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
-from bootstrap.home import checksummed_file
-from bootstrap.home.config import Config, check_config, load_config, render_config
-from bootstrap.home.format import FILE, FORMAT, LOCK, RESTORE, UNFINISHED, check_format, format_of, locate
+from bootstrap.home import checksummed_file, defaults
+from bootstrap.home.config import Config, check_config, load_config, read_fields, render_config
+from bootstrap.home.format import (
+    CONFIG,
+    FILE,
+    FORMAT,
+    LOCK,
+    OF_THE_VOLUME,
+    RESTORE,
+    UNFINISHED,
+    check_format,
+    format_of,
+    locate,
+    mark_unfinished,
+    occupants,
+    occupied,
+    unpacked_in,
+)
 from bootstrap.home.keyfiles import MAX_KEY_FILE, KeyName, holds_root_key, write_key
-from bootstrap.home.ownership import give_to_neighbours, hand_to_owner
+from bootstrap.home.ownership import give_to_neighbours, hand_to_owner, make_private
 from consensus.tickets import Anchor
 from mesh.storage.files import DIRECTORY_MODE, POSIX, disk_errors, remove_temporaries, replace_file
 from mesh.storage.store import Store
 from wire import cbor
-from wire.errors import Busy, ConfigError, DecodeError
+from wire.errors import Busy, ConfigError, DecodeError, ZenmeshError
 from wire.ids import sha256
 from wire.keys import SigningKey
 
@@ -57,8 +75,6 @@ Migration = Callable[[Path], None]
 # Steps from each format to the next; an interrupted step runs again. Format 2 adds a queen's votes and ballots to the
 # same files. An older version would drop them, and could vote twice.
 MIGRATIONS: dict[int, Migration] = {1: lambda path: None}
-
-_BEGUN = re.compile(rf"\.{FILE}\..*\.tmp")  # the temporary file of the first write into a home
 
 _COPIED = """{path} is of this version's format now. As it was it is in {copy}, with its node and queen keys,
 without the root key: delete that copy once this version has run well for a while.
@@ -86,7 +102,8 @@ class Home:
     path: Path
 
     format_file = _Entry(FILE)
-    config_file = _Entry("config.toml")
+    config_file = _Entry(CONFIG)
+    defaults_file = _Entry(defaults.FILE)
     keys = _Entry("keys")
     state = _Entry("state")
     task_archive = _Entry("tasks.db")
@@ -115,32 +132,29 @@ class Home:
     ) -> Home:
         """Make a home. `settings` are the non-default fields of config.toml. `keep` is called to write more files.
 
+        If there is a config.toml already, `settings` count for the fields that it lacks.
+
         Raises:
             ConfigError: a setting is wrong, or there is something at `path` already; nothing was written.
             StoreError: the disk refused.
         """
-        check_config(settings)
         home = cls(path.expanduser().resolve())
-        path = home.path
-        if not home.is_free():
-            raise ConfigError(str(path), "not empty", "a home needs a new or an empty directory")
-        with disk_errors(path):
-            if not path.exists():
-                POSIX.make_directory(path)
-                give_to_neighbours(path)
-            path.chmod(DIRECTORY_MODE)
-            POSIX.sync_directory(path.parent)
-        with home.lock():
-            home.mark_format(UNFINISHED)
-            with disk_errors(path):
+        if home.is_free():
+            home.check_settings(settings)
+        with home.making():
+            with disk_errors(home.path):
                 for directory in (home.keys, home.agents):
                     directory.mkdir(mode=DIRECTORY_MODE)
-                for name, key in keys.items():
-                    write_key(home.keys, name, key)
-                replace_file(home.config_file, [render_config(settings).encode()])
+            for name, key in keys.items():
+                write_key(home.keys, name, key)
             Store.create(home.state)
             if keep is not None:
                 keep(home)
+            if home.has_config:
+                defaults.write_defaults(home.path, settings)
+            else:
+                with disk_errors(home.path):
+                    replace_file(home.config_file, [render_config(settings).encode()])
             home.mark_format(FORMAT)
         return home
 
@@ -157,33 +171,97 @@ class Home:
 
     @classmethod
     def open(cls, path: Path) -> Home:
-        """Return the home at `path`, after migrating it to the current format.
+        """Return the home at `path`, after making it private and migrating it to the current format.
 
         Raises:
             ConfigError: as `find`.
             HomeInUse: it is of an older format, and its node runs.
         """
         home = cls.find(path)
+        make_private(home.path, home.keys)
         if home.format < FORMAT:
             home._migrate()
         return home
 
     def is_free(self) -> bool:
-        """Return True if the path is missing or empty, after undoing an interrupted `create`. Raises HomeInUse."""
+        """Return True if a home can be made here, after undoing an interrupted attempt. Raises HomeInUse."""
         if not self.path.is_dir():
             return not self.path.exists()
+        if self._is_unfinished():
+            with self.lock():
+                self._undo()
         with disk_errors(self.path):
-            names = os.listdir(self.path)
-        begun = all(name == self.lock_file.name or _BEGUN.fullmatch(name) for name in names)
-        if not begun and not self._is_unfinished():
-            return False
-        if names:
-            with self.lock(), disk_errors(self.path):
-                for directory in (self.keys, self.agents, self.state):
-                    shutil.rmtree(directory, ignore_errors=True)
-                for file in (self.config_file, self.backup_file, self.ticket_file, self.format_file, self.lock_file):
-                    file.unlink(missing_ok=True)
-        return not os.listdir(self.path)
+            return not occupants(self.path)
+
+    @property
+    def has_config(self) -> bool:
+        """True if there is a config.toml, or a link that leads nowhere in its place."""
+        return os.path.lexists(self.config_file)
+
+    def given_settings(self) -> dict[str, Any]:
+        """Return the fields of a config.toml that was put here before the home is made. Raises ConfigError."""
+        return read_fields(self.config_file) if self.has_config else {}
+
+    def check_settings(self, settings: Mapping[str, object]) -> None:
+        """Raise ConfigError unless a home can be made here with `settings`, and with the config.toml that is here."""
+        given = self.given_settings()
+        check_config({**settings, **given})
+        for name in ("swarm", "project"):
+            if name in settings and given.get(name, settings[name]) != settings[name]:
+                rule = f"{self.config_file} says {given[name]!r}: use that name, or take it out of that file"
+                raise ConfigError(name, settings[name], rule)
+
+    @contextlib.contextmanager
+    def making(self) -> Iterator[None]:
+        """Lock the directory for a new home, and mark it as unfinished. The caller writes `format` last.
+
+        After an error, the directory is as it was before.
+
+        Raises:
+            ConfigError: there is something here already, or this user cannot write here.
+            HomeInUse: another process makes a home here.
+            StoreError: the disk refused.
+        """
+        if not self.is_free():
+            raise occupied(self.path)
+        is_new = not self.path.exists()
+        with disk_errors(self.path):
+            if is_new:
+                POSIX.make_directory(self.path)
+                give_to_neighbours(self.path)
+                POSIX.sync_directory(self.path.parent)
+        if not os.access(self.path, os.W_OK | os.X_OK):
+            command = f"sudo chown {os.geteuid()} {shlex.quote(str(self.path))}"
+            rule = f"mount it for writing, and give it to this user: `{command}`, or `fsGroup` in Kubernetes"
+            raise ConfigError(str(self.path), "not writable", rule)
+        with self.lock():
+            if occupants(self.path):  # another process was faster
+                raise occupied(self.path)
+            try:
+                mark_unfinished(self.path)
+                yield
+            except ZenmeshError:
+                with contextlib.suppress(OSError, ZenmeshError):
+                    self._undo()
+                    if is_new:
+                        self.path.rmdir()
+                raise
+        make_private(self.path, self.keys)
+
+    def _undo(self) -> None:
+        """Remove what an unfinished attempt has made. `format` goes last, so that this can be interrupted too."""
+        if not self._is_unfinished():
+            return
+        made = (self.keys, self.agents, self.state, self.defaults_file, self.backup_file, self.ticket_file)
+        names = {path.name for path in made} | set(unpacked_in(self.path))
+        with disk_errors(self.path):
+            for path in [path for path in self.path.iterdir() if path.name in names]:
+                if path.is_dir() and not path.is_symlink():
+                    shutil.rmtree(path)
+                else:
+                    path.unlink()
+            self.format_file.unlink()
+            self.lock_file.unlink(missing_ok=True)
 
     def _is_unfinished(self) -> bool:
         try:
@@ -327,10 +405,16 @@ class Home:
 
     def copies(self) -> list[Path]:
         """Return the copies that migrations have left beside the home. They hold its keys."""
-        return list(filter(Path.exists, map(self._copy_of, range(1, FORMAT))))
+        return list(filter(Path.exists, map(self._beside, range(1, FORMAT))))
+
+    def _beside(self, version: int) -> Path:
+        return self.path.with_name(f"{self.path.name}.format-{version}")
 
     def _copy_of(self, version: int) -> Path:
-        return self.path.with_name(f"{self.path.name}.format-{version}")
+        """Return the place for a migration's copy. The keys of a volume stay on that volume."""
+        if os.path.ismount(self.path) or not os.access(self.path.parent, os.W_OK):
+            return self.path / f".format-{version}"
+        return self._beside(version)
 
     def _migrate(self) -> None:
         """Migrate the home one format at a time: copy it, run the step, then record the new format."""
@@ -360,11 +444,11 @@ def copy_home(path: Path, copy: Path) -> None:
     """Copy the directory `path` to `copy` atomically, without the root key. An existing copy is kept."""
     if copy.exists():
         return
-    left_out = shutil.ignore_patterns("lock", "control.*")
     with disk_errors(copy):
-        partial = private_directory(copy)
+        partial = _private_directory(copy)
         try:
-            shutil.copytree(path, partial, True, left_out, _copy_file, dirs_exist_ok=True)
+            shutil.copytree(path, partial, True, _not_copied, _copy_file, dirs_exist_ok=True)
+            partial.chmod(DIRECTORY_MODE)  # it has got the mode of `path`
             hand_to_owner(partial)
             POSIX.rename(partial, copy)
         except OSError:
@@ -373,7 +457,13 @@ def copy_home(path: Path, copy: Path) -> None:
         POSIX.sync_directory(copy.parent)
 
 
-def private_directory(path: Path) -> Path:
+def _not_copied(directory: str, names: list[str]) -> list[str]:
+    """Return the names of a process's files, of earlier copies, and of the volume's own directories."""
+    own = shutil.ignore_patterns("lock", "control.*", ".format-*", "..format-*")(directory, names)
+    return [*own, *filter(OF_THE_VOLUME.fullmatch, names)]
+
+
+def _private_directory(path: Path) -> Path:
     """Create a directory (0700) with a random name beside `path`. Raises OSError."""
     made = Path(tempfile.mkdtemp(prefix=f".{path.name}.", dir=path.parent))
     give_to_neighbours(made)

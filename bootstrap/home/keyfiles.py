@@ -119,10 +119,8 @@ def _read(path: Path, name: KeyName, *, private: bool) -> SigningKey:
     remedy = _REMEDIES[name.role]
     fields = checksummed_file.read(path, _kind(name.role), remedy)
     if path.stat().st_mode & 0o077 and (private or _keeps_rights(path)):
-        command = (
-            f"chmod -R go= {shlex.quote(str(path.parent))}" if private else f"chmod 600 {shlex.quote(str(path))}"
-        )
-        raise ConfigError(str(path), "readable by others", f"make it private: {command}")
+        advice = _how_to_close(path) if private else f"make it private: chmod 600 {shlex.quote(str(path))}"
+        raise ConfigError(str(path), "readable by others", advice)
     if fields.get("term") != (None if name.term is None else str(name.term)):
         raise ConfigError(
             str(path), f"term {fields.get('term')}", f"the key of term {name.term} belongs here; {remedy}"
@@ -134,6 +132,16 @@ def _read(path: Path, name: KeyName, *, private: bool) -> SigningKey:
     if key.public.hex() != fields.get("public"):
         raise ConfigError(str(path), "damaged", f"its public and secret halves do not match; {remedy}")
     return key
+
+
+def _how_to_close(path: Path) -> str:
+    """Return the advice for a key of a home that others can read."""
+    directory, owner = shlex.quote(str(path.parent)), path.stat().st_uid
+    if os.geteuid() not in (0, owner):
+        return f"it belongs to user {owner}, and only that user can make it private: run zenmesh as that user"
+    if not _keeps_rights(path):
+        return f"chmod has no effect in {directory}. To make it private, mount that disk with the mode 0700"
+    return f"make it private: chmod -R go= {directory}"
 
 
 def _keeps_rights(path: Path) -> bool:

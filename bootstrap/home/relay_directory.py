@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bootstrap.home.keyfiles import NODE, has_key, new_key, read_key, write_key
+from bootstrap.home.ownership import make_private
 from consensus.light_client import LightClient
 from mesh.protocol.peers.relay_address import TOKEN, RelayAddress
 from mesh.storage.files import DIRECTORY_MODE, disk_errors, replace_file
@@ -74,3 +75,4 @@ class RelayDirectory:
     def _make(self) -> None:
         with disk_errors(self.path):
             self.path.mkdir(DIRECTORY_MODE, parents=True, exist_ok=True)
+        make_private(self.path, keys=self.path)

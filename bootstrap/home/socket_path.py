@@ -93,7 +93,7 @@ def _short_directory(home: Path) -> Path:
 
 def _check_private(place: Path) -> None:
     found = place.lstat()
-    if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.geteuid() or stat.S_IMODE(found.st_mode) != 0o700:
+    if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.geteuid() or found.st_mode & 0o777 != 0o700:
         raise ConfigError(
             str(place),
             "not private",

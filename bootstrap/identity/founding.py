@@ -51,7 +51,9 @@ class NewTerm:
     confirmable: bool = True
 
 
-def found_home(path: Path, swarm: str, project: str, profile: str, listen: Sequence[str]) -> Home:
+def found_home(
+    path: Path, swarm: str, project: str, profile: str, listen: Sequence[str], mdns: bool | None = None
+) -> Home:
     """Make a home with fresh keys.
 
     Raises:
@@ -62,6 +64,8 @@ def found_home(path: Path, swarm: str, project: str, profile: str, listen: Seque
     settings: dict[str, object] = {"swarm": swarm, "project": project, "profile": profile}
     if listen:
         settings["listen"] = list(listen)
+    if mdns is not None:
+        settings["mdns"] = mdns
     return Home.create(path, settings, {name: new_key() for name in (ROOT, NODE, queen(FIRST_TERM))})
 
 

@@ -180,18 +180,15 @@ def _home(
     option: str | None, swarm: str | None, project: str | None, listen: list[str], mdns: bool | None, tell: Tell
 ) -> Home:
     """Open the home, or make one. A new home saves `listen` and `mdns`, so a later start announces nothing more."""
-    from bootstrap.home.config_edit import editing
     from bootstrap.home.home import Home
     from bootstrap.identity.founding import found_home
 
     path = Home.locate(option)
     if Home(path).is_free():
-        swarm = swarm or _default_swarm()
-        home = found_home(path, swarm, project or name_from(Path.cwd().name, "default"), "lan", listen)
-        if mdns is not None:
-            with editing(home.config_file) as file:
-                file.set_field("mdns", mdns)
-                file.save()
+        given = Home(path).given_settings()
+        swarm = swarm or str(given.get("swarm") or _default_swarm())
+        project = project or str(given.get("project") or name_from(Path.cwd().name, "default"))
+        home = found_home(path, swarm, project, "lan", listen, mdns)
         tell(f"Made the swarm {swarm}. Its keys are in {home.keys}: keep a copy of root.key in a safe place.")
         return home
     home = Home.open(path)

@@ -23,7 +23,7 @@ from bootstrap.daemon.pools import images_of, pools_of, sandbox_of, status_of
 from bootstrap.daemon.port_mapping.mapper import NOT_MAPPED
 from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import ROOT, has_key
-from bootstrap.home.ownership import out_of_reach
+from bootstrap.home.ownership import make_private, out_of_reach
 from bootstrap.identity.identity import Outsider, load_membership
 from frontends.cli.asking import client_of
 from frontends.cli.lending.model_trial import try_model
@@ -88,6 +88,7 @@ def examine(path: Path, *, models: bool = False) -> list[Check]:
         home.check_format()
     except ConfigError as error:
         return [Check(name="home", state=State.FAILED, found=str(error))]
+    make_private(home.path, home.keys)  # as every command does
     try:
         subject = _Subject(home, _status(home))
     except ZenmeshError as error:

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from dataclasses import asdict
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
-from frontends.cli.asking import Result, hand_over, home_of, typed_ticket
+from frontends.cli.asking import Result, hand_over, home_of, typed_ticket, warn
 from frontends.cli.console import facts, say
 from frontends.cli.maintenance.certificates import RootOption
 from frontends.cli.options import HomeOption, JsonOption
 from wire.errors import UsageError
+
+if TYPE_CHECKING:
+    from bootstrap.home.home import Home
 
 
 def init(
@@ -50,7 +53,7 @@ def init(
             "swarm": swarm,
             "swarm_id": request.swarm.hex(),
             "project": project,
-            "profile": profile,
+            "profile": _kept_profile(spare, profile, listen),
             "peer_id": request.peer,
             "request": str(spare.backup_file),
         }
@@ -62,11 +65,23 @@ def init(
         "swarm": swarm,
         "swarm_id": swarm_id_of(read_key(made.keys, ROOT).public).hex(),
         "project": project,
-        "profile": profile,
+        "profile": _kept_profile(made, profile, listen),
         "peer_id": peer_id_of(read_key(made.keys, NODE).public),
         "root_key": str(made.keys / ROOT.file),
     }
     hand_over(result, as_json, _show_init)
+
+
+def _kept_profile(home: Home, profile: str, listen: list[str] | None) -> str:
+    """Return the new home's profile. Warn if a config.toml that was there overrules an option."""
+    from bootstrap.home.config import override
+
+    config = home.config()
+    if profile not in ("lan", config.profile):
+        warn(f"--profile changes nothing: {home.config_file} sets `profile`")
+    if override(config, listen=listen or None) != config:
+        warn(f"--listen changes nothing: {home.config_file} sets `listen`")
+    return config.profile.value
 
 
 def _show_backup(result: Result) -> None:
@@ -154,10 +169,13 @@ def restore(
     as_json: JsonOption = False,
 ) -> None:
     """Make a home from an archive. Begin a new term before you start its node."""
-    from bootstrap.home.archive import restore_home
+    from bootstrap.home.archive import ARCHIVED_CONFIG, restore_home
     from bootstrap.home.home import Home
 
-    result = {"home": str(restore_home(file, Home.locate(home)).path), "file": str(file), "restored": True}
+    restored = restore_home(file, Home.locate(home)).path
+    if (restored / ARCHIVED_CONFIG).exists():
+        warn(f"the config.toml that was there stays. That of the archive is in {restored / ARCHIVED_CONFIG}")
+    result = {"home": str(restored), "file": str(file), "restored": True}
     hand_over(result, as_json, _show_restore)
 
 

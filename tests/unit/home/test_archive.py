@@ -99,7 +99,7 @@ def test_what_editors_and_desktops_leave_stays_out(home: Home) -> None:
     restored = there_and_back(home)
     assert {path.name for path in home.path.rglob("*")} - {path.name for path in restored.path.rglob("*")} == {
         *(".DS_Store", "._node.key", ".journal.swp", "older.tar", "lost+found"),
-        *(ROOT.file, "lock", "agents"),  # an empty directory is made when it is needed
+        *(ROOT.file, "agents"),  # an empty directory is made when it is needed
     }
 
 
