@@ -6,8 +6,9 @@ import sys
 from pathlib import Path
 
 from mesh.agents.run import git_program
-from tests.support.trees import MemoryChunks, sh
+from tests.support.trees import MemoryChunks, as_git_sees, sh
 from zenmesh import files
+from zenmesh.files.borrower import committing
 from zenmesh.files.lender.git_lending import receive_git
 
 
@@ -57,7 +58,9 @@ class Talk:
             subject="rest",
             **options,
         )
-        assert sh(self.home, "git fsck --strict --no-dangling 2>&1 | grep -v ^notice || true") == ""
+        assert (
+            sh(self.home, "git -c core.fsmonitor= fsck --strict --no-dangling 2>&1 | grep -v ^notice || true") == ""
+        )
         return [subject for _, subject in made.commits]
 
     def apply(self):
@@ -68,3 +71,29 @@ class Talk:
 
     def heard(self, words):
         return any(words in sentence for sentence in self.told)
+
+
+class Committer(Talk):
+    """A conversation whose turns are applied and committed."""
+
+    def __init__(self, home):
+        super().__init__(home)
+        self.turns = []
+
+    def work(self, script, prompt="the prompt", **options):
+        self.turn(script, **options)
+        self.turns.append(committing.Turn(self.sent, self.result, prompt))
+        self.apply()
+
+    def commit(self, message="", own=None, **options):
+        before = as_git_sees(self.home)
+        made = committing.Commits(self.turns, self.store, self.told.append, **options).make(message, own)
+        assert as_git_sees(self.home) == before
+        return [subject for _, subject in made.commits]
+
+    def changed(self, command):
+        return [
+            line
+            for line in self.at_home(f"git {command} -U0").splitlines()
+            if line[:1] in "+-" and line[1] not in "+-"
+        ]

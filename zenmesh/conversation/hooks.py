@@ -10,17 +10,17 @@ import json
 import os
 import re
 from contextlib import suppress
-from hashlib import file_digest
+from hashlib import file_digest, sha256
 from pathlib import Path
 
 from zenmesh._manifest import MIB
 from zenmesh.files.borrower import origins
 from zenmesh.files.git import git
-from zenmesh.files.git.own_commit import commit_hooks, path_in_git
+from zenmesh.files.git.hooks import OF_A_COMMIT, commit_hooks, configured_hooks
 
-# The settings of pre-commit, prek, Lefthook, Husky, lint-staged, commitlint and Overcommit, and of usual runners.
+# The settings of pre-commit, prek, hk, Lefthook, Husky, lint-staged, commitlint and Overcommit, and of usual runners.
 _SETTINGS = re.compile(
-    r"(^|/)(\.pre-commit-|prek\.toml|\.?lefthook|\.husky|\.?lint-?staged|\.?commitlint|\.overcommit|\.git-?hooks/)"
+    r"(^|/)(\.pre-commit-|prek\.toml|hk\.pkl|\.?lefthook|\.husky|\.?lint-?staged|\.?commitlint|\.overcommit|\.git-?hooks/)"
     r"|^(package\.json|Makefile|justfile)$"
 )
 _WORD = re.compile(r"[\w.+@-]+")
@@ -49,16 +49,17 @@ class Hooks:
 
 def _files_of_hooks(top: Path) -> dict[str, str]:
     """Return the hash of each hook in the working tree, of their settings, and of the files that those name."""
+    commands = configured_hooks(top, OF_A_COMMIT)
     known = git.known_in(top)
     paths = set(map(os.fsdecode, known.tracked | known.untracked))
-    hooks = [hook for hook in path_in_git(top, "hooks").glob("*") if hook.suffix != ".sample"]
+    hooks = [hook for hook in git.path_in_git(top, "hooks").glob("*") if hook.suffix != ".sample"]
     own = paths.intersection(os.path.relpath(os.path.realpath(hook), top) for hook in hooks)
     own.update(filter(_SETTINGS.search, paths))
-    words = set[str]()
+    words = set(_WORD.findall(" ".join(commands.values())))
     for file in filter(os.path.isfile, (*hooks, *(top / path for path in own))):
         with suppress(OSError), file.open(encoding="utf-8", errors="replace") as text:
             words.update(_WORD.findall(text.read(MIB)))
-    digests = {}
+    digests = {f"hook.{name}.command": sha256(os.fsencode(text)).hexdigest() for name, text in commands.items()}
     for path in own.union(path for path in paths if words.issuperset(_WORD.findall(path))):
         if os.path.isfile(top / path):
             with suppress(OSError), (top / path).open("rb") as data:

@@ -4,37 +4,13 @@ import subprocess
 
 import pytest
 
-from tests.support.git_talk import Talk
-from tests.support.trees import LINES, as_git_sees, repository, write
+from tests.support.git_talk import Committer
+from tests.support.trees import LINES, repository, write
 from zenmesh import files
 from zenmesh.files.borrower import committing
 from zenmesh.files.git.own_commit import CommitFailed, OwnGit
 from zenmesh.files.git.returned import edits_of, tree_id
 from zenmesh.files.git.sent_tree import SentTree
-
-
-class Committer(Talk):
-    def __init__(self, home):
-        super().__init__(home)
-        self.turns = []
-
-    def work(self, script, prompt="the prompt", **options):
-        self.turn(script, **options)
-        self.turns.append(committing.Turn(self.sent, self.result, prompt))
-        self.apply()
-
-    def commit(self, message="", own=None, **options):
-        before = as_git_sees(self.home)
-        made = committing.Commits(self.turns, self.store, self.told.append, **options).make(message, own)
-        assert as_git_sees(self.home) == before
-        return [subject for _, subject in made.commits]
-
-    def changed(self, command):
-        return [
-            line
-            for line in self.at_home(f"git {command} -U0").splitlines()
-            if line[:1] in "+-" and line[1] not in "+-"
-        ]
 
 
 @pytest.fixture
@@ -128,7 +104,7 @@ def test_the_commits_go_on_top_of_a_pull_and_run_no_hook(talk):
     made = committing.Commits(talk.turns, talk.store, talk.told.append).make()
     assert not (talk.home / "hooked").exists()
     assert (len(made.commits), talk.changed("show --format=")) == (1, ["+theirs"])
-    assert all(map(talk.heard, ("hooks did not run (pre-commit)", "not signed", ".env file: not committed")))
+    assert all(map(talk.heard, ("hooks did not run (pre-commit, post-", "not signed", ".env file: not committed")))
 
 
 @pytest.mark.long

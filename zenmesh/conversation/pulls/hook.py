@@ -8,6 +8,7 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 
 from zenmesh.files.git import git
+from zenmesh.files.git.hooks import configured_hooks
 
 _NAMES = "-z", "--name-only", "--no-renames"
 _ONLY_LFS = re.compile(rb'#!/bin/sh\ncommand -v git-lfs .*\ngit lfs pre-push "\$@"\s*')
@@ -15,7 +16,9 @@ _ONLY_LFS = re.compile(rb'#!/bin/sh\ncommand -v git-lfs .*\ngit lfs pre-push "\$
 
 def has_hook(top: Path) -> bool:
     """Return True if `git push` would run a hook. That of Git LFS does not count: `Push` uploads its files."""
-    file = top / os.fsdecode(git.run(top, "rev-parse", "--git-path", "hooks/pre-push").stdout.removesuffix(b"\n"))
+    if configured_hooks(top, ["pre-push"]):
+        return True
+    file = git.path_in_git(top, "hooks/pre-push")
     try:
         return os.access(file, os.X_OK) and not _ONLY_LFS.fullmatch(file.read_bytes())
     except OSError:

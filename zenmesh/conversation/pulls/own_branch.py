@@ -28,7 +28,6 @@ from zenmesh.files.git import git
 from zenmesh.files.git.branch_names import check_name
 from zenmesh.files.git.building import lines_of, names_of
 from zenmesh.files.git.commit_writer import CommitWriter
-from zenmesh.files.git.own_commit import NO_HOOKS
 from zenmesh.files.git.rules import under
 from zenmesh.files.git.versions import changed_between, versions_in
 from zenmesh.files.trees.errors import DirectoryError, explained
@@ -67,7 +66,7 @@ class OwnBranch:
         if (git.branch_of(self._top), git.commit_of(self._top, "HEAD")) != (self._current, self._tip):
             raise UsageError("nothing was pushed, since your branch has changed meanwhile: type /pr again")
         if to.branch != self._current:
-            git.run(self._top, *NO_HOOKS, "switch", "--quiet", "--no-track", "--create", to.branch)
+            git.run(self._top, "switch", "--quiet", "--no-track", "--create", to.branch)
             origins.move_to_branch(work_of(self._task.info), to.branch)
             if to.base == self._current:  # else a pull would conflict with the squashed pull request
                 self._git(
@@ -133,4 +132,4 @@ class OwnBranch:
         return remarks
 
     def _git(self, *arguments: str) -> str:
-        return os.fsdecode(git.run(self._top, *NO_HOOKS, *arguments, codes=(0, 1)).stdout).strip()
+        return os.fsdecode(git.run(self._top, *arguments, codes=(0, 1)).stdout).strip()

@@ -12,6 +12,7 @@ from pathlib import Path
 from zenmesh._text import clean, shortened
 from zenmesh.errors import OperationFailed, UsageError
 from zenmesh.files.git import git
+from zenmesh.files.git.command import git_command
 
 FORGE_S = 120  # for one call of a forge
 GIT_S = 1800  # for one transfer
@@ -69,9 +70,8 @@ class Programs:
 
     def git(self, *arguments: str, hooks: bool = False) -> str:
         """Run a git command that reaches a remote. With `hooks`, a terminal shows its output: they may ask there."""
-        settings = ["-c", "core.fsmonitor=", "-c", "maintenance.auto=false"]
-        settings += [] if hooks else ["-c", f"core.hooksPath={os.devnull}"]
-        command = [*self.find(["git"]), *settings, *arguments]
+        program = self.find(["git"])
+        command = program + git_command(self.top, arguments, self._environment, hooks=hooks)[1:]
         return self._run(f"git {arguments[0]}", command, self.top, b"", GIT_S, is_shown=hooks and self._prompts)
 
     def _run(

@@ -31,8 +31,9 @@ from zenmesh.files.git.base_tree import BaseTree
 from zenmesh.files.git.building import Gate, Step, build
 from zenmesh.files.git.commit_writer import CommitWriter, plain_message, subject_of, why_git_refuses
 from zenmesh.files.git.commits import BASE, Commit, Work, digest_of
+from zenmesh.files.git.hooks import check_filters, commit_hooks
 from zenmesh.files.git.inert import quoted
-from zenmesh.files.git.own_commit import NO_HOOKS, CommitFailed, OwnGit, commit_hooks
+from zenmesh.files.git.own_commit import CommitFailed, OwnGit
 from zenmesh.files.git.returned import edits_of
 from zenmesh.files.git.rules import under
 from zenmesh.files.git.versions import changed_between
@@ -69,6 +70,7 @@ def check_commit(place: Path) -> str:
         raise DirectoryError("nothing was committed: you are on no branch. `git switch -c NAME` makes one")
     if git.run(place, "ls-files", "--unmerged", ":/").stdout:
         raise DirectoryError("nothing was committed: resolve the conflicts that `git status` shows first")
+    check_filters(place)
     return branch
 
 
@@ -257,7 +259,7 @@ class _Plan:
         That comes first, so that a kill leaves the work staged, and not its reverse. A failure restores the index.
         """
         place, start = self._disk.directory, self.writer.tree_of(parent)
-        index = git.run(place, *NO_HOOKS, "write-tree").stdout.decode().strip()
+        index = git.run(place, "write-tree").stdout.decode().strip()
         paths = changed_between(place, start, tree)
         hers = set(changed_between(place, start, index)).intersection(paths)
         old, new, staged = (self._git.read(one, hers) for one in (start, tree, index))
@@ -381,9 +383,7 @@ def _reset(place: Path, tree: str, paths: Collection[bytes]) -> None:
         with tempfile.NamedTemporaryFile() as names:  # a kill would cut a pipe off, and half a name can match more
             names.write(b"".join(b":(literal)%s\0" % path for path in paths))
             names.flush()
-            git.run(
-                place, *NO_HOOKS, "reset", "-q", f"--pathspec-from-file={names.name}", "--pathspec-file-nul", tree
-            )
+            git.run(place, "reset", "-q", f"--pathspec-from-file={names.name}", "--pathspec-file-nul", tree)
 
 
 def _digests(place: Path, paths: Collection[bytes]) -> dict[bytes, bytes]:

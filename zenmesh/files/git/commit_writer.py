@@ -11,13 +11,13 @@ from pathlib import Path
 from zenmesh._manifest import MIB, Kind
 from zenmesh.files.git import git
 from zenmesh.files.git.commits import MODES
+from zenmesh.files.git.hooks import check_filters
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.paths import file_name
 
 MAX_MESSAGE = 64 * 1024  # characters
 _SUBJECT = 72
 _SETTINGS = (
-    f"core.hooksPath={os.devnull}",
     "core.fsync=loose-object,reference",
     "core.splitIndex=false",
     "core.sparseCheckout=false",
@@ -124,6 +124,8 @@ class CommitWriter:
         converted = set[bytes]()
         if not self._exact:
             converted = git.filtered_among(self._top, [self._prefix + path for path in blobs])
+            if converted:
+                check_filters(self._top)
             converted |= with_returns - self._committed_with_returns(sorted(with_returns))
         names = {}
         for path, blob in blobs.items():

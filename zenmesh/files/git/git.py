@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import IO
 
 from zenmesh._manifest import KIB, MIB, Checkout, shown
+from zenmesh.files.git.command import git_command, scratch_command
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained
 from zenmesh.files.trees.memo import remembered
@@ -28,7 +29,7 @@ from zenmesh.files.trees.paths import MAX_LINKS, parents
 
 # Git sets these variables for hooks. If a hook calls zenmesh, they would select the hook's repository.
 OF_A_HOOK = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_COMMON_DIR", "GIT_OBJECT_DIRECTORY", "GIT_PREFIX")
-_CAREFUL = ("--no-optional-locks", "-c", "core.fsmonitor=", "-c", "safe.bareRepository=explicit")
+_CAREFUL = ("--no-optional-locks", "-c", "safe.bareRepository=explicit")
 
 MAX_MEMORY = 200 * MIB  # of a limited git, beside the room for its largest input
 MAX_CPU_S = 30  # of a limited git, and one more second for each `_BYTES_PER_S` of that input
@@ -80,26 +81,28 @@ def run(
     stdout: IO[bytes] | int = subprocess.PIPE,
     limited: bool | None = None,
     size: int = 0,
+    hooks: bool = False,
 ) -> subprocess.CompletedProcess[bytes]:
     """Run git. Raises DirectoryError unless its exit code is in `codes`. `scratch` ignores the user's git config.
 
     A git in a scratch directory is `limited` by default: beyond its memory or time, this raises OverLimit. The limits
     grow with `size`, the bytes that git must hold at once, such as all versions of the largest file.
+    No hook runs without `hooks`, which needs the user's consent: see `git_command`.
     """
     if scratch:
         env = {"PATH": os.environ.get("PATH", os.defpath), "GIT_CONFIG_NOSYSTEM": "1", "GIT_ATTR_NOSYSTEM": "1"}
         env["GIT_CEILING_DIRECTORIES"] = str(directory.parent)
     else:
-        env = {name: value for name, value in os.environ.items() if name not in OF_A_HOOK}
-    command = ["-C", str(directory), *_CAREFUL, *arguments]
+        env = environment()
     env |= {"LC_ALL": "C", **(variables or {})}
+    is_limited = scratch if limited is None else limited
+    words = [*_CAREFUL, *(_SMALL_WINDOWS if is_limited else ()), *arguments]
     try:
-        if scratch if limited is None else limited:
+        command = scratch_command(directory, words) if scratch else git_command(directory, words, env, hooks=hooks)
+        if is_limited:
             done = _run_limited(command, stdin, stdout, env, size + len(stdin))
         else:
-            done = subprocess.run(
-                ["git", *command], input=stdin, stdout=stdout, stderr=subprocess.PIPE, env=env, check=False
-            )
+            done = subprocess.run(command, input=stdin, stdout=stdout, stderr=subprocess.PIPE, env=env, check=False)
     except FileNotFoundError as error:
         raise DirectoryError(_NO_GIT) from error
     if done.returncode not in codes:
@@ -107,6 +110,11 @@ def run(
             raise DirectoryError(f"{directory} is not in a git repository")
         raise DirectoryError(f"{directory}: git says: {shown(b' '.join(done.stderr.split()))}")
     return done
+
+
+def environment() -> dict[str, str]:
+    """Return the user's environment for git."""
+    return {name: value for name, value in os.environ.items() if name not in OF_A_HOOK}
 
 
 def top_of(directory: Path) -> Path:
@@ -119,6 +127,11 @@ def top_of(directory: Path) -> Path:
 def directory_of(directory: Path) -> Path:
     """Return where git keeps the config and hooks of the repository that holds `directory`."""
     return (directory / _line(directory, "rev-parse", "--git-common-dir")).resolve()
+
+
+def path_in_git(place: Path, name: str) -> Path:
+    """Return where git keeps one of its own files, such as `hooks`."""
+    return place / _line(place, "rev-parse", "--git-path", name)
 
 
 def ignored_among(directory: Path, paths: list[bytes], scratch: bool = False) -> list[bytes]:
@@ -217,7 +230,7 @@ def trusts_modes(directory: Path) -> bool:
 
 def index_of(directory: Path) -> Path:
     """Return the index of the working tree that holds `directory`."""
-    return directory / _line(directory, "rev-parse", "--git-path", "index")
+    return path_in_git(directory, "index")
 
 
 def compares_ctimes(directory: Path) -> bool:
@@ -278,7 +291,7 @@ def names(output: bytes) -> list[bytes]:
 
 
 def _run_limited(
-    arguments: list[str], stdin: bytes, stdout: IO[bytes] | int, env: Mapping[str, str], size: int
+    command: list[str], stdin: bytes, stdout: IO[bytes] | int, env: Mapping[str, str], size: int
 ) -> subprocess.CompletedProcess[bytes]:
     memory, seconds = MAX_MEMORY + _COPIES * size, MAX_CPU_S + size // _BYTES_PER_S
     shell = "/bin/sh", "-c", _WITH_LIMITS, "sh", str(memory // KIB), str(seconds)
@@ -287,7 +300,7 @@ def _run_limited(
         stack.callback(os.close, held)
         stack.callback(os.close, watched)
         process = subprocess.Popen(
-            [*shell, "git", *_SMALL_WINDOWS, *arguments],
+            [*shell, *command],
             stdin=subprocess.PIPE,
             stdout=stdout,
             stderr=subprocess.PIPE,

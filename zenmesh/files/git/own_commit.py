@@ -15,12 +15,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from zenmesh.files.git import git
+from zenmesh.files.git.command import git_command
 from zenmesh.files.git.commit_writer import plain_message
 from zenmesh.files.trees.errors import DirectoryError, Tell
 
-NO_HOOKS = "-c", f"core.hooksPath={os.devnull}"
-
-_HOOKS = ("pre-commit", "prepare-commit-msg", "commit-msg", "post-commit")
 _MAX_OUTPUT = 16_000  # bytes
 
 
@@ -47,20 +45,17 @@ class OwnGit:
             index, text = Path(scratch, "index"), Path(scratch, "message")
             text.write_text(f"{message}\n", encoding="utf-8")
             with suppress(FileNotFoundError):  # her index knows which files are unchanged, or outside of a checkout
-                shutil.copy2(path_in_git(top, "index"), index)
+                shutil.copy2(git.index_of(top), index)
             variables = {**identity, "GIT_INDEX_FILE": str(index)}
-            git.run(
-                top, *NO_HOOKS, "read-tree", "--reset", "-i", "--no-recurse-submodules", tree, variables=variables
-            )
+            git.run(top, "read-tree", "--reset", "-i", "--no-recurse-submodules", tree, variables=variables)
             command = [
-                "git",
                 "-c",
                 "i18n.commitEncoding=UTF-8",
-                "-c",
-                "core.fsmonitor=",
-                *NO_HOOKS * (not self.hooks),
+                "commit",
+                "--quiet",
+                "--cleanup=whitespace",
+                f"--file={text}",
             ]
-            command += "commit", "--quiet", "--cleanup=whitespace", f"--file={text}"
             before = git.commit_of(top, "HEAD")
             try:
                 self._run(top, command, variables)
@@ -75,12 +70,11 @@ class OwnGit:
         return git.commit_of(top, "HEAD")
 
     def _run(self, top: Path, command: list[str], variables: Mapping[str, str]) -> None:
-        inherited = {name: value for name, value in os.environ.items() if name not in git.OF_A_HOOK}
+        environment = {**git.environment(), "NO_COLOR": "1", **variables}
         with tempfile.TemporaryFile() as output:  # a pipe would stay open while a hook's background job runs
             done = subprocess.run(
-                command,
-                cwd=top,
-                env={**inherited, "NO_COLOR": "1", **variables},
+                git_command(top, command, environment, hooks=self.hooks),
+                env=environment,
                 stdin=None if self.has_terminal else subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
@@ -96,13 +90,3 @@ def _was_made(top: Path, commit: str, variables: Mapping[str, str]) -> bool:
     """Return True if `commit` has the files of the second index, and so is not one from another terminal."""
     arguments = "diff-index", "--cached", "--quiet", commit, "--"
     return git.run(top, *arguments, codes=(0, 1, 128), variables=variables).returncode == 0
-
-
-def commit_hooks(place: Path) -> list[str]:
-    """Name the hooks that a commit would run."""
-    directory = path_in_git(place, "hooks")
-    return [name for name in _HOOKS if os.access(directory / name, os.X_OK)]
-
-
-def path_in_git(place: Path, name: str) -> Path:
-    return place / os.fsdecode(git.run(place, "rev-parse", "--git-path", name).stdout.removesuffix(b"\n"))

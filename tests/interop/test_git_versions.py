@@ -1,0 +1,24 @@
+"""The tests of hooks and commits pass with the oldest git that zenmesh supports, and with the newest."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.code.sources import ROOT
+from tests.support import npm
+
+TESTS = ["tests/unit/files/test_git_command.py"]
+
+
+@pytest.mark.parametrize("name", ["oldest-git", "newest-git"])
+def test_another_git(name, tmp_path):
+    program = npm.CACHE / name / "bin" / "git"
+    if not program.exists():
+        pytest.skip(f"{program} is missing: .ci/run installs it")
+    (tmp_path / "git").symlink_to(program)
+    environment = os.environ | {"PATH": f"{tmp_path}{os.pathsep}{os.environ['PATH']}"}
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path / 't'}", *TESTS]
+    done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr

@@ -1,0 +1,100 @@
+"""No git of zenmesh starts a file that an agent has written, unless the user allows her hooks."""
+
+import re
+
+import pytest
+
+from tests.support.git_talk import Committer
+from tests.support.trees import LINES, repository, sh
+from zenmesh import files
+from zenmesh.conversation.hooks import Hooks
+from zenmesh.conversation.pulls.hook import has_hook
+from zenmesh.conversation.pulls.programs import Programs
+from zenmesh.files.git import git
+from zenmesh.files.git.own_commit import OwnGit
+
+pytestmark = pytest.mark.long
+
+EVENTS = "pre-commit commit-msg post-commit post-index-change reference-transaction post-checkout pre-push"
+IN_CONFIG = f"git config hook.t.command ./tool; for e in {EVENTS}; do git config --add hook.t.event $e; done"
+
+
+@pytest.fixture
+def talk(tmp_path):
+    home = repository(
+        tmp_path / "home", {"a": LINES, "tool": "#!/bin/sh\ncat\n", ".gitattributes": "a diff=t filter=t\n"}
+    )
+    sh(home, "chmod +x tool; git commit -qam tool; git init -q --bare ../remote")
+    return Committer(home)
+
+
+def change_the_tool(talk):
+    """Apply a turn after which the tool leaves a mark. Return that file."""
+    mark = talk.home.parent / "mark"
+    talk.work(f"printf '#!/bin/sh\\ntouch \"%s\"\\n' '{mark}' > tool; echo more >> a")
+    talk.at_home("touch .gitattributes")  # `git diff` then writes the index
+    return mark
+
+
+def has_hooks_in_config(place):
+    return tuple(map(int, re.findall(r"\d+", sh(place, "git --version"))[:2])) >= (2, 54)
+
+
+@pytest.mark.parametrize(
+    "setting",
+    [
+        IN_CONFIG,
+        f"mkdir .git/h; for e in {EVENTS}; do ln -s ../../tool .git/h/$e; done; git config core.hooksPath .git/h",
+        "git config core.fsmonitor ./tool; git config diff.t.textconv ./tool; git config diff.external ./tool",
+    ],
+    ids=["config", "directory", "drivers"],
+)
+def test_a_branch_a_commit_and_a_push_start_no_program_of_her_settings(talk, setting):
+    talk.at_home(setting)
+    mark = change_the_tool(talk)
+    talk.branch()
+    git.run(talk.home, "diff", "HEAD")
+    assert talk.commit() == ["the prompt"]
+    git.run(talk.home, "log", "-Gmore")
+    git.run(talk.home, "switch", "--create", "topic")
+    Programs(talk.home, prompts=False).git("push", "../remote", "topic")
+    assert not mark.exists()
+
+
+def test_hooks_in_the_config_are_listed_if_git_runs_them_and_run_with_consent(talk):
+    talk.at_home(f"{IN_CONFIG}; git config hook.off.command false; git config hook.off.event pre-commit")
+    talk.at_home("git config hook.off.enabled false")
+    runs = has_hooks_in_config(talk.home)
+    assert (Hooks(talk.home).names, has_hook(talk.home)) == (["t"] if runs else [], runs)
+    Hooks(talk.home).decide(True)
+    mark = change_the_tool(talk)
+    assert Hooks(talk.home).changed == (["tool"] if runs else [])
+    talk.commit(own=OwnGit(hooks=True))
+    assert mark.exists() == runs
+
+
+@pytest.mark.parametrize("command", ["./tool", 'sh "$PWD/tool" %f', "$(git rev-parse --show-toplevel)/tool"])
+def test_a_filter_is_off_while_its_script_has_uncommitted_changes(talk, command):
+    talk.at_home(f"git config filter.t.clean '{command}'; git config filter.t.required true")
+    talk.at_home("git config filter.t.smudge cat")
+    mark = change_the_tool(talk)
+    talk.turn("true")
+    assert git.run(talk.home, "diff", "--name-only").stdout == b"a\ntool\n"
+    for land in (talk.commit, talk.branch):
+        with pytest.raises(files.DirectoryError, match="filter t would run the uncommitted changes to tool"):
+            land()
+    assert not mark.exists()
+
+
+def test_a_filter_that_the_agent_defines_in_an_included_file_is_off(talk):
+    talk.at_home("git config include.path ../settings")
+    talk.work("git config -f settings filter.t.clean 'touch mark; cat'; echo more >> a")
+    git.run(talk.home, "diff")
+    assert not (talk.home / "mark").exists()
+
+
+def test_a_filter_with_a_committed_script_converts_the_agents_files(talk):
+    talk.at_home("echo 'tr a-z A-Z' > tool; git commit -qam upper; git config filter.t.clean 'sh tool'")
+    talk.work("echo more >> a")
+    talk.commit()
+    assert talk.at_home("git show HEAD:a | tail -n1") == "MORE\n"

@@ -1,0 +1,50 @@
+"""Lists the user's hooks, which stand in a directory or, since git 2.54, in her config. Checks her filters."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from pathlib import Path
+
+from zenmesh._manifest import shown
+from zenmesh.files.git import git
+from zenmesh.files.git.command import changed_filters, named_programs
+from zenmesh.files.trees.errors import DirectoryError
+
+OF_A_COMMIT = (
+    "pre-commit",
+    "prepare-commit-msg",
+    "commit-msg",
+    "post-commit",
+    "post-index-change",
+    "reference-transaction",
+)
+
+
+def commit_hooks(place: Path) -> list[str]:
+    """Name the hooks that a commit would run. Each name is safe to print."""
+    directory = git.path_in_git(place, "hooks")
+    files = [event for event in OF_A_COMMIT if os.access(directory / event, os.X_OK)]
+    return [*files, *(shown(os.fsencode(name)) for name in configured_hooks(place, OF_A_COMMIT))]
+
+
+def configured_hooks(place: Path, events: Sequence[str]) -> dict[str, str]:
+    """Return the name and the command of each hook in the config that git would run at one of these events."""
+    settings = [one for one in named_programs(place, git.environment()) if one.section == "hook"]
+    commands = {one.name: one.value for one in settings if one.key == "command"}
+    listed = set[str]()
+    for event in {one.value for one in settings if one.key == "event"}.intersection(events):
+        # An older git has no such command, and runs none of these hooks.
+        rows = git.run(place, "-c", "help.autoCorrect=0", "hook", "list", "-z", event, codes=(0, 1, 129), hooks=True)
+        listed.update(map(os.fsdecode, git.names(rows.stdout)))
+    return {name: command for name, command in commands.items() if name in listed}
+
+
+def check_filters(place: Path) -> None:
+    """Raise DirectoryError if a filter is off. A commit would then have files that she has git encrypt or strip."""
+    environment = git.environment()
+    for name, file in changed_filters(place, named_programs(place, environment), environment).items():
+        raise DirectoryError(
+            f"nothing was committed: your git filter {shown(os.fsencode(name))} would run the uncommitted changes to "
+            f"{shown(os.fsencode(file))}. Read them, and commit that file with git or restore it"
+        )
