@@ -16,7 +16,7 @@ from pathlib import Path
 from zenmesh._manifest import MIB
 from zenmesh.files.borrower import origins
 from zenmesh.files.git import git
-from zenmesh.files.git.hooks import OF_A_COMMIT, commit_hooks, configured_hooks
+from zenmesh.files.git.hooks import OF_A_COMMIT, commit_hooks, configured_hooks, hooks_directory
 
 # The settings of pre-commit, prek, hk, Lefthook, Husky, lint-staged, commitlint and Overcommit, and of usual runners.
 _SETTINGS = re.compile(
@@ -52,7 +52,7 @@ def _files_of_hooks(top: Path) -> dict[str, str]:
     commands = configured_hooks(top, OF_A_COMMIT)
     known = git.known_in(top)
     paths = set(map(os.fsdecode, known.tracked | known.untracked))
-    hooks = [hook for hook in git.path_in_git(top, "hooks").glob("*") if hook.suffix != ".sample"]
+    hooks = [hook for hook in hooks_directory(top).glob("*") if hook.suffix != ".sample"]
     own = paths.intersection(os.path.relpath(os.path.realpath(hook), top) for hook in hooks)
     own.update(filter(_SETTINGS.search, paths))
     words = set(_WORD.findall(" ".join(commands.values())))

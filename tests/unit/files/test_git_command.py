@@ -61,6 +61,11 @@ def test_a_branch_a_commit_and_a_push_start_no_program_of_her_settings(talk, set
     assert not mark.exists()
 
 
+def test_hooks_in_a_directory_are_listed(talk):
+    talk.at_home("mkdir h; cp tool h/pre-commit; cp tool h/pre-push; git config core.hooksPath h")
+    assert (Hooks(talk.home).names, has_hook(talk.home)) == (["pre-commit"], True)
+
+
 def test_hooks_in_the_config_are_listed_if_git_runs_them_and_run_with_consent(talk):
     talk.at_home(f"{IN_CONFIG}; git config hook.off.command false; git config hook.off.event pre-commit")
     talk.at_home("git config hook.off.enabled false")

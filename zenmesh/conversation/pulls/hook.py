@@ -8,7 +8,7 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 
 from zenmesh.files.git import git
-from zenmesh.files.git.hooks import configured_hooks
+from zenmesh.files.git.hooks import configured_hooks, hooks_directory
 
 _NAMES = "-z", "--name-only", "--no-renames"
 _ONLY_LFS = re.compile(rb'#!/bin/sh\ncommand -v git-lfs .*\ngit lfs pre-push "\$@"\s*')
@@ -18,7 +18,7 @@ def has_hook(top: Path) -> bool:
     """Return True if `git push` would run a hook. That of Git LFS does not count: `Push` uploads its files."""
     if configured_hooks(top, ["pre-push"]):
         return True
-    file = git.path_in_git(top, "hooks/pre-push")
+    file = hooks_directory(top) / "pre-push"
     try:
         return os.access(file, os.X_OK) and not _ONLY_LFS.fullmatch(file.read_bytes())
     except OSError:

@@ -130,7 +130,7 @@ def directory_of(directory: Path) -> Path:
 
 
 def path_in_git(place: Path, name: str) -> Path:
-    """Return where git keeps one of its own files, such as `hooks`."""
+    """Return where git keeps one of its own files, such as `index`."""
     return place / _line(place, "rev-parse", "--git-path", name)
 
 

@@ -21,9 +21,14 @@ OF_A_COMMIT = (
 )
 
 
+def hooks_directory(place: Path) -> Path:
+    """Return the directory of her hooks. Git names it only while they are on."""
+    return place / os.fsdecode(git.run(place, "rev-parse", "--git-path", "hooks", hooks=True).stdout[:-1])
+
+
 def commit_hooks(place: Path) -> list[str]:
     """Name the hooks that a commit would run. Each name is safe to print."""
-    directory = git.path_in_git(place, "hooks")
+    directory = hooks_directory(place)
     files = [event for event in OF_A_COMMIT if os.access(directory / event, os.X_OK)]
     return [*files, *(shown(os.fsencode(name)) for name in configured_hooks(place, OF_A_COMMIT))]
 
