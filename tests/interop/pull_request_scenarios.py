@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import shutil
 import socket
 import subprocess
 import sys
@@ -14,7 +13,6 @@ from bootstrap.home.home import Home
 from tests.support import pypi, small_acp_agent
 from tests.support.coding import last_task, repository, typed
 from tests.support.commands import Machine
-from tests.support.documents import ROOT
 from tests.support.editors import Screen, editor, say
 from tests.support.forges import PASSWORD, TOKEN, MockForge, gitea
 from tests.support.processes import Federation, patiently
@@ -50,13 +48,12 @@ def nodes(tmp_path_factory, server):
     ):
         user, url = directory / "bob.user", str(server.base_url).removesuffix("/api/v1/")
         (user / ".config/zenmesh").mkdir(parents=True)
-        token = server.post("/users/bob/tokens", json={"name": "own", "scopes": ["write:repository"]}).json()["sha1"]
-        command = shutil.copy(ROOT / "examples/gitea_pull_request.py", user)
+        scopes = ["write:repository", "read:issue"]
+        token = server.post("/users/bob/tokens", json={"name": "own", "scopes": scopes}).json()["sha1"]
         (user / "token").write_text(token)
         (user / ".git-credentials").write_text(url.replace("//", f"//bob:{token}@") + "\n")
         (user / ".gitconfig").write_text(WHO)
-        settings = f'[personal]\n[forges]\n"127.0.0.1" = "{sys.executable} {command} {url} {user}/token"\n'
-        (user / ".config/zenmesh/settings.toml").write_text(settings)
+        (user / ".config/zenmesh/settings.toml").write_text("[personal]\n")
         variables = {"HOME": user, "XDG_CONFIG_HOME": user / ".config", "GIT_CONFIG_GLOBAL": user / ".gitconfig"}
         variables |= {"XDG_STATE_HOME": directory / "bob.state", "GH_TOKEN": TOKEN, "GITLAB_TOKEN": TOKEN}
         for name, value in variables.items():

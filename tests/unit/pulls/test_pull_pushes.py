@@ -2,10 +2,7 @@
 
 import json
 import os
-import subprocess
-import sys
 from dataclasses import replace
-from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -367,14 +364,6 @@ def test_a_command_that_is_not_executable_is_explained(repo, tmp_path):
     (tmp_path / "forge").chmod(0o644)
     with pytest.raises(UsageError, match="forge, which is not executable"):
         destination(repo)
-
-
-def test_the_script_for_gitea_names_a_missing_token(tmp_path):
-    script = Path(__file__).parents[3] / "examples/gitea_pull_request.py"
-    asked = json.dumps({"action": "find", "repository": "a/b", "head_repository": "a/b"})
-    command = [sys.executable, script, "http://localhost", tmp_path / "token"]
-    ran = subprocess.run(command, input=asked, capture_output=True, text=True, check=False)
-    assert (ran.returncode, ran.stderr.partition(":")[0]) == (1, f"cannot read the token in {tmp_path}/token")
 
 
 def test_an_agent_opens_no_pull_request(repo, monkeypatch):

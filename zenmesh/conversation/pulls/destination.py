@@ -8,7 +8,7 @@ from pathlib import Path
 
 from zenmesh._directories import settings_file
 from zenmesh._text import is_text
-from zenmesh.conversation.pulls.forges import KNOWN, Found, forge_for
+from zenmesh.conversation.pulls.forges import KNOWN, Found, forge_for, setting_for
 from zenmesh.conversation.pulls.notes import Notes, Pushed
 from zenmesh.conversation.pulls.programs import Programs
 from zenmesh.conversation.pulls.remotes import Remote, Remotes
@@ -99,9 +99,8 @@ class Destination:
 
     def _command_in(self, commands: dict[str, str]) -> str:
         host = self.source.host
-        if host not in commands:  # a guess could hand a token to a stranger
-            advice = f'add [{FORGES}] to {settings_file()}, with "{host}" = "gh", "glab" or a command of yours'
-            raise UsageError(f"the remote {self.source.name} is on {host}, whose forge is not known: {advice}")
+        if host not in commands:
+            return setting_for(self.programs, self.source)
         if commands[host] != KNOWN.get(host):
             self.programs.check_outside(settings_file(), f"chooses the command for {host}")
         return commands[host]

@@ -68,11 +68,11 @@ class Programs:
                 git.run(Path(empty), "remote", "add", "--", "origin", remote, scratch=True)
             return self._run(os.path.basename(command[0]), self.find(command), Path(empty), stdin, FORGE_S)
 
-    def git(self, *arguments: str, hooks: bool = False) -> str:
+    def git(self, *arguments: str, hooks: bool = False, stdin: bytes = b"") -> str:
         """Run a git command that reaches a remote. With `hooks`, a terminal shows its output: they may ask there."""
         program = self.find(["git"])
         command = program + git_command(self.top, arguments, self._environment, hooks=hooks)[1:]
-        return self._run(f"git {arguments[0]}", command, self.top, b"", GIT_S, is_shown=hooks and self._prompts)
+        return self._run(f"git {arguments[0]}", command, self.top, stdin, GIT_S, is_shown=hooks and self._prompts)
 
     def _run(
         self, name: str, command: list[str], directory: Path, stdin: bytes, seconds: int, is_shown: bool = False

@@ -1,0 +1,172 @@
+"""The questions that every forge answers about a pull request, and the values of its answers."""
+
+from __future__ import annotations
+
+import json
+import re
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Literal
+
+from zenmesh.conversation.pulls.programs import Programs
+from zenmesh.conversation.pulls.remotes import Remote
+from zenmesh.errors import OperationFailed
+
+MAX_PAGES = 100  # of one list
+
+State = Literal["failed", "running", "passed"]
+
+COMMIT = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
+_URL = re.compile(r"https?://[^\s<>]{1,2000}")
+
+
+@dataclass(frozen=True, slots=True)
+class Found:
+    """A pull request, as its forge has it. Raises ValueError."""
+
+    number: int
+    url: str
+    state: str  # open, closed or merged
+    base: str
+    title: str
+    body: str
+    head: str = ""  # its last commit, at which it was merged or closed. A user's command need not tell it
+
+    def __post_init__(self) -> None:
+        are_texts = all(isinstance(text, str) for text in (self.url, self.state, self.base, self.title, self.body))
+        if not (are_texts and type(self.number) is int and _URL.fullmatch(self.url) and self.url.isprintable()):
+            raise ValueError("a field has the wrong type")
+        if self.state not in ("open", "closed", "merged"):
+            raise ValueError("its state is not open, closed or merged")
+        if self.head and not COMMIT.fullmatch(self.head):
+            raise ValueError("its head is not the id of a commit")
+
+
+@dataclass(frozen=True, slots=True)
+class Check:
+    """A job or a status of the forge's CI."""
+
+    name: str
+    state: State
+    url: str = ""
+    log: str = ""  # or the summary that the forge has instead
+    job: str = ""  # tells `Forge.log` where the whole log is
+
+
+@dataclass(frozen=True, slots=True)
+class Comment:
+    """A comment that nobody has resolved. `line` counts in `commit`, and is 0 if it is about no line of that."""
+
+    id: str
+    author: str
+    text: str
+    can_write: bool = False  # the author is known to have write access to the repository
+    path: str = ""
+    line: int = 0
+    commit: str = ""
+    written: datetime | None = None
+
+
+class Forge(ABC):
+    """The pull requests from `branch` of `source` into `target`. All methods raise OperationFailed."""
+
+    def __init__(self, programs: Programs, command: list[str], source: Remote, target: Remote, branch: str) -> None:
+        self._programs, self._command = programs, programs.find(command)
+        self._source, self._target, self._branch = source, target, branch
+        self._name = self._command[0]
+        self._writers: dict[str, bool] = {}
+
+    def find(self) -> Found | None:
+        """Return the open pull request, or else the newest."""
+        with self._understood():
+            return max(self._list(), key=lambda one: (one.state == "open", one.number), default=None)
+
+    def save(self, old: Found | None, base: str, title: str, body: str, draft: bool) -> Found:
+        """Open a pull request, perhaps as a `draft`, or update `old`."""
+        with self._understood():
+            return self._save(old, base, title, body, draft)
+
+    def checks(self, found: Found, head: str) -> list[Check]:
+        """Return the checks of the commit `head`, without those that were skipped or cancelled."""
+        with self._understood():
+            return list(self._checks(found, head))
+
+    def log(self, check: Check) -> str:
+        """Return the log of a check that has a `job`."""
+        with self._understood():
+            return self._log(check.job)
+
+    def comments(self, found: Found) -> Iterator[Comment]:
+        """Yield the open comments: those on lines, the texts of reviews, and those below the pull request."""
+        with self._understood():
+            yield from (comment for comment in self._comments(found) if comment.text.strip())
+
+    @abstractmethod
+    def _list(self) -> list[Found]: ...
+
+    @abstractmethod
+    def _save(self, old: Found | None, base: str, title: str, body: str, draft: bool) -> Found: ...
+
+    def _checks(self, found: Found, head: str) -> Iterable[Check]:
+        raise OperationFailed(f"{self._name} does not tell them")
+
+    def _log(self, job: str) -> str:
+        raise OperationFailed(f"{self._name} has no logs")
+
+    def _comments(self, found: Found) -> Iterable[Comment]:
+        raise OperationFailed(f"{self._name} does not tell them")
+
+    def _can_write(self, user: str) -> bool:
+        """Ask once about each user. A forge may refuse the question, and the user then counts as a stranger."""
+        if user not in self._writers:
+            try:
+                self._writers[user] = bool(user) and self._has_write_access(user)
+            except OperationFailed:
+                self._writers[user] = False
+        return self._writers[user]
+
+    def _has_write_access(self, user: str) -> bool:
+        return False
+
+    def _api(self, method: str, path: str, fields: Mapping[str, object] | None = None, remote: str = "") -> Any:
+        """Call the API of the target's host, or the one that the program finds for the URL `remote`."""
+        command = self._api_command(method, path, remote)
+        if fields is None:
+            return json.loads(self._programs.run(command, remote=remote))
+        command += "--header", "Content-Type: application/json", "--input", "-"
+        return json.loads(self._programs.run(command, json.dumps(fields).encode(), remote))
+
+    def _api_command(self, method: str, path: str, remote: str = "") -> list[str]:
+        host = () if remote else ("--hostname", self._target.host)
+        return [*self._command, "api", *host, "--method", method, path]
+
+    @contextmanager
+    def _understood(self) -> Iterator[None]:
+        try:
+            yield
+        except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
+            why = f"it lacks {error}" if isinstance(error, KeyError) else error
+            raise OperationFailed(f"{self._name} did not print the JSON of a pull request: {why}") from error
+
+
+def all_pages(page: Callable[[int], Iterable[Any] | None]) -> Iterator[Any]:
+    """Yield the rows of all pages, until one has no new row.
+
+    A short page need not be the last: a server may have a lower limit. And some lists ignore the number of the page.
+    """
+    seen = set[object]()
+    for number in range(1, MAX_PAGES + 1):
+        rows = [row for row in page(number) or () if row["id"] not in seen]
+        if not rows:
+            return
+        seen.update(row["id"] for row in rows)
+        yield from rows
+    raise OperationFailed(f"the forge has more than {MAX_PAGES} pages of one list")
+
+
+def time_of(text: str | None) -> datetime | None:
+    """Read a time of an API, which has the form of RFC 3339."""
+    return datetime.fromisoformat(text) if text else None

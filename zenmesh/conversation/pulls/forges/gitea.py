@@ -1,0 +1,170 @@
+"""Gitea and Forgejo, through their API. The login is the one that git has for the server."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from functools import cached_property
+from itertools import chain, islice
+from typing import Any
+from urllib.parse import quote, urljoin, urlsplit
+
+import httpx
+
+from zenmesh.conversation.pulls.forges.forge import Check, Comment, Forge, Found, State, all_pages, time_of
+from zenmesh.conversation.pulls.forges.git_login import GitLogin
+from zenmesh.conversation.pulls.programs import Programs
+from zenmesh.conversation.pulls.remotes import Remote, parse_url
+from zenmesh.errors import OperationFailed
+from zenmesh.files.git import git
+
+_SEARCHED = 200  # closed pull requests, or failed jobs: the API can filter neither by branch
+_STATES: dict[str, State] = {"pending": "running", "success": "passed", "failure": "failed", "error": "failed"}
+
+
+def gitea_of(programs: Programs, remote: Remote) -> str:
+    """Return the URL of the Gitea or Forgejo that has `remote`, or nothing. Raises OperationFailed.
+
+    The server gets no login for this question. For a remote of ssh, it is asked over HTTPS.
+    """
+    if remote.url.startswith(("https://", "http://")):
+        server = remote.url.rstrip("/").rsplit("/", 2)[0]  # it may live below a path
+    elif parse_url(remote.url)[2]:
+        server = f"https://{remote.host}"
+    else:
+        return ""
+    answer = GitLogin(programs, server, remote.url).anonymous("/api/v1/version")
+    # A server that shows nothing to guests refuses, in JSON.
+    field = {200: "version", 403: "message"}.get(answer.status_code)
+    with suppress(ValueError, LookupError, TypeError):
+        if isinstance(answer.json()[field], str):
+            return server
+    return ""
+
+
+class Gitea(Forge):
+    """The Gitea or Forgejo at the URL `server`."""
+
+    def __init__(self, programs: Programs, server: str, source: Remote, target: Remote, branch: str) -> None:
+        super().__init__(programs, ["git"], source, target, branch)
+        self._name = server.rstrip("/")
+        self._login = GitLogin(programs, self._name, self._url_for_login())
+
+    def _url_for_login(self) -> str:
+        """Return the URL under which git knows the login. That of a remote may have the user's name, or a token."""
+        listed = git.run(self._programs.top, "remote", "get-url", "--push", "--", self._source.name).stdout
+        url = os.fsdecode(listed).strip()
+        scheme, _, rest = url.partition("://")
+        address = rest.partition("/")[0].rpartition("@")[2]
+        if urlsplit(self._name)[:2] == (scheme, address):
+            return url
+        return f"{self._name}/{_name_of(self._source)}.git"
+
+    @cached_property
+    def _repositories(self) -> tuple[Any, Any]:
+        """The source and the target. After a rename, the server redirects a GET, and nothing else."""
+        names = _name_of(self._source), _name_of(self._target)
+        rows = {name: self._login.request("GET", f"/api/v1/repos/{name}").json() for name in dict.fromkeys(names)}
+        return rows[names[0]], rows[names[1]]
+
+    def _list(self) -> list[Found]:
+        """Only a list has the head at which a pull request was merged. Elsewhere it has that of the branch."""
+        closed = islice(self._pages("pulls?state=closed&sort=recentupdate"), _SEARCHED)
+        ours = self._branch, self._repositories[0]["id"]
+        for row in chain(self._pages("pulls?state=open&sort=recentupdate"), closed):
+            if (row["head"]["label"], row["head"]["repo_id"]) == ours:  # `ref` changes when the branch is deleted
+                return [self._read(row)]
+        return []
+
+    def _save(self, old: Found | None, base: str, title: str, body: str, draft: bool) -> Found:
+        if old is not None:
+            return self._read(self._call("PATCH", f"pulls/{old.number}", {"body": body, "base": base}))
+        source, target = self._repositories
+        head = self._branch if source["id"] == target["id"] else f"{source['owner']['login']}:{self._branch}"
+        fields = {"title": f"WIP: {title}" if draft else title, "body": body, "base": base, "head": head}
+        return self._read(self._call("POST", "pulls", fields))
+
+    def _read(self, row: Mapping[str, Any]) -> Found:
+        state = "merged" if row["merged"] else row["state"]
+        base, head = row["base"]["ref"], row["head"]["sha"]
+        return Found(row["number"], row["html_url"], state, base, row["title"], row["body"] or "", head)
+
+    def _checks(self, found: Found, head: str) -> Iterator[Check]:
+        for row in self._pages(f"commits/{head}/status", "statuses"):
+            if state := _STATES.get(row["status"]):
+                url = urljoin(self._name, row["target_url"]) if row["target_url"] else ""
+                is_job = url.startswith(f"{self._name}/{self._repositories[1]['full_name']}/actions/runs/")
+                page = url.removeprefix(self._name) if is_job else ""
+                yield Check(row["context"], state, url, row["description"], page)
+
+    def _log(self, job: str) -> str:
+        """`job` is the path of its page. The API tells the job's id only to the repository's administrators."""
+        with suppress(OperationFailed):
+            for row in islice(self._pages("actions/jobs?status=failure", "jobs"), _SEARCHED):
+                if row["html_url"].endswith(job):
+                    return self._request("GET", f"actions/jobs/{int(row['id'])}/logs").text
+        answer = self._login.anonymous(f"{job}/logs")  # the pages take no token
+        if not (answer.is_success and answer.headers.get("Content-Type", "").startswith("text/plain")):
+            raise OperationFailed("the forge shows it only in the browser")
+        return answer.text
+
+    def _comments(self, found: Found) -> Iterator[Comment]:
+        for review in self._pages(f"pulls/{found.number}/reviews"):
+            if review["state"] in ("PENDING", "REQUEST_REVIEW") or review["dismissed"]:
+                continue
+            yield self._comment("review", review, review["submitted_at"])
+            if review["comments_count"]:
+                yield from self._on_lines(found, review)
+        for row in self._pages(f"issues/{found.number}/comments"):
+            yield self._comment("comment", row, row["created_at"])
+
+    def _on_lines(self, found: Found, review: Mapping[str, Any]) -> Iterator[Comment]:
+        """A thread has the comments of one review on one line. Only its first comment has the `resolver`."""
+
+        def thread_of(row: Mapping[str, Any]) -> tuple[str, int, int]:
+            return row["path"], row["position"], row["original_position"]
+
+        rows = self._call("GET", f"pulls/{found.number}/reviews/{review['id']}/comments") or []
+        resolved = {thread_of(row) for row in rows if row["resolver"]}
+        for row in sorted(rows, key=lambda row: row["id"]):
+            if thread_of(row) not in resolved:
+                comment = self._comment("comment", row, row["created_at"])
+                yield replace(comment, path=row["path"], line=row["position"], commit=review["commit_id"])
+
+    def _comment(self, kind: str, row: Mapping[str, Any], written: str) -> Comment:
+        author = (row["user"] or {}).get("login", "")
+        return Comment(f"{kind} {row['id']}", author, row["body"], self._can_write(author), written=time_of(written))
+
+    def _has_write_access(self, user: str) -> bool:
+        """Only administrators may ask for a permission. Others see to whom a pull request can be assigned."""
+        if not self._repositories[1]["permissions"]["admin"]:
+            return user in self._assignees
+        return self._call("GET", f"collaborators/{quote(user)}/permission")["permission"] in (
+            "write",
+            "admin",
+            "owner",
+        )
+
+    @cached_property
+    def _assignees(self) -> set[str]:
+        return {row["login"] for row in self._call("GET", "assignees")}
+
+    def _pages(self, path: str, field: str = "") -> Iterator[Any]:
+        def page(number: int) -> Any:
+            answer = self._call("GET", f"{path}{'&' if '?' in path else '?'}limit=50&page={number}")
+            return answer[field] if field else answer
+
+        return all_pages(page)
+
+    def _call(self, method: str, path: str, fields: Mapping[str, object] | None = None) -> Any:
+        return self._request(method, path, fields).json()
+
+    def _request(self, method: str, path: str, fields: Mapping[str, object] | None = None) -> httpx.Response:
+        return self._login.request(method, f"/api/v1/repos/{self._repositories[1]['full_name']}/{path}", fields)
+
+
+def _name_of(remote: Remote) -> str:
+    """Return OWNER/NAME, without the path below which the server may live."""
+    return quote("/".join(remote.path.split("/")[-2:]))

@@ -1,0 +1,128 @@
+"""GitLab, through `glab api`. It never asks a question, and reads texts from standard input."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from functools import cached_property
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from zenmesh.conversation.pulls.forges.forge import Check, Comment, Forge, Found, State, all_pages, time_of
+from zenmesh.conversation.pulls.remotes import Remote, parse_url
+from zenmesh.errors import OperationFailed
+
+_DEVELOPER = 30  # the lowest role that may push
+_WAITING = "created", "waiting_for_resource", "preparing", "pending", "running", "scheduled"
+_STATES: dict[str, State] = {"success": "passed", "failed": "failed", **dict.fromkeys(_WAITING, "running")}
+
+
+class GitLab(Forge):
+    """GitLab, through `glab`."""
+
+    @cached_property
+    def _projects(self) -> tuple[int, int, str]:
+        """The ids of the source and the target, and the URL by which glab finds their server.
+
+        Only glab knows a login's port, subfolder and host for ssh, and `--hostname` takes none of them.
+        """
+        remotes = {one.path: one for one in (self._source, self._target)}
+        try:
+            rows = {path: self._project(one, ":fullpath", one.url) for path, one in remotes.items()}
+            url = self._target.url
+        except OperationFailed as error:
+            if "HTTP " in str(error):  # the server has answered
+                raise
+            # With a token from the environment, glab has no login to match the URL with.
+            rows, url = {path: self._project(one, quote(path, safe="")) for path, one in remotes.items()}, ""
+        return int(rows[self._source.path]["id"]), int(rows[self._target.path]["id"]), url
+
+    def _project(self, remote: Remote, name: str, url: str = "") -> Any:
+        """Return a remote's project. With both a port and a subfolder, glab takes the subfolder for a group."""
+        try:
+            return self._api("GET", f"projects/{name}", remote=url)
+        except OperationFailed as error:
+            path = remote.path
+            while "HTTP 404" in str(error) and "/" in (path := path.partition("/")[2]):
+                with suppress(OperationFailed):
+                    row = self._api("GET", f"projects/{quote(path, safe='')}", remote=url)
+                    if parse_url(row["web_url"])[1] == remote.path:  # else it is a project of another group
+                        return row
+            raise
+
+    def _list(self) -> list[Found]:
+        source, target, url = self._projects
+        query = urlencode({"source_branch": self._branch, "per_page": 100})
+        rows = self._api("GET", f"projects/{target}/merge_requests?{query}", remote=url)
+        return [self._read(row) for row in rows if row["source_project_id"] == source]
+
+    def _save(self, old: Found | None, base: str, title: str, body: str, draft: bool) -> Found:
+        source, target, url = self._projects
+        fields: dict[str, object] = {"description": body, "target_branch": base}
+        if old is not None:
+            return self._read(self._api("PUT", f"projects/{target}/merge_requests/{old.number}", fields, url))
+        fields |= {"title": "Draft: " * draft + title, "source_branch": self._branch, "target_project_id": target}
+        return self._read(self._api("POST", f"projects/{source}/merge_requests", fields, url))
+
+    def _read(self, row: Mapping[str, Any]) -> Found:
+        state = "open" if row["state"] in ("opened", "locked") else row["state"]
+        base, head = row["target_branch"], row.get("sha") or ""
+        return Found(row["iid"], row["web_url"], state, base, row["title"], row["description"] or "", head)
+
+    def _checks(self, found: Found, head: str) -> list[Check]:
+        request = self._get(f"projects/{self._projects[1]}/merge_requests/{found.number}")
+        if not (pipeline := request["head_pipeline"]):
+            return []
+        # A pipeline of merged results runs on a commit of its own, whose last parent is the head.
+        if pipeline["sha"] != head:
+            commit = self._get(f"projects/{pipeline['project_id']}/repository/commits/{pipeline['sha']}")
+            if not pipeline["ref"].startswith("refs/merge-requests/") or commit["parent_ids"][1:] != [head]:
+                return []
+        return self._jobs(pipeline)
+
+    def _jobs(self, pipeline: Mapping[str, Any]) -> list[Check]:
+        """Return the jobs of a pipeline, and of the failed ones that it has triggered."""
+        project, checks = f"projects/{pipeline['project_id']}", []
+        for row in self._pages(f"{project}/pipelines/{pipeline['id']}/jobs"):
+            state = _STATES.get(row["status"])
+            if state and not (state == "failed" and row["allow_failure"]):
+                reason = row.get("failure_reason") or ""
+                checks.append(Check(row["name"], state, row["web_url"], reason, f"{project}/jobs/{row['id']}"))
+        for row in self._pages(f"{project}/pipelines/{pipeline['id']}/bridges"):
+            if row["status"] == "failed" and not row["allow_failure"] and row["downstream_pipeline"]:
+                with suppress(OperationFailed):  # she may not read that project
+                    checks += self._jobs({"project_id": pipeline["project_id"], **row["downstream_pipeline"]})
+        state = _STATES.get(pipeline["status"])
+        if state and all(check.state != state for check in checks):  # another CI, or an error in .gitlab-ci.yml
+            checks.append(Check("pipeline", state, pipeline["web_url"], pipeline.get("yaml_errors") or ""))
+        return checks
+
+    def _log(self, job: str) -> str:
+        url = self._projects[2]
+        return self._programs.run(self._api_command("GET", f"{job}/trace", url), remote=url)
+
+    def _comments(self, found: Found) -> Iterator[Comment]:
+        for discussion in self._pages(f"projects/{self._projects[1]}/merge_requests/{found.number}/discussions"):
+            for note in discussion["notes"]:
+                if note["system"] or note.get("resolved"):
+                    continue
+                position = note.get("position") or {}
+                yield Comment(
+                    id=str(note["id"]),
+                    author=note["author"]["username"],
+                    text=note["body"],
+                    can_write=self._can_write(str(note["author"]["id"])),
+                    path=position.get("new_path") or "",
+                    line=position.get("new_line") or 0,
+                    commit=position.get("head_sha") or "",
+                    written=time_of(note["created_at"]),
+                )
+
+    def _has_write_access(self, user: str) -> bool:
+        return int(self._get(f"projects/{self._projects[1]}/members/all/{user}")["access_level"]) >= _DEVELOPER
+
+    def _get(self, path: str) -> Any:
+        return self._api("GET", path, remote=self._projects[2])
+
+    def _pages(self, path: str) -> Iterator[Any]:
+        return all_pages(lambda number: self._get(f"{path}?per_page=100&page={number}"))

@@ -1,0 +1,56 @@
+"""Any forge, through a command that the user's settings name."""
+
+from __future__ import annotations
+
+import json
+from functools import cached_property
+from typing import Any
+
+import msgspec
+
+from zenmesh._structs import prepare
+from zenmesh.conversation.pulls.forges.forge import Check, Comment, Forge, Found
+from zenmesh.errors import OperationFailed
+
+
+class OwnCommand(Forge):
+    """Any forge, through the user's command. docs/guides/pull-requests.md defines what it reads and prints."""
+
+    def _list(self) -> list[Found]:
+        return [self._read(row)] if (row := self._call(action="find")) else []
+
+    def _save(self, old: Found | None, base: str, title: str, body: str, draft: bool) -> Found:
+        number, title = (None, title) if old is None else (old.number, old.title)
+        more = {"draft": True} if draft and old is None else {}
+        return self._read(self._call(action="save", number=number, base=base, title=title, body=body, **more))
+
+    def _checks(self, found: Found, head: str) -> list[Check]:
+        return msgspec.convert(self._detail("checks"), list[Check])
+
+    def _comments(self, found: Found) -> list[Comment]:
+        return msgspec.convert(self._detail("comments"), list[Comment])
+
+    def _detail(self, name: str) -> Any:
+        if name not in self._details:
+            raise OperationFailed(f"{self._name} prints no `{name}`")
+        return self._details[name]
+
+    @cached_property
+    def _details(self) -> Any:
+        """This is no action of its own: an older command takes each action that it does not know for `save`."""
+        return self._call(action="find", details=True) or {}
+
+    def _call(self, **fields: object) -> Any:
+        fields |= {"host": self._target.host, "repository": self._target.path}
+        fields |= {"head_repository": self._source.path, "branch": self._branch}
+        return json.loads(self._programs.run(self._command, json.dumps(fields).encode() + b"\n").strip() or "null")
+
+    def _read(self, row: Any) -> Found:
+        if not isinstance(row, dict):
+            raise ValueError("it is no object")
+        head = row.get("head") or ""
+        return Found(row["number"], row["url"], row["state"], row["base"], row["title"], row["body"] or "", head)
+
+
+prepare(Check)
+prepare(Comment)
