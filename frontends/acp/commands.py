@@ -10,6 +10,7 @@ from frontends.acp.editor import Editor
 from frontends.acp.user import EditorUser
 from zenmesh import Conversation, UsageError
 from zenmesh.conversation import commands as shared
+from zenmesh.conversation.words import Words
 
 COMMANDS = {  # the description, and the hint for the argument
     **{name: (one.help.capitalize(), one.argument) for name, one in shared.COMMANDS.items()},
@@ -42,6 +43,6 @@ def command_of(blocks: list[object]) -> tuple[str, str] | None:
     return name, argument
 
 
-async def run(name: str, argument: str, editor: Editor, conversation: Conversation, directory: Path) -> str | None:
+async def run(name: str, argument: str, editor: Editor, conversation: Conversation, directory: Path) -> Words | None:
     """Run a command about the agent's work, and return any words for its next turn. Raises ZenmeshError."""
     return await shared.COMMANDS[name].run(EditorUser(editor, conversation, directory), conversation, argument)

@@ -26,6 +26,7 @@ from zenmesh.conversation.conversation import limits_after
 from zenmesh.conversation.mentions import offer_instructions
 from zenmesh.conversation.opening import Wishes
 from zenmesh.conversation.settings import user_settings
+from zenmesh.conversation.words import Words
 from zenmesh.files.git import git
 from zenmesh.personal.settings_file import UserSettings
 
@@ -176,7 +177,7 @@ class Session:
             self.tell_options()
             self.editor.note(f"The next turn asks for {markdown.code(argument)}.")
         elif words := await commands.run(command, argument, self.editor, self._conversation, self._directory):
-            return await self._send([schema.TextContentBlock(text=words)])
+            return await self._send([schema.TextContentBlock(text=words.text)], words)
         elif command == "rewind":
             last = self._conversation.task
             self._note.conversation, self._note.turn = self._conversation.id, last.id if last else None
@@ -184,7 +185,7 @@ class Session:
             notes.remember(self.id, self._note)
         return None
 
-    async def _send(self, blocks: list[object]) -> Task:
+    async def _send(self, blocks: list[object], of_command: Words | None = None) -> Task:
         conversation, options = self._conversation, self.options
         settings, is_first = await in_thread(self._read_settings), conversation.task is None
         checks = conversation.options.get("checks", "changes")
@@ -211,7 +212,8 @@ class Session:
         def send() -> Task:
             with tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
                 attach = prompt.attachments(Path(scratch))
-                task = conversation.send(prompt.text, attach=attach, plan=options.mode == PLAN)
+                words = of_command or Words(prompt.text, is_typed=True)
+                task = words.send(conversation, attach, options.mode == PLAN)
             self._note.conversation, self._note.turn, options.fixed_type = conversation.id, task.id, conversation.type
             notes.remember(self.id, self._note)
             return task

@@ -37,17 +37,13 @@ async def _shared(command: shared.Command, talk: Talk, line: str) -> None:
     talk.view.warned.clear()  # all are shown again: without one, the user trusts the outcome
     had_turns = talk.conversation.id is not None
     try:
-        prompt = await command.run(ChatUser(talk.view, talk.conversation), talk.conversation, line)
+        words = await command.run(ChatUser(talk.view, talk.conversation), talk.conversation, line)
     finally:
         await talk.follower.look_at_changes()
     if had_turns and talk.conversation.id is None:
         await talk.begin_again()
-    if prompt:
-        attach, talk.wishes.attach = talk.wishes.attach, []  # they wait for her own words
-        try:
-            await talk.send(prompt)
-        finally:
-            talk.wishes.attach = attach
+    if words:
+        await talk.send_words(words)
 
 
 async def _model(talk: Talk, value: str) -> None:

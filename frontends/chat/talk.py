@@ -27,6 +27,7 @@ from zenmesh._submission import several
 from zenmesh.conversation import mentions
 from zenmesh.conversation.offers import Offer, coding_offers
 from zenmesh.conversation.opening import Wishes
+from zenmesh.conversation.words import Words
 from zenmesh.files.borrower.switching import Switch, branch_text, current_branch
 
 if TYPE_CHECKING:
@@ -132,17 +133,21 @@ class Talk:
 
     async def send(self, text: str) -> None:
         """Send the user's message: as the next turn, or to the turn that runs. After a switch, she is asked first."""
+        await self.send_words(Words(text, is_typed=True))
+
+    async def send_words(self, words: Words) -> None:
+        """As `send`, also for the words of a command."""
         if self._held is not None:
             self._held.question.close()
             await self._held.sending
         if self.follower.runs or not (switch := await in_thread(self.conversation.switch)):
-            return await self._send(text)
+            return await self._send(words)
         await self.follower.look_at_changes()
         ways = await self._ways_on(switch)
         title = f"This conversation is on {branch_text(switch.was)}, and you are on {branch_text(switch.now)}."
         # The chat takes commands meanwhile: she may want to see the work, or to go back and apply it.
         question = Choice(title, list(ways), of_agent=True)
-        self._held = _Held(question, asyncio.create_task(self._send_as_chosen(question, list(ways.values()), text)))
+        self._held = _Held(question, asyncio.create_task(self._send_as_chosen(question, list(ways.values()), words)))
         return None
 
     async def _ways_on(self, switch: Switch) -> dict[Option, Way]:
@@ -161,28 +166,34 @@ class Talk:
             ways[Option("Begin a new conversation", stays)] = self.begin
         return ways | {Option("Take this one along", f"it goes on here{work}"): None}
 
-    async def _send_as_chosen(self, question: Choice, ways: list[Way], text: str) -> None:
+    async def _send_as_chosen(self, question: Choice, ways: list[Way], words: Words) -> None:
         try:
             chosen = await self.view.choose(question)
             if isinstance(chosen, list) and chosen and ((way := ways[chosen[0]]) is None or await way()):
-                return await self._send(text)
+                return await self._send(words)
             self.view.tell("Nothing was sent")
         except Exception as error:
             self.view.fail(error)
-        return self.view.give_back(text)
+        if words.is_typed:
+            self.view.give_back(words.text)
+        return None
 
-    async def _send(self, text: str) -> None:
+    async def _send(self, words: Words) -> None:
         steers, wishes = self.follower.runs, self.wishes
-        plan, attach = self.plans and not steers, list(wishes.attach)
+        plan = self.plans and not steers
+        attach = list(wishes.attach) if words.is_typed else []  # they wait for her own words
         if self.directory is not None and self.directory.is_dir():
             about = ChatUser(self.view, self.conversation), self.conversation, self.directory
-            attach = await mentions.attached(*about, text, attach, self.pastes)
+            if words.is_typed:
+                attach = await mentions.attached(*about, words.text, attach, self.pastes)
             if not (steers or self.view.is_closed):
                 await mentions.offer_instructions(*about)
         with self.view.busy("Sending" if steers or wishes.only_words else "Sending your files"):
-            task = await in_thread(lambda: self.conversation.send(text, attach=attach, plan=plan))
-        wishes.plan, wishes.attach = wishes.plan and not plan, []
-        self.follower.expect(task, text)
+            task = await in_thread(lambda: words.send(self.conversation, attach, plan))
+        wishes.plan = wishes.plan and not plan
+        if words.is_typed:
+            wishes.attach = []
+        self.follower.expect(task, words.text)
 
     async def interrupt(self) -> None:
         """Stop the turn that runs."""

@@ -13,6 +13,7 @@ from zenmesh._version import node_too_old
 from zenmesh.conversation.conversation import Conversation
 from zenmesh.conversation.offers import coding_offers
 from zenmesh.conversation.user import User, waiting
+from zenmesh.conversation.words import Words
 from zenmesh.errors import OperationFailed, UsageError
 from zenmesh.files import Conflict
 
@@ -24,7 +25,7 @@ _CONFLICTS = "--conflicts"
 class Command(NamedTuple):
     """`run` gets the rest of the line, and may return words for the agent's next turn. It raises ZenmeshError."""
 
-    run: Callable[[User, Conversation, str], Awaitable[str | None]]
+    run: Callable[[User, Conversation, str], Awaitable[Words | None]]
     argument: str
     help: str
 
@@ -72,7 +73,7 @@ async def _rewind(user: User, conversation: Conversation, line: str) -> None:
     user.tell(f"You can still read what was taken back: {diffs}")
 
 
-async def _check(user: User, conversation: Conversation, line: str) -> str | None:
+async def _check(user: User, conversation: Conversation, line: str) -> Words | None:
     def require() -> None:
         client = conversation._client
         if not client._session.has("chats"):
@@ -86,13 +87,13 @@ async def _check(user: User, conversation: Conversation, line: str) -> str | Non
         raise UsageError("/check takes on, off or nothing. With a space before it, it goes to the agent")
     await waiting(user, "Asking your node", require)
     if not line:
-        return "/check"  # the node knows this prompt
+        return Words("/check")  # the node knows this prompt
     conversation.options["checks"] = "changes" if line == "on" else "never"
     user.tell("The check runs after each turn that changes files" if line == "on" else "The next turns run no check")
     return None
 
 
-async def _commit(user: User, conversation: Conversation, line: str) -> str:
+async def _commit(user: User, conversation: Conversation, line: str) -> Words | None:
     from zenmesh.conversation.committing import Committing
 
     option = re.match(r"--(no-)?hooks(\s+|\Z)", line)
@@ -102,7 +103,7 @@ async def _commit(user: User, conversation: Conversation, line: str) -> str:
         is_done = await committing.run(message, not option[1] if option else None)
     if is_done and (left := await waiting(user, "Comparing", conversation.changes)):
         user.tell(f"You have taken back the changes of {counted(len(left), 'file')}. /apply brings them again")
-    return committing.prompt
+    return Words(committing.prompt) if committing.prompt else None
 
 
 async def _branch(user: User, conversation: Conversation, name: str) -> None:
@@ -115,7 +116,7 @@ async def _branch(user: User, conversation: Conversation, name: str) -> None:
         user.tell("There are no changes, so no branch was made")
 
 
-async def _pr(user: User, conversation: Conversation, line: str) -> str:
+async def _pr(user: User, conversation: Conversation, line: str) -> Words | None:
     from zenmesh.conversation.publishing import publish
     from zenmesh.conversation.pulls.destination import Wishes
 
@@ -128,7 +129,8 @@ async def _pr(user: User, conversation: Conversation, line: str) -> str:
         raise UsageError('write /pr [BRANCH [BASE]] [--draft] [--title "TITLE"]')
     wishes = Wishes("".join(words[:1]) or None, "".join(words[1:]) or None, draft=draft)
     with _advising("/apply"):
-        return await publish(user, conversation, wishes, title)
+        prompt = await publish(user, conversation, wishes, title)
+    return Words(prompt) if prompt else None
 
 
 COMMANDS = {

@@ -1,0 +1,29 @@
+"""A message for the agent, on its way from a command or from the keyboard to the conversation."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from zenmesh._target import StrPath
+from zenmesh._task import Task
+from zenmesh.conversation.conversation import Conversation
+
+
+@dataclass(frozen=True, slots=True)
+class Words:
+    """The text of a command may quote others. So only a text that `is_typed` can name files to attach."""
+
+    text: str
+    is_typed: bool = False
+    merge: str | None = None  # as for `Conversation.send`
+    on_sent: Callable[[Task], None] | None = None
+
+    def send(self, conversation: Conversation, attach: Sequence[StrPath] = (), plan: bool = False) -> Task:
+        """Raises ZenmeshError."""
+        if self.merge:
+            conversation.options["history"] = True
+        task = conversation.send(self.text, attach=attach, plan=plan)
+        if self.on_sent:
+            self.on_sent(task)
+        return task
