@@ -66,6 +66,8 @@ class MessageType(IntEnum):
     JOIN_RESPONSE = 49
     PAIR_REQUEST = 50
     PAIR_RESPONSE = 51
+    FLEET_REQUEST = 52
+    FLEET_ANSWER = 53
     PRE_PREPARE = 64
     PREPARE = 65
     COMMIT = 66
@@ -159,6 +161,7 @@ class Spec:
 
 
 _LINK = "nobody: the authenticated link"
+_SECRET = "the secret of a fleet, for this link"
 
 REGISTRY: dict[MessageType, Spec] = {
     MessageType.HELLO: Spec((Channel.PRIORITY,), 4 * KIB, _LINK, stranger=True),
@@ -196,6 +199,8 @@ REGISTRY: dict[MessageType, Spec] = {
     MessageType.JOIN_RESPONSE: Spec((Channel.JOIN,), 60 * KIB, _LINK, stranger=True),
     MessageType.PAIR_REQUEST: Spec((Channel.JOIN,), 1 * KIB, _LINK, stranger=True),
     MessageType.PAIR_RESPONSE: Spec((Channel.JOIN,), 32 * KIB, _LINK, stranger=True),
+    MessageType.FLEET_REQUEST: Spec((Channel.PRIORITY,), 96 * KIB, _SECRET, stranger=True),
+    MessageType.FLEET_ANSWER: Spec((Channel.PRIORITY,), 128 * KIB, _SECRET, stranger=True),
     MessageType.PRE_PREPARE: Spec((Channel.PRIORITY,), 1 * MIB + 4 * KIB, "queen key of the leader"),
     MessageType.PREPARE: Spec((Channel.PRIORITY,), 1 * KIB, "queen key of the voter"),
     MessageType.COMMIT: Spec((Channel.PRIORITY,), 1 * KIB, "queen key of the voter"),

@@ -25,6 +25,7 @@ _NODE = [
     "disk_records_skipped",
     "equivocations",
     "evidence_unused",
+    "fleet_wrong_secrets",
     "foreign_peers_ignored",
     "forks_found",
     "gossip_of_banned",

@@ -12,6 +12,7 @@ from enum import StrEnum
 from consensus.bft.replica_state import ReplicaConfig
 from consensus.governance.proposals import Choice
 from consensus.governance.state import RULES
+from consensus.secret import Secret
 from mesh.protocol.agent_io import Pool
 from mesh.protocol.commands import DEADLINE_FOR_PEOPLE_S
 from mesh.protocol.messages import Capabilities
@@ -193,3 +194,6 @@ class NodeConfig:
     max_pairings: int = 8  # requests that wait for the operator; each is one guess at a newcomer's code
     pairing_life: int = seconds(600)
     blocked: tuple[str, ...] = ()  # names and ids of swarms; a node without pools blocks too
+    secret: Secret | None = None  # of its fleet, at the start
+    secret_file: str = ""  # for advice
+    expect: int = 0  # how many machines of its fleet vote; with 0, this one neither founds nor asks for a vote

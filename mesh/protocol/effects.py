@@ -64,6 +64,8 @@ class RecordKind(IntEnum):
     BLOCKED = 55
     RESTORED = 56
     BASES = 60
+    FOUNDER = 61
+    MOST_VOTERS = 62
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):

@@ -26,6 +26,7 @@ from consensus.bft import replica
 from crdt import batch, fork, ops
 from crdt.sync import messages as sync
 from mesh.protocol import messages
+from mesh.protocol.members.fleet.messages import FleetAnswer, FleetRequest
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse
 from mesh.protocol.work import messages as work_messages
 from mesh.protocol.work.backups.messages import WorkCopied, WorkCopy
@@ -74,6 +75,8 @@ BODIES: dict[int, type[msgspec.Struct]] = {
     MessageType.JOIN_RESPONSE: JoinResponse,
     MessageType.PAIR_REQUEST: PairRequest,
     MessageType.PAIR_RESPONSE: PairResponse,
+    MessageType.FLEET_REQUEST: FleetRequest,
+    MessageType.FLEET_ANSWER: FleetAnswer,
     MessageType.AGENT_OFFERS: work_messages.AgentOffers,
     MessageType.LEASE_REQUEST: work_messages.LeaseRequest,
     MessageType.LEASE_GRANT: work_messages.LeaseGrant,

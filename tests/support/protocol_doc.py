@@ -41,6 +41,7 @@ from consensus.governance import proposals
 from crdt import batch, ops
 from crdt.sync import messages as sync
 from mesh.protocol import agent_io, messages, spending
+from mesh.protocol.members.fleet import messages as fleet_messages
 from mesh.protocol.members.pairing import exchange
 from mesh.protocol.peers import relay_credentials
 from mesh.protocol.work import messages as work_messages
@@ -65,6 +66,7 @@ TABLES = PROTOCOL_TABLES | CONSENSUS_TABLES | {"details": details, "releases": r
 _SPOKEN = (
     relay_credentials,
     exchange,
+    fleet_messages,
     delta,
     *(messages, work_messages, migration_messages, manifest, sync, admission, blocks, certificates, genesis),
     *(snapshot, tickets, batch, ops, bft, proposals, accusations, permits, catalog, backup_messages),

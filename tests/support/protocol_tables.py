@@ -54,6 +54,10 @@ _LAYOUTS: dict[str, dict[MessageType, str]] = {  # grouped by the page that desc
         MessageType.PAIR_REQUEST: "PairRequest",
         MessageType.PAIR_RESPONSE: "PairResponse",
     },
+    "[Fleets](fleets.md)": {
+        MessageType.FLEET_REQUEST: "FleetRequest",
+        MessageType.FLEET_ANSWER: "FleetAnswer",
+    },
     "[Consensus](consensus.md)": {
         MessageType.SUPPORT: "envelope of SupportStatement",
         MessageType.PRE_PREPARE: "PrePrepare",

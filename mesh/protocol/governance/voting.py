@@ -12,6 +12,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
+from msgspec.structs import replace
+
 from consensus.blocks import BallotTx, ProposalTx, decode_tx, encode_tx
 from consensus.governance.actions import (
     AllocateAgents,
@@ -59,6 +61,7 @@ from wire.ids import SwarmId
 from wire.time import Instant, seconds
 
 Secrets = Callable[[int], bytes]  # returns that many unpredictable bytes
+Mark = Callable[[ProposalBody], ProposalId]
 
 MAX_HEARD = 1024  # proposals that are not on the chain yet
 MAX_SHOWN = 8  # open proposals in `status`
@@ -172,9 +175,16 @@ class Voting(Service):
             self._waiters.promise(request_id, opened, command, now)
 
     def open(
-        self, subject: Subject, action: str, details: Mapping[str, object], deadline_s: int, now: Instant, out: Outbox
+        self,
+        subject: Subject,
+        action: str,
+        details: Mapping[str, object],
+        deadline_s: int,
+        now: Instant,
+        out: Outbox,
+        mark: Mark | None = None,
     ) -> ProposalId:
-        """Submit a new proposal, and return its id.
+        """Submit a new proposal, and return its id. That is random, unless `mark` gives it.
 
         Raises:
             UsageError: the details do not fit the action.
@@ -194,6 +204,8 @@ class Voting(Service):
             created_ms=created_ms,
             deadline_ms=created_ms + deadline_s * 1_000,
         )
+        if mark is not None:
+            body = replace(body, proposal=mark(body))
         raw = seal_proposal(body, context.me.queen_key)
         transaction = encode_tx(ProposalTx(raw))
         context.chain.check_transaction(transaction, created_ms)

@@ -14,6 +14,7 @@ from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.members.absences import Absences
 from mesh.protocol.members.earlier_members import EarlierMember
+from mesh.protocol.members.fleet.votes import FleetVotes
 from mesh.protocol.members.former_members import FormerMembers
 from mesh.protocol.node.compaction import CHAIN_FILE, CHECKPOINT_FILE
 from mesh.protocol.peers.dialer import BOOK_FILE
@@ -37,9 +38,11 @@ _RECORDS = frozenset(
         RecordKind.DEPARTED,
         RecordKind.ABSENCE,
         RecordKind.BLOCKED,
+        RecordKind.FOUNDER,
+        RecordKind.MOST_VOTERS,
     )
 )
-_SERVICES = ReplicaDriver, Voting, Detector, Relays, FormerMembers, Absences, Blocks
+_SERVICES = ReplicaDriver, Voting, Detector, Relays, FormerMembers, Absences, Blocks, FleetVotes
 _FILES = frozenset((CHAIN_FILE, CHECKPOINT_FILE, BOOK_FILE, FORGOTTEN_FILE, *(one.name for one in _SERVICES)))
 
 

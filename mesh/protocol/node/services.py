@@ -33,6 +33,10 @@ from mesh.protocol.legacy.takeover import Takeover
 from mesh.protocol.members.absences import Absences
 from mesh.protocol.members.admission import Admission
 from mesh.protocol.members.earlier_members import EarlierMembers
+from mesh.protocol.members.fleet.admitting import FleetAdmission
+from mesh.protocol.members.fleet.holder import Holder
+from mesh.protocol.members.fleet.meetings import FleetMeetings
+from mesh.protocol.members.fleet.votes import FleetVotes
 from mesh.protocol.members.former_members import FormerMembers
 from mesh.protocol.members.pairing.requests import PairingRequests
 from mesh.protocol.members.queens_rule import QueensRule
@@ -73,6 +77,7 @@ def make_services(
     voting = Voting(
         context, driver, waiters, lambda now: signing.read_only_reason(now) or handover.obstacle(), secrets
     )
+    fleet = Holder(context)
     queens = QueensRule(context, driver, voting)
     authority = CreatorRule(context, queens, lambda: own_log.confirmed)
     shared = SharedMemory(context, writer)
@@ -85,6 +90,7 @@ def make_services(
         signing,  # before all that sign
         contact,
         VoteRecovery(context, own_log, driver, voting),  # HEARD goes before HELLO
+        FleetMeetings(context, fleet),  # so does FLEET_ANSWER
         handshake,
         announcing,
         AddressQuery(context, announcing),
@@ -92,6 +98,8 @@ def make_services(
         sync,
         admission,
         PairingRequests(context, signing, admission.invite, secrets),
+        FleetAdmission(context, fleet, admission.invite),
+        FleetVotes(context, fleet, voting),
         RelayDrops(relays, signing, writer),
         queens,
         authority,

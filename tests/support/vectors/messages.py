@@ -14,10 +14,12 @@ from consensus.bft.replica import BODIES
 from consensus.bft.safety import SafetyRules
 from consensus.blocks import Core, block_hash, sign_core, support
 from consensus.quorum import QuorumRule, QuorumSetting
+from consensus.secret import Secret
 from consensus.validators import Validator, ValidatorSet
 from crdt.sync import messages as sync
 from crdt.trie import Inner, Trie
 from mesh.protocol.agent_io import Check, CheckedTree, Reply
+from mesh.protocol.members.fleet.messages import Contact, FleetAnswer, FleetRequest, Pledge
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse, PairStatus, Parties
 from mesh.protocol.messages import (
     BlockRecord,
@@ -272,6 +274,7 @@ def _bodies() -> dict[MessageType, list[Struct]]:
             JoinResponse(JoinStatus.PENDING, "the creator of the federation is out of reach", None, 0, 5_000, ()),
         ],
         **_pairing_bodies(),
+        **_fleet_bodies(),
         **_sync_bodies(),
         **_consensus_bodies(),
         **_agent_bodies(),
@@ -398,6 +401,20 @@ def _pairing_bodies() -> dict[MessageType, list[Struct]]:
             answer(PairStatus.WAITING, value=_MEMBER_NONCE),
             answer(PairStatus.REFUSED, reason="a member is called beta already"),
         ],
+    }
+
+
+def _fleet_bodies() -> dict[MessageType, list[Struct]]:
+    """The key of the secret is the bytes 0 to 31."""
+    secret, member, newcomer = Secret(bytes(range(32))), _PARTIES.member_peer, _PARTIES.newcomer_peer
+    asking, answering = secret.proof(newcomer, member), secret.proof(member, newcomer)
+    contacts = (Contact(member, ("/ip4/192.0.2.1/tcp/4150",)),)
+    return {
+        MessageType.FLEET_REQUEST: [
+            FleetRequest(asking, "beta", 0),
+            FleetRequest(asking, "beta", 3, 2, Pledge(member, 1), ("/ip4/192.0.2.2/tcp/4150",), contacts),
+        ],
+        MessageType.FLEET_ANSWER: [FleetAnswer(answering, "alpha", 3, _PARTIES.federation, "lab", 1, True)],
     }
 
 

@@ -10,6 +10,7 @@ from msgspec import inspect
 
 from consensus.bft.messages import Heard
 from consensus.bft.replica import BODIES
+from mesh.protocol.members.fleet.messages import FleetAnswer, FleetRequest
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse
 from mesh.protocol.messages import (
     ChainRequest,
@@ -39,6 +40,8 @@ BOUNDED: dict[MessageType, type[msgspec.Struct]] = {
     MessageType.SEEK: Seek,
     MessageType.PAIR_REQUEST: PairRequest,
     MessageType.PAIR_RESPONSE: PairResponse,
+    MessageType.FLEET_REQUEST: FleetRequest,
+    MessageType.FLEET_ANSWER: FleetAnswer,
     MessageType.RELAYS: RelayList,
     MessageType.PROBE_REQUEST: ProbeRequest,
     MessageType.PROBE_REPORT: ProbeReport,

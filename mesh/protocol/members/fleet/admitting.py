@@ -1,0 +1,117 @@
+"""A member's answers to the machines of its fleet that have no federation.
+
+A voter gives a ticket without a vote to each that proves the secret. Other members only name the voters. So a secret
+is replaced as soon as the voters have the new one.
+
+The secret gives nobody the name of a member. A machine whose name is taken gets it with a suffix.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from msgspec.structs import replace
+
+from consensus.tickets import parse_ticket, peek_grant
+from mesh.protocol.commands import Failure, Invite
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import Inbound, OnNotice, Service
+from mesh.protocol.members.fleet.holder import Given, Holder
+from mesh.protocol.members.fleet.messages import (
+    ADDRESSES_OF_ONE,
+    MAX_CONTACTS,
+    OTHER_SECRET,
+    Contact,
+    FleetAnswer,
+    FleetRequest,
+)
+from mesh.protocol.members.fleet.notices import HostsTried, SecretChanged
+from mesh.protocol.members.pairing.requests import MakeTicket
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from wire.ids import PeerId, sha256
+from wire.time import Instant, seconds
+from wire.types import Channel, MessageType
+
+TICKET_S = 120  # so long a replaced secret can still admit a machine
+MAX_GIVEN = 256  # in half of that time
+_SUFFIX = 4
+_MAX_NAME = 64
+
+
+def with_suffix(name: str, peer: PeerId) -> str:
+    """Return the name of a machine whose own name is taken."""
+    return f"{name[: _MAX_NAME - _SUFFIX - 1]}-{sha256(peer.encode()).hex()[:_SUFFIX]}"
+
+
+class FleetAdmission(Service):
+    """Answers FLEET_REQUEST."""
+
+    def __init__(self, context: Context, holder: Holder, make_ticket: MakeTicket) -> None:
+        self._context = context
+        self._holder = holder
+        self._make_ticket = make_ticket
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        return {MessageType.FLEET_REQUEST: Inbound(FleetRequest, self._on_request)}
+
+    def notices(self) -> Mapping[type, OnNotice]:
+        return {SecretChanged: self._change_secret, HostsTried: lambda tried, now, out: None}
+
+    def status(self, now: Instant) -> Mapping[str, object]:
+        if self._holder.secret is None:
+            return {}
+        return {"fleet": {"expect": self._context.config.expect, "admits": self._holder.votes}}
+
+    def warnings(self, now: Instant) -> Iterator[str]:
+        """Name each member that is offline while a machine of the same name has joined in its place."""
+        context = self._context
+        for member in context.chain.members() if self._holder.secret else ():
+            name = member.name[: -_SUFFIX - 1]
+            earlier = context.chain.member_by_name(name)
+            if earlier is None or member.name != with_suffix(name, member.peer):
+                continue
+            if earlier.swarm != context.me.swarm and context.links.of_swarm(earlier.swarm) is None:
+                yield (
+                    f"{name} is offline, and a new machine of that name has joined as {member.name}. If it was"
+                    f" reinstalled, run this on the voters: `zenmesh expel {name} --reason reinstalled`"
+                )
+
+    def _change_secret(self, changed: SecretChanged, now: Instant, out: Outbox) -> None:
+        self._holder.secret = changed.secret
+        self._holder.given.clear()
+
+    def _on_request(self, link: Link, request: FleetRequest, now: Instant, out: Outbox) -> None:
+        if not self._holder.is_proven(link, request.proof):
+            self._context.counters["fleet_wrong_secrets"] += 1
+            out.send(link.peer, Channel.PRIORITY, MessageType.REFUSAL, OTHER_SECRET)
+            out.disconnect(link.peer, OTHER_SECRET.code)
+            return
+        answer = replace(self._holder.answer_to(link.peer), contacts=self._voters())
+        if request.wants_ticket and answer.votes:
+            answer = self._with_ticket(answer, link.peer, request.name, now, out)
+        out.send(link.peer, Channel.PRIORITY, MessageType.FLEET_ANSWER, answer)
+
+    def _with_ticket(self, answer: FleetAnswer, peer: PeerId, name: str, now: Instant, out: Outbox) -> FleetAnswer:
+        given = self._holder.given = {one: kept for one, kept in self._holder.given.items() if now < kept.until}
+        if peer not in given:
+            if len(given) >= MAX_GIVEN:
+                return replace(answer, reason="too many machines are joining")
+            invitation = self._make_ticket(Invite(no_vote=True, expires_s=TICKET_S), now, out)
+            if isinstance(invitation, Failure):
+                return replace(answer, reason=invitation.message[:512])
+            ticket = parse_ticket(str(invitation.result["ticket"]))
+            given[peer] = Given(ticket.text, peek_grant(ticket.grant).ticket_id, now + seconds(TICKET_S / 2))
+        return replace(answer, ticket=given[peer].text, your_name=self._name_for(peer, name))
+
+    def _name_for(self, peer: PeerId, name: str) -> str:
+        chain = self._context.chain
+        if (admitted := chain.member_by_peer(peer)) is not None:  # it crashed before it heard of its admission
+            return admitted.name
+        return name if chain.member_by_name(name) is None else with_suffix(name, peer)
+
+    def _voters(self) -> tuple[Contact, ...]:
+        context = self._context
+        peers = [member.peer for member in context.chain.members() if member.weight]
+        contacts = [Contact(peer, tuple(context.dialer.addresses(peer)[:ADDRESSES_OF_ONE])) for peer in peers]
+        return tuple(contact for contact in contacts if contact.addresses)[:MAX_CONTACTS]

@@ -1,0 +1,127 @@
+"""The machines that a node without a federation knows, and its links to them. Each is dialled again with back-off."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from mesh.protocol.config import NodeConfig
+from mesh.protocol.effects import Dial
+from mesh.protocol.members.fleet.election import Heard
+from mesh.protocol.members.fleet.messages import ADDRESSES_OF_ONE, MAX_CONTACTS, Contact, FleetAnswer, FleetRequest
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.addresses import KnownAddresses, Trust
+from wire.ids import PeerId
+from wire.time import Instant, seconds
+
+FIRST_PAUSE = seconds(0.1)
+LONGEST_PAUSE = seconds(10)
+SILENCE = seconds(10)  # the other end speaks every second, so such a link is dead
+MAX_FAILURES = 10  # in a row; then a peer is forgotten until discovery names it again
+MAX_KNOWN = 256
+
+
+@dataclass(slots=True)
+class Known:
+    """One peer. `host` is set while it is linked, and `said` once it has proven the secret on that link."""
+
+    places: KnownAddresses
+    host: str | None = None
+    said: FleetRequest | FleetAnswer | None = None
+    heard_at: Instant = 0
+    inbound: bool = False
+    dialing: bool = False
+    next_dial: Instant = 0
+    failures: int = 0
+    error: str = ""
+    has_other_secret: bool = False
+
+    @property
+    def linked(self) -> bool:
+        return self.host is not None
+
+
+class Contacts:
+    """The known peers, by their ids."""
+
+    def __init__(self, config: NodeConfig, me: PeerId) -> None:
+        self._config = config
+        self._me = me
+        self.known: dict[PeerId, Known] = {}
+
+    def learn(self, peer: PeerId, addresses: Iterable[str], trust: Trust) -> None:
+        known = None if peer == self._me else self._entry(peer)
+        if known is not None and known.places.learn(addresses, trust):
+            known.next_dial = 0
+
+    def up(self, peer: PeerId, address: str, inbound: bool, now: Instant) -> bool:
+        """Note a new link. Return False if there is no room for it."""
+        if (known := self._entry(peer)) is None:
+            return False
+        known.host = "/".join(address.split("/")[:3])
+        known.inbound, known.dialing, known.heard_at = inbound, False, now
+        if not inbound:
+            known.places.prove(address)
+        return True
+
+    def down(self, peer: PeerId, cause: str, now: Instant) -> None:
+        """Note that a link has ended or a dial has failed."""
+        if (known := self.known.get(peer)) is None:
+            return
+        known.host, known.said, known.dialing, known.error = None, None, False, cause
+        known.next_dial = now + min(FIRST_PAUSE << known.failures, LONGEST_PAUSE)
+        known.failures += 1
+        if known.failures > MAX_FAILURES or not known.places.addresses:
+            del self.known[peer]
+
+    def hear(self, peer: PeerId, said: FleetRequest | FleetAnswer, now: Instant) -> None:
+        """Take a message with the right proof."""
+        known = self.known[peer]
+        known.said, known.heard_at = said, now
+        known.failures, known.error, known.has_other_secret = 0, "", False
+        known.places.learn(said.addresses, Trust.NAMED)
+        for contact in said.contacts:
+            self.learn(PeerId(contact.peer), contact.addresses, Trust.HEARD)
+
+    def heard(self) -> dict[PeerId, Heard]:
+        return {peer: Heard(one.said, one.host or "") for peer, one in self.known.items() if one.said is not None}
+
+    def to_share(self) -> tuple[Contact, ...]:
+        """Return the members and the founders. Those with the lowest ids come first: one of them will found."""
+        shared = [
+            Contact(peer, tuple(one.places.addresses[:ADDRESSES_OF_ONE]))
+            for peer, one in sorted(self.known.items())
+            if one.said is not None and (isinstance(one.said, FleetAnswer) or one.said.expect)
+        ]
+        return tuple(shared[:MAX_CONTACTS])
+
+    def awaits_first_answer(self) -> bool:
+        """Return True if a peer that this node has to dial has neither answered nor failed yet."""
+        return any(one.places.addresses and one.said is None and not one.failures for one in self.known.values())
+
+    def tick(self, now: Instant, out: Outbox) -> None:
+        """Dial the peers that are due, and close silent links."""
+        for peer, one in self.known.items():
+            if one.linked and now >= one.heard_at + SILENCE:
+                one.said, one.heard_at = None, now
+                out.disconnect(peer, "it does not answer")
+            elif self._is_idle(one) and now >= one.next_dial:
+                one.dialing = True
+                out.add(Dial(peer=peer, addresses=tuple(one.places.addresses)))
+
+    def next_dial(self) -> Instant | None:
+        return min((one.next_dial for one in self.known.values() if self._is_idle(one)), default=None)
+
+    def _is_idle(self, one: Known) -> bool:
+        return bool(one.places.addresses) and not one.linked and not one.dialing
+
+    def _entry(self, peer: PeerId) -> Known | None:
+        """Return the entry of a peer. A new one replaces the oldest that is not linked, if there is no room."""
+        if peer not in self.known:
+            if len(self.known) >= MAX_KNOWN:
+                oldest = next((other for other, one in self.known.items() if not one.linked), None)
+                if oldest is None:
+                    return None
+                del self.known[oldest]
+            self.known[peer] = Known(KnownAddresses(self._config.max_addresses))
+        return self.known[peer]

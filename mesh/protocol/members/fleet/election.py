@@ -1,0 +1,125 @@
+"""Chooses the one machine of a fleet that founds its federation.
+
+1. A node that sees as many machines as it expects, and no candidate, stands as a candidate.
+2. A node that has made no choice pledges itself to the candidate with the lowest peer id.
+3. A candidate that sees a lower one gives up, and pledges itself to that one.
+4. A candidate founds once it has enough pledges, and every machine that it sees has given it one.
+
+Each choice is on the disk before it is sent. A pledge holds until its candidate is heard with a later serial, and so
+has given up. No timeout ends it, because a silent candidate may have founded. So each machine supports one founding,
+and two foundings take twice as many machines as are expected.
+
+A node that meets a member pledges itself to that member, which never gives up. So it never founds again.
+
+A wiped machine cannot give up, because it has lost its key. It counts as gone once a machine with its name answers
+from its host. A new secret also frees all pledges.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from msgspec import Struct
+
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.members.fleet.messages import FleetAnswer, FleetRequest, Pledge
+from mesh.protocol.outbox import Outbox
+from wire import cbor
+from wire.ids import PeerId
+
+
+@dataclass(frozen=True, slots=True)
+class Heard:
+    """The last message of a linked machine that has proven the secret, and the IP address of that machine."""
+
+    said: FleetRequest | FleetAnswer
+    host: str
+
+    @property
+    def machine(self) -> tuple[str, str]:
+        """The name and the host, which a machine keeps when its disk is wiped."""
+        return self.said.name, self.host
+
+
+class Chosen(Struct, frozen=True, array_like=True):
+    """The record of a node's latest choice, under the secret with this id."""
+
+    secret: bytes = b""
+    serial: int = 0
+    pledge: Pledge | None = None
+    machine: tuple[str, str] = ("", "")  # of the chosen peer
+    is_member: bool = False
+
+
+class Election:
+    """One node's part in the choice of the founder."""
+
+    def __init__(self, me: PeerId, expect: int, secret: bytes, saved: Chosen) -> None:
+        self._me = me
+        self._expect = expect
+        self.chosen = saved if saved.secret == secret else Chosen(secret, saved.serial + 1)
+
+    @property
+    def stands(self) -> bool:
+        return self.chosen.pledge == Pledge(self._me, self.chosen.serial)
+
+    def step(self, heard: Mapping[PeerId, Heard], has_looked: bool, out: Outbox) -> bool:
+        """Make the choice that is due, and return True if this node must found now.
+
+        `has_looked` says that this node has had time to find a federation that exists, and waits for no answer.
+        """
+        if self.is_released(heard):
+            self._choose(None, None, out)
+        members = [peer for peer, one in heard.items() if isinstance(one.said, FleetAnswer)]
+        if members:
+            if not self.chosen.is_member:
+                self._choose(Pledge(members[0], 0), heard[members[0]], out)
+            return False
+        others = _founders(heard)
+        candidates = [peer for peer, said in others.items() if said.pledge == Pledge(peer, said.serial)]
+        lowest = min(candidates, default=None)
+        is_free = self.chosen.pledge is None
+        if lowest is not None and (is_free or (self.stands and lowest < self._me)):
+            self._choose(Pledge(lowest, others[lowest].serial), heard[lowest], out)
+        elif is_free and has_looked and not self.missing(heard):
+            self._choose(Pledge(self._me, self.chosen.serial + 1), None, out)
+        return self.stands and has_looked and self.has_won(heard)
+
+    def has_won(self, heard: Mapping[PeerId, Heard]) -> bool:
+        return not self.missing(heard) and not self.undecided(heard)
+
+    def missing(self, heard: Mapping[PeerId, Heard]) -> int:
+        """Return how many machines are still missing. If their lines differ, the highest number counts."""
+        others = _founders(heard)
+        expected = max([self._expect, *(said.expect for said in others.values())])
+        machines = {heard[peer].machine for peer in others}  # the link of a wiped machine may linger
+        return max(0, expected - 1 - len(machines))
+
+    def undecided(self, heard: Mapping[PeerId, Heard]) -> list[str]:
+        """Return the names of the machines that have not made the same choice as this node."""
+        return sorted(said.name for said in _founders(heard).values() if said.pledge != self.chosen.pledge)
+
+    def is_released(self, heard: Mapping[PeerId, Heard]) -> bool:
+        """Return True if the machine that has this node's pledge will never use it."""
+        pledge = self.chosen.pledge
+        if pledge is None or self.stands:
+            return False
+        if (chosen := heard.get(PeerId(pledge.peer))) is None:
+            return any(one.machine == self.chosen.machine for one in heard.values())
+        return isinstance(chosen.said, FleetRequest) and chosen.said.serial > pledge.serial
+
+    def _choose(self, pledge: Pledge | None, whom: Heard | None, out: Outbox) -> None:
+        self.chosen = Chosen(
+            secret=self.chosen.secret,
+            serial=self.chosen.serial + 1,
+            pledge=pledge,
+            machine=whom.machine if whom else ("", ""),
+            is_member=whom is not None and isinstance(whom.said, FleetAnswer),
+        )
+        out.persist(RecordKind.FOUNDER, cbor.encode_struct(self.chosen))
+
+
+def _founders(heard: Mapping[PeerId, Heard]) -> dict[PeerId, FleetRequest]:
+    """Return the machines that take part: they have no federation, and their lines say how many vote."""
+    return {peer: one.said for peer, one in heard.items() if isinstance(one.said, FleetRequest) and one.said.expect}

@@ -1,0 +1,58 @@
+"""The state that a member's services share about its fleet: the secret, and the tickets that it has earned."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from mesh.protocol.core.context import Context
+from mesh.protocol.governance.voting import Mark
+from mesh.protocol.members.fleet.messages import FleetAnswer
+from mesh.protocol.peers.links import Link
+from wire.ids import PeerId
+from wire.time import Instant
+
+
+class Given(NamedTuple):
+    """A ticket that a machine got for the secret. The same machine gets it again until `until`."""
+
+    text: str
+    id: bytes
+    until: Instant
+
+
+class Holder:
+    """A member's secret, if it has one."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self.secret = context.config.secret
+        self.given: dict[PeerId, Given] = {}
+
+    @property
+    def votes(self) -> bool:
+        context = self._context
+        return context.queen and context.chain.validators().validator(context.me.swarm) is not None
+
+    def is_proven(self, link: Link, proof: bytes) -> bool:
+        return self.secret is not None and self.secret.proves(proof, link.peer, self._context.me.peer)
+
+    def answer_to(self, peer: PeerId) -> FleetAnswer:
+        """Return this member's state with its proof. Any stranger can learn the rest by a join request."""
+        assert self.secret is not None, "only a member with a secret speaks of it"
+        context = self._context
+        return FleetAnswer(
+            proof=self.secret.proof(context.me.peer, peer),
+            name=context.me.name,
+            expect=context.config.expect,
+            federation=context.federation,
+            federation_name=context.chain.genesis.name,
+            members=len(context.chain.members()),
+            votes=self.votes,
+            addresses=context.addresses[:16],
+        )
+
+    def mark_for(self, ticket: bytes | None) -> Mark | None:
+        """Return the function that marks the proposal to admit a ticket's holder, if the secret earned the ticket."""
+        if self.secret is not None and any(one.id == ticket for one in self.given.values()):
+            return self.secret.proposal_id
+        return None

@@ -1,0 +1,127 @@
+"""What members with a secret tell each other: who would vote, and whether the secret has founded two federations.
+
+A member sends FLEET_ANSWER first on each link that it dials to a stranger. It goes before HELLO on the same lane, so
+a member of another federation answers it before it refuses the link.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import Inbound, OnNotice, Service
+from mesh.protocol.effects import Dial
+from mesh.protocol.events import PeerFound, PeerUp
+from mesh.protocol.members.fleet.holder import Holder
+from mesh.protocol.members.fleet.messages import ADVERTISED, FleetAnswer
+from mesh.protocol.members.fleet.notices import SecretChanged
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from wire.ids import PeerId, SwarmId
+from wire.time import Instant, seconds
+from wire.types import Channel, MessageType
+
+MEET_AGAIN = seconds(30)
+REMEMBERED = seconds(300)  # discovery names a running machine again within this time
+MAX_MET = 64
+
+
+class WouldVote(Struct, frozen=True):
+    """A member has proven the secret, and its line says how many vote."""
+
+    swarm: SwarmId
+
+
+class _Met(NamedTuple):
+    """A member of another federation that has proven the secret."""
+
+    said: FleetAnswer
+    address: str
+    at: Instant
+
+
+class FleetMeetings(Service):
+    """Sends and handles the FLEET_ANSWER of members."""
+
+    def __init__(self, context: Context, holder: Holder) -> None:
+        self._context = context
+        self._holder = holder
+        self._dialled: dict[PeerId, Instant] = {}
+        self._met: dict[PeerId, _Met] = {}
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        return {MessageType.FLEET_ANSWER: Inbound(FleetAnswer, self._on_answer)}
+
+    def notices(self) -> Mapping[type, OnNotice]:
+        return {PeerFound: self._found, PeerUp: self._peer_up, SecretChanged: self._secret_changed}
+
+    def linked(self, link: Link, now: Instant, out: Outbox) -> None:
+        self._met.pop(link.peer, None)
+        if self._context.config.expect and self._context.queen and not self._holder.votes:
+            self._tell(link.peer, out)
+
+    def warnings(self, now: Instant) -> Iterator[str]:
+        """Name each other federation once. Both sides agree that the one with more members stays."""
+        context = self._context
+        recent = sorted((met for met in self._met.values() if now < met.at + REMEMBERED), key=_usefulness)
+        for met in {met.said.federation: met for met in recent}.values():
+            said = met.said
+            twice = f"this secret has founded a second federation, in which {said.name} is a member"
+            if (said.members, said.federation) > (len(context.chain.members()), context.federation):
+                command = ["zenmesh", "join", met.address, "--abandon", "--secret-file", context.config.secret_file]
+                yield f"{twice}. To make them one, run this on each machine of this one: `{shlex.join(command)}`"
+            else:
+                yield f"{twice}. To make them one, its machines join this one: `zenmesh status` there has the command"
+
+    def _secret_changed(self, changed: SecretChanged, now: Instant, out: Outbox) -> None:
+        self._met.clear()
+        for link in self._context.links.members():
+            self.linked(link, now, out)
+
+    def _found(self, found: PeerFound, now: Instant, out: Outbox) -> None:
+        """Dial a machine of a fleet that mDNS shows in another federation. The dialer has the bootstrap hosts."""
+        context, federation = self._context, found.attributes.get("zm.fed")
+        if self._holder.secret is None or ADVERTISED not in found.attributes:
+            return
+        self._dialled = {peer: at for peer, at in self._dialled.items() if now < at + MEET_AGAIN}
+        is_due = found.peer not in self._dialled and len(self._dialled) < MAX_MET
+        if is_due and federation not in (None, context.federation.hex()) and context.swarm_of(found.peer) is None:
+            self._dialled[found.peer] = now
+            out.add(Dial(peer=found.peer, addresses=found.addresses))
+
+    def _peer_up(self, up: PeerUp, now: Instant, out: Outbox) -> None:
+        if not up.inbound and self._context.swarm_of(up.peer) is None:
+            self._tell(up.peer, out)
+
+    def _tell(self, peer: PeerId, out: Outbox) -> None:
+        if self._holder.secret is not None:
+            out.send(peer, Channel.PRIORITY, MessageType.FLEET_ANSWER, self._holder.answer_to(peer))
+
+    def _on_answer(self, link: Link, said: FleetAnswer, now: Instant, out: Outbox) -> None:
+        if not self._holder.is_proven(link, said.proof):
+            return
+        if said.federation == self._context.federation:
+            if link.swarm is not None and link.queen and said.expect:
+                out.notify(WouldVote(link.swarm))
+            return
+        if link.inbound:
+            self._tell(link.peer, out)
+        self._met.pop(link.peer, None)
+        if len(self._met) >= MAX_MET:
+            del self._met[next(iter(self._met))]
+        self._met[link.peer] = _Met(said, f"{_address_of(link, said)}/p2p/{link.peer}", now)
+
+
+def _usefulness(met: _Met) -> tuple[bool, Instant]:
+    return met.said.votes, met.at
+
+
+def _address_of(link: Link, said: FleetAnswer) -> str:
+    """Return where the other end listens. An inbound link shows its host, but not its port."""
+    host = "/".join(link.address.split("/")[:3])
+    own = [address for address in said.addresses if address.startswith(f"{host}/")] or said.addresses
+    return own[0] if link.inbound and own else link.address

@@ -1,0 +1,72 @@
+"""The messages between the machines of a fleet.
+
+A node without a federation sends FLEET_REQUEST on each link: at once, after each change, and every second. A member
+answers with FLEET_ANSWER. The end that has dialled speaks first. The other end says nothing until it has seen the
+right proof, and answers a wrong one with a REFUSAL.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from consensus.fields import Address, Bytes32, Natural, PeerText
+from consensus.tickets import MAX_TEXT
+from mesh.protocol.members.pairing.exchange import Name
+from mesh.protocol.messages import Addresses, Refusal
+
+MAX_EXPECT = 100
+MAX_CONTACTS = 16
+ADDRESSES_OF_ONE = 4
+ADVERTISED = "zm.fleet"  # the mDNS attribute of a node that founds or admits by a secret; its value is always 1
+OTHER_SECRET = Refusal(code="other-secret", reason="it has another secret, or none")
+
+Expect = Annotated[int, Meta(ge=0, le=MAX_EXPECT)]
+
+
+class Contact(Struct, frozen=True, array_like=True):
+    """A machine with the secret that the receiver should dial."""
+
+    peer: PeerText
+    addresses: Annotated[tuple[Address, ...], Meta(max_length=ADDRESSES_OF_ONE)]
+
+
+Contacts = Annotated[tuple[Contact, ...], Meta(max_length=MAX_CONTACTS)]
+
+
+class Pledge(Struct, frozen=True, array_like=True):
+    """The sender's choice of a founder: a peer, and the `serial` with which that peer stood as a candidate."""
+
+    peer: PeerText
+    serial: Natural
+
+
+class FleetRequest(Struct, frozen=True, array_like=True):
+    """The state of a node without a federation. `serial` counts its choices. A candidate has chosen itself."""
+
+    proof: Bytes32
+    name: Name
+    expect: Expect
+    serial: Natural = 0
+    pledge: Pledge | None = None
+    addresses: Addresses = ()
+    contacts: Contacts = ()
+    wants_ticket: bool = False
+
+
+class FleetAnswer(Struct, frozen=True, array_like=True):
+    """The state of a member. Its `contacts` are voters. A ticket comes with the name that its holder is to take."""
+
+    proof: Bytes32
+    name: Name
+    expect: Expect
+    federation: Bytes32
+    federation_name: Name
+    members: Natural
+    votes: bool
+    addresses: Addresses = ()
+    contacts: Contacts = ()
+    ticket: Annotated[str, Meta(max_length=MAX_TEXT)] = ""
+    your_name: Name | None = None
+    reason: Annotated[str, Meta(max_length=512)] = ""  # why it gives no ticket now

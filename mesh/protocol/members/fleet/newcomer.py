@@ -1,0 +1,334 @@
+"""The state machine of a node that has a fleet's secret, and no federation yet.
+
+It dials every machine that discovery names, and those that they name. If it meets a voter, it asks for a ticket, and
+a `Joiner` takes it. Whenever a join fails, it asks again, so nothing here needs a person. If it meets no member, and
+its line says how many vote, it takes part in the `Election`. It ends with `Joined` in both cases.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+
+from consensus.secret import Secret
+from consensus.tickets import parse_ticket
+from mesh.protocol.commands import Failure, FailureKind, GetPeers, GetStatus, Operation, Outcome, Success
+from mesh.protocol.config import NodeConfig
+from mesh.protocol.core.context import WallReading
+from mesh.protocol.effects import Effect, Joined, Trust
+from mesh.protocol.events import (
+    AddressesChanged,
+    Command,
+    DialFailed,
+    InEvent,
+    MessageReceived,
+    Notice,
+    PeerDown,
+    PeerFound,
+    PeerUp,
+    WallClock,
+)
+from mesh.protocol.lifecycle import Lifecycle
+from mesh.protocol.members.applicant import Applicant, Progress, Target, peers, status
+from mesh.protocol.members.fleet.contacts import Contacts
+from mesh.protocol.members.fleet.election import Chosen, Election
+from mesh.protocol.members.fleet.messages import (
+    ADVERTISED,
+    OTHER_SECRET,
+    FleetAnswer,
+    FleetRequest,
+)
+from mesh.protocol.members.fleet.notices import HostsTried, SecretChanged
+from mesh.protocol.members.fleet.waiting import Wait, wait_of
+from mesh.protocol.members.intent import P2P, JoinIntent
+from mesh.protocol.members.joiner import Joiner
+from mesh.protocol.messages import Refusal
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers import addresses as sources
+from wire import cbor
+from wire.errors import DecodeError, RemoteError, UsageError
+from wire.frame import unpack_message
+from wire.ids import PeerId
+from wire.time import Instant, seconds
+from wire.types import REGISTRY, Channel, MessageType
+
+LOOK = seconds(1.5)  # for a federation that exists: a node answers mDNS within 1.2 s
+PERIOD = seconds(1)  # between two requests on a link
+JOIN_PATIENCE = seconds(30)  # then another voter is asked
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Signer:
+    """The steps that need the root key. `named` returns the applicant under a name, and `found` signs a genesis."""
+
+    named: Callable[[str], Applicant]
+    found: Callable[[], bytes]
+
+
+@dataclass(slots=True)
+class _Attempt:
+    """One request for a ticket at one voter, and then the join with it."""
+
+    voter: PeerId
+    until: Instant
+    joiner: Joiner | None = None
+
+
+class FleetNewcomer:
+    """Founds or joins a fleet's federation. It implements `Machine`. With `has_hosts`, it waits for `HostsTried`."""
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        applicant: Applicant,
+        signer: Signer,
+        saved: Chosen,
+        wall: WallReading,
+        now: Instant,
+        *,
+        has_hosts: bool = False,
+    ) -> None:
+        assert config.secret is not None, "only a node with a secret starts as a newcomer"
+        self._config = config
+        self._secret = config.secret
+        self._applicant = applicant
+        self._signer = signer
+        self._wall = wall
+        self._started = self._now = now
+        self._look_until = now + LOOK
+        self._next_request = now
+        self._hosts = HostsTried({}, answered=False) if has_hosts else None
+        self._contacts = Contacts(config, applicant.peer)
+        self._addresses: tuple[str, ...] = ()
+        self._attempt: _Attempt | None = None
+        self._asked: dict[PeerId, Instant] = {}  # when the last attempt at each voter ended
+        self._setback = ""  # the reason of the last join that did not succeed
+        self._is_done = False
+        self.election = Election(applicant.peer, config.expect, self._secret.id, saved)
+
+    def begin(self, now: Instant) -> list[Effect]:
+        return self.tick(now)
+
+    def handle(self, event: InEvent, now: Instant) -> list[Effect]:
+        out = Outbox()
+        if isinstance(event, Command):
+            out.reply(event.request_id, self._execute(event.operation, now))
+        elif not self._is_done:  # the runtime may hand over more events before it replaces this machine
+            self._handle(event, now, out)
+            self._step(now, out)
+        return out.effects
+
+    def tick(self, now: Instant) -> list[Effect]:
+        out = Outbox()
+        if self._attempt is not None and self._attempt.joiner is not None and not self._is_done:
+            self._relay(self._attempt.joiner.tick(now), out)
+        self._step(now, out)
+        return out.effects
+
+    def next_deadline(self) -> Instant | None:
+        if self._is_done:
+            return None
+        due = [self._next_request, self._contacts.next_dial()]
+        if self._now < self._look_until:
+            due.append(self._look_until)
+        if self._attempt is not None and self._attempt.joiner is not None:
+            due.append(self._attempt.joiner.next_deadline())
+        return min(at for at in due if at is not None)
+
+    def check_gossip(self, forwarder: PeerId, topic: str, message: bytes) -> bool:
+        return False
+
+    def stop(self, now: Instant) -> list[Effect]:
+        return []
+
+    def clean_mark(self) -> bytes:
+        return b""
+
+    # events
+
+    def _handle(self, event: InEvent, now: Instant, out: Outbox) -> None:
+        contacts = self._contacts
+        match event:
+            case PeerFound(source=source, peer=peer, addresses=addresses, attributes=attributes):
+                if source != "mdns" or ADVERTISED in attributes:
+                    contacts.learn(peer, addresses, sources.Trust.HEARD)
+            case PeerUp(peer=peer, address=address, inbound=inbound):
+                if not contacts.up(peer, address, inbound, now):
+                    out.disconnect(peer, "too many links")
+                elif not inbound:
+                    self._request(peer, out)
+            case PeerDown(peer=peer, reason=reason):
+                contacts.down(peer, reason, now)
+            case DialFailed(peer=peer, cause=cause, final=True):
+                if peer in contacts.known and not contacts.known[peer].linked:
+                    contacts.down(peer, cause, now)
+            case MessageReceived(peer=peer) if peer in contacts.known and contacts.known[peer].linked:
+                try:
+                    self._receive(event, now, out)
+                except RemoteError as error:
+                    out.disconnect(peer, error.detail)
+            case AddressesChanged(addresses=addresses):
+                self._addresses = addresses
+            case WallClock(ms=ms):
+                self._wall = WallReading(ms, now)
+            case Notice(body=HostsTried() as hosts):
+                self._hosts = hosts
+            case Notice(body=SecretChanged(secret=Secret() as secret)):
+                self._start_over(secret, now, out)
+            case _:
+                pass
+
+    def _receive(self, event: MessageReceived, now: Instant, out: Outbox) -> None:
+        peer, attempt = event.peer, self._attempt
+        if event.channel is not Channel.PRIORITY:
+            if attempt is not None and attempt.joiner is not None and attempt.voter == peer:
+                self._relay(attempt.joiner.handle(event, now), out)
+            return
+        code, payload = unpack_message(event.message)
+        if code == MessageType.REFUSAL and cbor.decode_as(payload, Refusal).code == OTHER_SECRET.code:
+            self._contacts.known[peer].has_other_secret = True
+        elif code == MessageType.FLEET_REQUEST:
+            self._hear(peer, cbor.decode_as(payload, FleetRequest, REGISTRY[MessageType(code)].limit), now, out)
+        elif code == MessageType.FLEET_ANSWER:
+            self._hear(peer, cbor.decode_as(payload, FleetAnswer, REGISTRY[MessageType(code)].limit), now, out)
+
+    def _hear(self, peer: PeerId, said: FleetRequest | FleetAnswer, now: Instant, out: Outbox) -> None:
+        known = self._contacts.known[peer]
+        if not self._secret.proves(said.proof, peer, self._applicant.peer):
+            known.has_other_secret = True
+            out.send(peer, Channel.PRIORITY, MessageType.REFUSAL, OTHER_SECRET)
+            out.disconnect(peer, OTHER_SECRET.code)
+            return
+        is_new = known.said is None
+        self._contacts.hear(peer, said, now)
+        if is_new and isinstance(said, FleetRequest):
+            out.add(Trust(peer=peer, trusted=True))  # more machines may wait than a node takes strangers
+            self._next_request = now  # it needs an answer, and the others need its address
+        if isinstance(said, FleetAnswer) and self._attempt is not None and self._attempt.voter == peer:
+            self._take_ticket(self._attempt, said, now, out)
+
+    def _start_over(self, secret: Secret, now: Instant, out: Outbox) -> None:
+        """Forget all that was proven with the secret before."""
+        self._secret, self._attempt, self._look_until = secret, None, now + LOOK
+        self.election = Election(self._applicant.peer, self._config.expect, secret.id, self.election.chosen)
+        for peer, known in self._contacts.known.items():
+            known.said, known.failures, known.next_dial = None, 0, now
+            if known.linked:
+                out.disconnect(peer, "this node has another secret now")
+
+    # steps
+
+    def _step(self, now: Instant, out: Outbox) -> None:
+        self._now = now
+        if self._is_done:
+            return
+        self._contacts.tick(now, out)
+        before = self.election.chosen
+        if self._config.expect and self.election.step(self._contacts.heard(), self._has_looked(now), out):
+            self._finish(Joined(genesis=self._signer.found(), certificate=b"", anchor=None), out)
+            return
+        self._ask_a_voter(now, out)
+        if now >= self._next_request or self.election.chosen != before:
+            self._next_request = now + PERIOD
+            for peer, known in self._contacts.known.items():
+                if known.said is not None or (known.linked and not known.inbound):
+                    self._request(peer, out)
+
+    def _has_looked(self, now: Instant) -> bool:
+        """Return True if this node may found. One of its bootstrap hosts must answer: it may have a federation."""
+        has_host = self._hosts is None or self._hosts.answered
+        return has_host and now >= self._look_until and not self._contacts.awaits_first_answer()
+
+    def _request(self, peer: PeerId, out: Outbox) -> None:
+        attempt, chosen = self._attempt, self.election.chosen
+        request = FleetRequest(
+            proof=self._secret.proof(self._applicant.peer, peer),
+            name=self._applicant.name,
+            expect=self._config.expect,
+            serial=chosen.serial,
+            pledge=chosen.pledge,
+            addresses=self._addresses[:16],
+            contacts=self._contacts.to_share() if self._contacts.known[peer].said is not None else (),
+            wants_ticket=attempt is not None and attempt.voter == peer and attempt.joiner is None,
+        )
+        out.send(peer, Channel.PRIORITY, MessageType.FLEET_REQUEST, request)
+
+    def _ask_a_voter(self, now: Instant, out: Outbox) -> None:
+        """End an attempt that has failed. Without one, ask the voter that was not asked for the longest time."""
+        heard = self._contacts.heard()
+        if (attempt := self._attempt) is not None:
+            state, reason = attempt.joiner.progress if attempt.joiner else ("asking", "")
+            if state in ("pending", "rejected"):
+                self._setback = reason
+            if state != "rejected" and attempt.voter in heard and now < attempt.until:
+                return
+            self._give_up(attempt, now)
+        voters = [peer for peer, one in heard.items() if isinstance(one.said, FleetAnswer) and one.said.votes]
+        voter = min(voters, key=lambda peer: self._asked.get(peer, 0), default=None)
+        if voter is not None and (voter not in self._asked or now >= self._asked[voter] + PERIOD):
+            self._attempt = _Attempt(voter, now + JOIN_PATIENCE)
+            self._request(voter, out)
+
+    def _give_up(self, attempt: _Attempt, now: Instant) -> None:
+        self._attempt = None
+        self._asked = {peer: at for peer, at in self._asked.items() if peer in self._contacts.known}
+        self._asked[attempt.voter] = now
+
+    def _take_ticket(self, attempt: _Attempt, answer: FleetAnswer, now: Instant, out: Outbox) -> None:
+        """Begin the join. Only the voter that gave the ticket is asked: no other knows that the secret earned it."""
+        if answer.reason:
+            self._give_up(attempt, now)
+        if attempt.joiner is not None or not answer.ticket or answer.your_name is None:
+            return
+        try:
+            ticket = replace(parse_ticket(answer.ticket), addresses=())
+        except UsageError as error:
+            raise DecodeError("a ticket that cannot be read") from error
+        address = next(iter(self._contacts.known[attempt.voter].places.addresses), "/")
+        intent = JoinIntent(ticket=ticket, peer=f"{address}{P2P}{attempt.voter}")
+        attempt.joiner = Joiner(self._config, self._signer.named(answer.your_name), intent, self._wall, now)
+        self._relay(attempt.joiner.handle(PeerUp(peer=attempt.voter, address=address, inbound=False), now), out)
+
+    def _relay(self, effects: list[Effect], out: Outbox) -> None:
+        for effect in effects:
+            if isinstance(effect, Joined):
+                self._finish(effect, out)
+            else:
+                out.add(effect)
+
+    def _finish(self, joined: Joined, out: Outbox) -> None:
+        """Hand over to the node. It gets no link but that to the voter, because it has not judged the others."""
+        self._is_done = True
+        voter = self._attempt.voter if self._attempt else None
+        for peer, known in self._contacts.known.items():
+            if known.linked and peer != voter:
+                out.disconnect(peer, "this node has a federation now")
+        out.add(joined)
+
+    # commands
+
+    def _execute(self, operation: Operation, now: Instant) -> Outcome:
+        targets = {
+            peer: Target(one.places, linked=one.linked, dialing=one.dialing, error=one.error)
+            for peer, one in self._contacts.known.items()
+        }
+        wait = self._wait()
+        if isinstance(operation, GetPeers):
+            return Success(result={"peers": peers(targets)})
+        if not isinstance(operation, GetStatus):
+            return Failure(kind=FailureKind.NOT_MEMBER, message=f"this node has no federation yet: {wait.reason}")
+        shown = status(
+            self._applicant,
+            Progress("pending", wait.reason),
+            targets,
+            wants_in=True,
+            federation=None,
+            addresses=self._addresses,
+            uptime=now - self._started,
+        )
+        lifecycle = Lifecycle.CONNECTING if self._attempt else Lifecycle.DISCOVERING
+        return Success(result=shown | {"lifecycle": lifecycle.value, "waiting_for": wait.whom})
+
+    def _wait(self) -> Wait:
+        wait = wait_of(self._contacts, self.election if self._config.expect else None, self._hosts)
+        return Wait(f"{wait.reason}; last answer: {self._setback}", wait.whom) if self._setback else wait

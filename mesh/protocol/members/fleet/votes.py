@@ -1,0 +1,146 @@
+"""The decisions that a fleet takes without people. They are ordinary proposals, so the chain needs no rule for them.
+
+A voter with the secret marks such a proposal by its id (`Secret.proposal_id`). The others with the secret approve it:
+
+- `admit`, for a machine that has proven the secret, when its inviter has as many guests as one may have. A ticket
+  from `zenmesh invite` is never marked, so that limit still holds for a member's own guests.
+- `set_weight`, for a member whose line says how many vote, until the federation has had that many voters. They are
+  decided one by one. A vote that is removed later is not given again, so the secret does not undo a decision, and a
+  thief of the secret cannot wait for a vacancy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+
+from msgspec import Struct
+
+from consensus.governance.actions import Admit, SetWeight, read_details
+from consensus.governance.proposals import Choice, Proposal, ProposalId, Subject
+from mesh.protocol.commands import Vote
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnNotice, Service
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.governance.voting import Voting
+from mesh.protocol.members.fleet.holder import Holder
+from mesh.protocol.members.fleet.meetings import WouldVote
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from wire import cbor
+from wire.errors import Overloaded, RemoteError
+from wire.ids import SwarmId
+from wire.time import Instant
+
+_REASON = "by the secret of the fleet"
+
+
+class _MostVoters(Struct, frozen=True, array_like=True):
+    """The record of the highest number of voters that this node has seen."""
+
+    count: int
+
+
+class FleetVotes(Service):
+    """Proposes the votes of a new fleet, and votes on the marked proposals."""
+
+    name = "fleet"
+
+    def __init__(self, context: Context, holder: Holder, voting: Voting) -> None:
+        self._context = context
+        self._holder = holder
+        self._voting = voting
+        self._most_voters = 0
+        self._willing: dict[SwarmId, None] = {}  # the linked members that would vote
+        self._proposed: dict[SwarmId, ProposalId] = {}  # each once, so that a rejection holds
+
+    def notices(self) -> Mapping[type, OnNotice]:
+        return {WouldVote: self._on_willing}
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        if kind is RecordKind.MOST_VOTERS:
+            self._most_voters = max(self._most_voters, cbor.decode_as(body, _MostVoters).count)
+        return kind in (RecordKind.MOST_VOTERS, RecordKind.FOUNDER)  # the choice of a founder is over
+
+    def records(self) -> list[tuple[RecordKind, bytes]]:
+        return (
+            [(RecordKind.MOST_VOTERS, cbor.encode_struct(_MostVoters(self._most_voters)))]
+            if self._most_voters
+            else []
+        )
+
+    def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
+        if link.swarm is not None:
+            self._willing.pop(link.swarm, None)
+
+    def warnings(self, now: Instant) -> Iterator[str]:
+        expect, voters = self._context.config.expect, self._voters()
+        if voters < expect <= self._most_voters and self._holder.votes:
+            names = [self._context.name_of(swarm) for swarm in self._willing if not self._has_vote(swarm)]
+            remedy = f"run this on the voters: `zenmesh federation admit {names[0] if names else 'NAME'}`"
+            yield f"--expect asks for {expect} voters, and {voters} are left. To give a vote, {remedy}"
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        if self._holder.secret is None:
+            return
+        if (voters := self._voters()) > self._most_voters:
+            self._most_voters = voters
+            out.persist(RecordKind.MOST_VOTERS, cbor.encode_struct(_MostVoters(voters)))
+        self._context.timers.set("fleet votes", now, self._act)
+
+    def _on_willing(self, notice: WouldVote, now: Instant, out: Outbox) -> None:
+        self._willing[notice.swarm] = None
+        self._context.timers.set("fleet votes", now, self._act)
+
+    def _act(self, now: Instant, out: Outbox) -> None:
+        """Cast the ballots and make the proposal that are due. Look again soon, since either may be refused now."""
+        context, secret = self._context, self._holder.secret
+        if secret is None or not self._holder.votes:
+            return
+        marked = [entry for entry in context.chain.standing.open.values() if secret.marks(entry.proposal.body)]
+        weights = [entry.proposal for entry in marked if entry.proposal.body.action == "set_weight"]
+        due = [
+            (entry.proposal, choice)
+            for entry in marked
+            if context.me.swarm not in entry.ballots and (choice := self._choice_on(entry.proposal, weights))
+        ]
+        next_voter = None if weights else self._next_voter()
+        for proposal, choice in due:
+            self._voting.vote(Vote(proposal=proposal.id.hex(), choice=choice, reason=_REASON), now, out)
+        if next_voter is not None and self._voting.refusal("no vote was given", now) is None:
+            details, deadline_s = {"swarm": next_voter.hex(), "weight": 1}, context.config.admission_deadline_s
+            with suppress(RemoteError, Overloaded):
+                self._proposed[next_voter] = self._voting.open(
+                    Subject.FEDERATION_POLICY, "set_weight", details, deadline_s, now, out, secret.proposal_id
+                )
+        if due or next_voter is not None:
+            context.timers.set("fleet votes", now + context.config.submit_retry, self._act)
+
+    def _choice_on(self, proposal: Proposal, weights: list[Proposal]) -> str:
+        """Return this queen's vote on a marked proposal, or nothing. `weights` are the open ones, oldest first."""
+        body = proposal.body
+        details = read_details(body.subject, body.action, body.details)
+        if isinstance(details, Admit) and details.no_vote:
+            return Choice.APPROVE.name
+        if not isinstance(details, SetWeight) or details.weight != 1 or not self._context.config.expect:
+            return ""
+        if not self._has_room() or self._has_vote(SwarmId(bytes.fromhex(details.swarm))):
+            return Choice.REJECT.name
+        return Choice.APPROVE.name if proposal == weights[0] else ""
+
+    def _next_voter(self) -> SwarmId | None:
+        decided = self._context.chain.standing.outcomes
+        if not self._has_room() or any(proposal not in decided for proposal in self._proposed.values()):
+            return None
+        untried = [swarm for swarm in self._willing if swarm not in self._proposed and not self._has_vote(swarm)]
+        return min(untried, default=None)
+
+    def _has_room(self) -> bool:
+        return self._most_voters < self._context.config.expect
+
+    def _has_vote(self, swarm: SwarmId) -> bool:
+        member = self._context.chain.member(swarm)
+        return member is not None and member.certified_weight > 0
+
+    def _voters(self) -> int:
+        return sum(1 for member in self._context.chain.members() if member.certified_weight)

@@ -1,0 +1,71 @@
+"""Says for whom a node of a fleet waits, while it has no federation."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from mesh.protocol.members.fleet.contacts import Contacts
+from mesh.protocol.members.fleet.election import Election, Heard
+from mesh.protocol.members.fleet.messages import FleetAnswer, FleetRequest
+from mesh.protocol.members.fleet.notices import HostsTried
+from wire.ids import PeerId
+
+MOST_NAMED = 8
+
+
+class Wait(NamedTuple):
+    """The sentence for `status`, and the names or addresses that the node waits for."""
+
+    reason: str
+    whom: list[str]
+
+
+def wait_of(contacts: Contacts, election: Election | None, hosts: HostsTried | None) -> Wait:
+    """Describe the wait. `election` is None on a machine that never founds."""
+    heard = contacts.heard()
+    if answers := [one.said for one in heard.values() if isinstance(one.said, FleetAnswer)]:
+        return _for_a_ticket(answers)
+    if election is None:
+        wait = Wait("waiting for a federation that has this secret", [])
+    else:
+        wait = _for_the_founding(election, heard)
+    silent = hosts.silent if hosts else {}
+    causes = [f"{host}: {cause}" for host, cause in silent.items()]
+    causes += [
+        f"{one.places.addresses[0]} has another secret, or none"
+        for one in contacts.known.values()
+        if one.has_other_secret and one.places.addresses
+    ]
+    return Wait("; ".join([wait.reason, *causes[:MOST_NAMED]]), [*wait.whom, *silent])
+
+
+def _for_a_ticket(answers: list[FleetAnswer]) -> Wait:
+    voters = [answer for answer in answers if answer.votes]
+    name = answers[0].federation_name
+    if not voters:
+        return Wait(f"the federation {name} has this secret; waiting for one of its voters to answer", [])
+    reasons = [f"{answer.name}: {answer.reason}" for answer in voters if answer.reason]
+    return Wait("; ".join([f"asking to join the federation {name}", *reasons[:1]]), [])
+
+
+def _for_the_founding(election: Election, heard: Mapping[PeerId, Heard]) -> Wait:
+    chosen = election.chosen
+    if chosen.pledge is not None and not election.stands:
+        name = chosen.machine[0]
+        role = "is a member of this fleet's federation" if chosen.is_member else "is to found the federation"
+        if chosen.pledge.peer in heard:
+            return Wait(f"waiting for {name}, which {role}", [name])
+        return Wait(
+            f"waiting for {name}, which {role}. If it is gone for good, give all machines a new secret", [name]
+        )
+    if missing := election.missing(heard):
+        here = sorted(
+            one.said.name for one in heard.values() if isinstance(one.said, FleetRequest) and one.said.expect
+        )
+        machines = "1 more machine" if missing == 1 else f"{missing} more machines"
+        present = f" (here: this one, {', '.join(here[:MOST_NAMED])})" if here else ""
+        return Wait(f"waiting for {machines} with this secret and --expect{present}, or for their federation", [])
+    if names := election.undecided(heard):
+        return Wait(f"waiting for {', '.join(names[:MOST_NAMED])} to agree on the founder", names)
+    return Wait("looking for a federation that has this secret", [])
