@@ -17,6 +17,7 @@ from zenmesh.files.borrower.forks import fork_on_disk
 from zenmesh.files.borrower.journal import Applied, Journal
 from zenmesh.files.borrower.merging import Merge, Overlay
 from zenmesh.files.borrower.other_work import name_other_work
+from zenmesh.files.borrower.own_work import taken_from_her
 from zenmesh.files.borrower.patch import Change, Patch, describe
 from zenmesh.files.borrower.pending import Pending, named
 from zenmesh.files.borrower.survey import Survey
@@ -24,6 +25,7 @@ from zenmesh.files.borrower.switching import branch_text, switch_since
 from zenmesh.files.borrower.unchecked import tell_unchecked_on_disk
 from zenmesh.files.borrower.working_tree import WorkingTree, working_tree
 from zenmesh.files.git import git
+from zenmesh.files.git.building import names_of
 from zenmesh.files.git.returned import may_have_edits
 from zenmesh.files.trees.blobs import Blob, Edit, Edits
 from zenmesh.files.trees.errors import Conflict, DirectoryError, Report, Tell, explained
@@ -89,6 +91,7 @@ def apply(
             _settle(merge.conflicts, conflicts, report)
             wanted = {**own.writes, **merge.writes}
             writes = {path: blob for path, blob in wanted.items() if blob != tree.get(path)}
+            hers = taken_from_her(conversation, store, tree, writes)
             replaced = earlier.applied if earlier is not None and earlier.applied != applied else None
             if replaced is not None:
                 origins.note_applied(replaced.sent, replaced.result, place, applied=False)
@@ -100,6 +103,9 @@ def apply(
                 {path: (tree.get(path), new) for path, new in writes.items()}, edits.renames, merge.conflicts
             )
         origins.note_applied(sent, result, place, applied=True, rest=rest)
+        if hers:
+            advice = f"`zenmesh task apply {task[:8]} --undo`" if task else "An undo"
+            tell(f"warning: this takes away your uncommitted work in {names_of(hers)}. {advice} brings it back")
         if conversation.sent.checkout is not None:
             _tell_what_git_sees(place, done, report)
         if checked is not None:

@@ -1,0 +1,53 @@
+"""Finds the user's own uncommitted lines that an apply would take away. Git has no copy of them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from zenmesh.files.borrower import journal
+from zenmesh.files.borrower.conversation import Conversation
+from zenmesh.files.borrower.working_tree import WorkingTree
+from zenmesh.files.git.building import lines_of
+from zenmesh.files.git.commits import GitData, digest_of
+from zenmesh.files.git.versions import versions_in
+from zenmesh.files.trees.blobs import Blob
+from zenmesh.files.trees.errors import DirectoryError
+from zenmesh.files.trees.store import Chunks
+
+
+def taken_from_her(
+    conversation: Conversation, store: Chunks, tree: WorkingTree, writes: Mapping[bytes, Blob | None]
+) -> list[bytes]:
+    """Return the files that lose lines which neither her last commit has, nor an earlier apply wrote.
+
+    Only a file that she sent with changes can lose any: a merge keeps what she has added since.
+    """
+    record = GitData(conversation.root, store).sent() if conversation.sent.checkout else None
+    lost = {path: lines_of(tree.get(path)) for path in writes if record and digest_of(path) in record.dirty}
+    if not any(lost.values()):
+        return []
+    kept = lines_of(*(blob for path, blob in writes.items() if tree.get(path) is None))  # as after a rename
+    lost = {path: lines - kept - lines_of(writes[path]) for path, lines in lost.items()}
+    paths = [path for path, lines in lost.items() if lines]
+    committed = _committed(conversation.place, paths)
+    applied = _applied(conversation.place, paths)
+    return [path for path in paths if lost[path] - lines_of(committed.get(path)) - applied[path]]
+
+
+def _committed(place: Path, paths: Collection[bytes]) -> dict[bytes, Blob]:
+    with suppress(DirectoryError):  # there is no commit yet
+        return versions_in(place, "HEAD", paths)
+    return {}
+
+
+def _applied(place: Path, paths: Collection[bytes]) -> dict[bytes, set[bytes]]:
+    """Return the lines that earlier applies have added to each file."""
+    found = {path: set[bytes]() for path in paths}
+    for file in journal.files_in(place) if paths else ():
+        with suppress(DirectoryError), journal.read(file) as back:  # a damaged one stops only its own undo
+            edits = back.edits if back else {}
+            for path in found.keys() & edits.keys():
+                found[path] |= lines_of(edits[path].base) - lines_of(edits[path].result)
+    return found
