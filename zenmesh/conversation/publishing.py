@@ -24,6 +24,9 @@ async def publish(user: User, conversation: Conversation, wishes: Wishes, title:
             return committing.prompt
     branch = await waiting(user, "Asking the forge", lambda: OwnBranch(work, committing.drafts, wishes))
     pull = branch.pull
+    if not title and await waiting(user, "Comparing", lambda: pull.is_current):
+        user.tell(f"There is nothing new to push to {pull.url}")
+        return ""
     draft = "" if pull.url else await waiting(user, "The agent drafts the text", lambda: pull.draft(title))
     user.tell("zenmesh keeps this at the end of the text:")
     user.quote(await waiting(user, "Comparing", pull.facts))

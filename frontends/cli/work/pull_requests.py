@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, cast
 
@@ -82,12 +82,20 @@ class Publisher:
     ) -> Result:
         """Make the branch and its pull request, and return both as JSON fields."""
         from zenmesh.conversation.pulls import sources
-        from zenmesh.conversation.pulls.pull import Pull
+        from zenmesh.conversation.pulls.pull import NothingNew, Pull
 
         with _explained(f"`zenmesh task apply {task.id[:8]} --pr`"):
             to = sources.task_destination(task, _path(repo), self.wishes)
             branch, work = sources.task_work(task, to, _path(repo), source, include)
-            saved = self._publish([Pull(to, work)] if work.tip else [])
+            try:
+                pulls = [Pull(to, work)] if work.tip else []
+            except NothingNew:
+                if branch.commits:
+                    raise
+                pulls = []  # the commits of earlier turns are merged
+            saved = self._publish(pulls)
+            if pulls and (not branch.commits or pulls[0].tip != work.tip):  # other commits were pushed
+                branch = replace(branch, name=to.branch, commits=pulls[0].commits())
         task.refresh()  # the drafts have added to its cost
         return {"branch": branch_row(branch), "pull_request": saved[0] if saved else None}
 

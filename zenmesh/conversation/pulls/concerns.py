@@ -8,13 +8,13 @@ from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from zenmesh._text import clean, counted, shortened
+from zenmesh.conversation.pulls.authorship import changes_of
 from zenmesh.conversation.pulls.pushing import Push
 from zenmesh.conversation.pulls.work import Work
 from zenmesh.files.borrower.secret_files import looks_secret
-from zenmesh.files.git import git
 from zenmesh.files.git.building import names_of
 from zenmesh.files.git.inert import inert
-from zenmesh.files.git.versions import versions_in, with_lost_lines
+from zenmesh.files.git.versions import with_lost_lines
 from zenmesh.files.trees.errors import some
 
 _SUBJECT = 60  # characters
@@ -39,14 +39,19 @@ class Concern(NamedTuple):
 
 
 def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
-    """Yield the concerns about the new commits."""
-    paths, made, uncommitted = push.paths(), work.made, work.uncommitted
-    if private := some(list(map(clean, _private(push, work, paths)))):
+    """Yield the concerns about the new commits, as git has made them."""
+    paths = push.paths()
+    made = set(work.made)
+    uncommitted = set(work.uncommitted)
+    if work.authorship:
+        made.update(work.authorship.of_agent([one for one in push.new if one not in made and one != push.merge]))
+        uncommitted |= work.authorship.uncommitted(one for one in push.new if one in made)
+    if private := some(list(map(clean, _private(push, work, paths, uncommitted)))):
         yield Concern("private", f"it has files that you exclude, or that look like keys or .env files: {private}")
     if removed := some(list(map(clean, work.removed))):
         advice = "Commit your edits first" if work.is_hers else "Another turn goes on without them"
         yield Concern("removed", f"it has changes that you have taken back or corrected: {removed}. {advice}")
-    unjudged = [] if work.is_built else [one for one in push.new if one in made]
+    unjudged = [one for one in push.new if one in made and not (work.is_built and one in work.made)]
     if lost := with_lost_lines(push.repository.top, unjudged, push.commit):
         yield Concern("removed", f"its earlier commits have lines that its diff does not show: {names_of(lost)}")
     if work.is_hers and push.replaced:
@@ -65,7 +70,8 @@ def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
 
     if others := [one for one in messages if one not in made and one != push.merge]:
         text = f"it has {counted(len(others), 'earlier commit')} that {base} lacks: {named(others)}"
-        if not work.is_final and (head := push.repository.commit_of("HEAD")) and push.between(others[0], head):
+        head = push.repository.commit_of("HEAD")
+        if not (work.is_final or work.is_hers) and head and push.between(others[0], head):
             text += ". You have rebased or switched since: another turn puts the work on top of your present commit"
         yield Concern("unpushed", text)
     if secret := [one[:8] for one, message in messages.items() if work.secrets.mask(message) != message]:
@@ -78,19 +84,24 @@ def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
         yield Concern("hook", f"your pre-push hook may run the agent's changes in your working tree: {applied}")
 
 
-def _new_secrets(push: Push) -> Iterator[bytes]:
-    """Yield the new files that look like secrets. One that a later commit deletes or empties is published too."""
-    options = "--name-only", "--no-renames", "--root", "-c"
-    added = set(map(os.fsencode, push.log("--format=", *options, "--diff-filter=A")))
-    for commit in push.new if added else ():
-        changed = git.names(push.repository.run("diff-tree", "-r", "-z", "--no-commit-id", *options, commit))
-        versions = versions_in(push.repository.top, commit, added.intersection(changed))
-        yield from (path for path, blob in versions.items() if looks_secret(path, blob.size, blob.read))
+def _new_secrets(push: Push, work: Work, named: Collection[str]) -> Iterator[bytes]:
+    """Yield the files that look like secrets, if they are new or get lines that the agent has not written.
+
+    One that a later commit deletes or empties is published too. Another concern has the changed files in `named`.
+    """
+    for commit in push.new:
+        for path, change in changes_of(push.repository.top, commit).items():
+            blob = change.after
+            if not (blob and looks_secret(path, blob.size, blob.read)):
+                continue
+            has_her_lines = work.authorship and change.added - work.authorship.added(path)
+            if not any(change.before) or (has_her_lines and os.fsdecode(path) not in named):
+                yield path
 
 
-def _private(push: Push, work: Work, paths: Collection[str]) -> list[str]:
-    """Return the new files that look like secrets, and the changed ones that today's rules keep from a lender."""
-    found = set(_new_secrets(push))
+def _private(push: Push, work: Work, paths: Collection[str], named: Collection[str]) -> list[str]:
+    """Return the files with new secrets, and the changed ones that today's rules keep from a lender."""
+    found = set(_new_secrets(push, work, named))
     if work.drafts:
         prefix, is_excluded = work.drafts.files.sent.prefix, work.drafts.files.rules.exclusion()
         below = (path for path in map(os.fsencode, paths) if path.startswith(prefix))

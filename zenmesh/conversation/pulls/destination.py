@@ -1,20 +1,28 @@
-"""Finds where a pull request goes: its remotes, its branch, its base and its forge. Nothing is written there."""
+"""Finds where a pull request goes: its remotes, its branch, its base and its forge. Nothing is written there.
+
+`/pr` and `--pr` share the rule. The head is never a branch that others share. The base is the named one, else that of
+the open or the merged pull request, else the branch that the work began on or tracks, else the default branch.
+"""
 
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from zenmesh._directories import settings_file
 from zenmesh._text import is_text
 from zenmesh.conversation.pulls.forges import KNOWN, Found, forge_for, setting_for
-from zenmesh.conversation.pulls.notes import Notes, Pushed
+from zenmesh.conversation.pulls.notes import HERS, Notes, Pushed
 from zenmesh.conversation.pulls.programs import Programs
 from zenmesh.conversation.pulls.remotes import Remote, Remotes
-from zenmesh.errors import UsageError
+from zenmesh.conversation.pulls.sharing import earlier_tips, is_shared
+from zenmesh.errors import OperationFailed, UsageError
 from zenmesh.files.git import git
 from zenmesh.personal.settings_file import FORGES, UserSettings
+
+_EARLIER = 10  # pull requests of a conversation that are looked at
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +36,7 @@ class Wishes:
 
 
 class NameTaken(UsageError):
-    """The branch is the base, the default branch, or somebody else's."""
+    """The branch is the base, one that others share, or somebody else's."""
 
 
 class Ended(UsageError):
@@ -43,38 +51,56 @@ class Destination:
     """Asks the forge and the remotes, which also tries both logins. Raises ZenmeshError.
 
     `owner` names the conversation, plan or review. `start` is the user's branch on which its work began.
-    `default` names the branch, unless the user does so, or has done so before.
+    `default` names the branch, unless the user does so, or has done so before. If the commits are on her branch
+    (`is_hers`), earlier names do not count. With `may_have_ended`, an ended pull request raises no error.
     """
 
-    def __init__(self, top: Path, owner: str, start: str, default: str, wishes: Wishes) -> None:
+    def __init__(
+        self,
+        top: Path,
+        owner: str,
+        start: str,
+        default: str,
+        wishes: Wishes,
+        *,
+        is_hers: bool = False,
+        may_have_ended: bool = False,
+    ) -> None:
         if os.environ.get("ZENMESH_SOCKET"):
             raise UsageError("an agent opens no pull request: only the user's own command does")
-        self.top, self.owner, self.programs = top, owner, Programs(top, prompts=wishes.prompts)
-        self._notes, self._has_named_base = Notes(top, owner), wishes.base is not None
+        self.top = top
+        self.owner = owner
         self.draft = wishes.draft
-        noted = self._notes.read()
-        self.branch = next(reversed(noted), default) if wishes.branch is None else wishes.branch
-        self.pushed = noted.get(self.branch, Pushed())
-        _check_names(top, self.branch, wishes.base)
-
+        self.programs = Programs(top, prompts=wishes.prompts)
+        self._start = start
+        self._wishes = wishes
+        self._is_hers = is_hers
+        self._notes = Notes(top, owner)
+        noted = self._read_notes()
         commands = KNOWN | UserSettings(settings_file(), lambda _: None).values.get(FORGES, {})
-        remotes = Remotes(self.programs, start, commands)
-        named, base = remotes.split(wishes.base or "")
-        self.source = remotes.source(self.pushed.source)
-        self.target = remotes.target(self.source, named or self.pushed.target)
-        command = self._command_in(commands)
-        self.forge = forge_for(command, self.programs, self.source, self.target, self.branch)
+        self._choose_branch(default, commands)
+        self.pushed = noted.pop(self.branch, Pushed())
 
+        named, base = self.remotes.split(wishes.base or "")
+        self.source = self.remotes.source(self.pushed.source)
+        self.target = self.remotes.target(self.source, named or self.pushed.target)
+        self._command = self._command_in(commands)
+        self.forge = forge_for(self._command, self.programs, self.source, self.target, self.branch)
         found = self.forge.find()
-        if found and found.state != "open" and found.url == self.pushed.url:
-            raise Ended(found)
+        if not found and self.is_start and not (named or self.pushed.target):
+            found = self._find_at_project()
         self.open = found if found and found.state == "open" else None
-        chosen = base or (self.open.base if self.open else "")
-        usual = [name for name in (self.pushed.base, start, remotes.tracked_branch) if name not in ("", self.branch)]
-        self.base, self.base_commit = self._find_base(chosen, usual)
+        self.ended = found if found and not self.open and found.url == self.pushed.url else None
+        if self.ended and not may_have_ended:
+            raise Ended(self.ended)
+
         self.remote_commit = self._heads(self.source, [self.branch])[0].get(self.branch, "")
-        if self.remote_commit and not (self.pushed.tips or git.commit_of(top, f"refs/heads/{self.branch}")):
-            raise self.taken()
+        self._choose_base(base or (self.open.base if self.open else ""), noted)
+        self._check_head()
+        if self.is_start and found and found.state == "merged" and self._was_at_remote(found):
+            self.ended = found  # she has opened it by hand
+            if not may_have_ended:
+                raise Ended(found)
 
     def __str__(self) -> str:
         return f"from {self.source.name}/{self.branch} into {self.base} of {self.target.host}/{self.target.path}"
@@ -85,17 +111,18 @@ class Destination:
 
     def fetch(self) -> None:
         """Get the commits of the base and of the remote's branch. No ref moves."""
-        wanted = (self.target, self.base, self.base_commit), (self.source, self.branch, self.remote_commit)
-        options = "--quiet", "--no-tags", "--no-write-fetch-head", "--no-recurse-submodules", "--refmap="
-        for remote, branch, commit in wanted:
-            if commit and not git.commit_of(self.top, commit):
-                self.programs.git("fetch", *options, "--", remote.location, f"refs/heads/{branch}")
+        self._fetch(self.target, self.base, self.base_commit)
+        self._fetch(self.source, self.branch, self.remote_commit)
 
     def remember(self) -> None:
         """Write `pushed` to disk. A later command then needs no option to find the same pull request."""
-        if self.pushed.tips or self._has_named_base:  # until the first push, a guess is made anew each time
+        if self.pushed.tips or self._wishes.base is not None:  # until the first push, a guess is made anew each time
             self.pushed.source, self.pushed.target, self.pushed.base = self.source.name, self.target.name, self.base
+        for name, pushed in self._merged.items():
+            self._notes.save(name, pushed)
         self._notes.save(self.branch, self.pushed)
+        if self._is_hers:
+            Notes(self.top, HERS).save(self.branch, self.pushed)
 
     def _command_in(self, commands: dict[str, str]) -> str:
         host = self.source.host
@@ -105,17 +132,120 @@ class Destination:
             self.programs.check_outside(settings_file(), f"chooses the command for {host}")
         return commands[host]
 
-    def _find_base(self, chosen: str, usual: list[str]) -> tuple[str, str]:
-        """Return `chosen`, or the first of `usual` that the target has, or its default branch; and the commit."""
-        heads, default = self._heads(self.target, [chosen] if chosen else usual)
-        self.default = default
-        base = chosen or next((name for name in usual if name in heads), default)
+    def _read_notes(self) -> dict[str, Pushed]:
+        """Return the branches of the owner, and the one it began on if another conversation has pushed that."""
+        noted = self._notes.read()
+        hers = Notes(self.top, HERS).read().get(self._start)
+        if hers and hers.last in earlier_tips(self.top, self._start):  # else she has used the name again
+            return {self._start: hers} | noted
+        return noted
+
+    def _choose_branch(self, default: str, commands: dict[str, str]) -> None:
+        self.remotes = Remotes(self.programs, self._start, commands)
+        own = self.remotes.fork_branch or self._start
+        if self._wishes.branch is not None:
+            self.branch = self._wishes.branch
+        elif self._is_hers:
+            self.branch = own
+        else:
+            self.branch = next(reversed(self._notes.read()), self.remotes.fork_branch or default)
+        if self.branch == self._start:
+            self.branch = own
+        _check_names(self.top, self.branch, self._wishes.base)
+        self.is_start = self.branch == own  # the head is the branch that she works on
+        self.local_branch = self._start if self.is_start else self.branch
+        if self.remotes.fork_branch and not self.is_start:  # a contributor's fork takes no other branch
+            self.remotes = Remotes(self.programs, "", commands)
+
+    def _find_at_project(self) -> Found | None:
+        """Look for an open pull request at the main repository. A remote may be a contributor's fork."""
+        project = self.remotes.project_of(self.source)
+        if project.path == self.target.path:
+            return None
+        forge = forge_for(self._command, self.programs, self.source, project, self.branch)
+        with suppress(OperationFailed):  # it may be no fork
+            if (found := forge.find()) and found.state == "open":
+                self.target = project
+                self.forge = forge
+                return found
+        return None
+
+    def _choose_base(self, chosen: str, noted: dict[str, Pushed]) -> None:
+        """Set the base, and `earlier`: the other pushes, whose work may be merged by now."""
+        earlier = {name: one for name, one in list(noted.items())[-_EARLIER:] if one.tips}
+        merged = {name: one for name, one in earlier.items() if one.merged_in or self._is_merged(name, one)}
+        usual = [self.pushed.base, *(one.base for one in reversed(merged.values()))]
+        usual += self._start, self.remotes.tracked_branch
+        usual = [name for name in usual if name not in ("", self.branch, *merged)]
+        if self.is_start:
+            usual = [name for name in usual if name != self._start]
+        heads, self.default = self._heads(self.target, [chosen] if chosen else usual)
+        base = chosen or next((name for name in usual if name in heads), self.default)
+        if not chosen and base != self.default and (instead := self._merged_into(base, heads)):
+            heads, _ = self._heads(self.target, [instead])
+            base = instead
         if base not in heads:
             what = f"branch {base}" if base else "default branch"
             raise UsageError(f"{self.target.name} has no {what}: push it first, or name another base")
-        if self.branch in (base, default) and self.source.path == self.target.path:
+        self.base = base
+        self.base_commit = heads[base]
+        self.earlier = list(earlier.values())
+        for one in merged.values():
+            if one.base == base and not one.merged_in:
+                one.merged_in = self.base_commit
+        self._merged = merged
+
+    def _is_merged(self, branch: str, pushed: Pushed) -> bool:
+        found = self._find(branch) if pushed.url else None
+        if found is None or found.state != "merged" or found.url != pushed.url:
+            return False
+        pushed.base = found.base
+        if found.head in pushed.tips:  # a later push may have come too late
+            pushed.last = found.head
+        return True
+
+    def _merged_into(self, branch: str, heads: dict[str, str]) -> str:
+        """Return the base into which a branch of the user's own was merged, if it was."""
+        found = self._find(branch)
+        if not found or found.state != "merged" or found.head not in ("", heads[branch]):
+            return ""
+        return "" if self._is_shared(branch, heads[branch], self.default) else found.base
+
+    def _find(self, branch: str) -> Found | None:
+        return forge_for(self._command, self.programs, self.source, self.target, branch).find()
+
+    def _was_at_remote(self, found: Found) -> bool:
+        return bool(self.remote_commit) and found.head in ("", self.remote_commit)
+
+    def _check_head(self) -> None:
+        """Raise NameTaken unless the branch may be the head."""
+        is_fork = self.source.path != self.target.path
+        if self.branch in (self.base, self.default) and not is_fork:
             raise NameTaken(f"a pull request needs a branch of its own, not {self.branch}: name another one")
-        return base, heads[base]
+        if self.pushed.tips:
+            return
+        local = git.commit_of(self.top, f"refs/heads/{self.local_branch}")
+        if self.remote_commit and not local:
+            raise self.taken()
+        is_named = self._wishes.branch is not None
+        if not self.is_start or (self.open and (is_fork or is_named)):
+            return
+        if is_named and (is_fork or local == self.remote_commit):  # no branch of the project changes
+            return
+        commit = self._heads(self.target, [self.branch])[0].get(self.branch) if is_fork else self.remote_commit
+        if commit and (self.branch == self.default or self._is_shared(self.branch, commit, self.base)):
+            raise NameTaken(f"others share {self.branch}, so it is a base: name another branch for the pull request")
+
+    def _is_shared(self, branch: str, commit: str, base: str) -> bool:
+        below = self._heads(self.target, [base])[0].get(base, commit)
+        self._fetch(self.target, base, below)
+        self._fetch(self.target, branch, commit)
+        return is_shared(self.top, branch, commit, below, is_open=self.open is not None)
+
+    def _fetch(self, remote: Remote, branch: str, commit: str) -> None:
+        options = "--quiet", "--no-tags", "--no-write-fetch-head", "--no-recurse-submodules", "--refmap="
+        if commit and not git.commit_of(self.top, commit):
+            self.programs.git("fetch", *options, "--", remote.location, f"refs/heads/{branch}")
 
     def _heads(self, remote: Remote, names: list[str]) -> tuple[dict[str, str], str]:
         """Return the commits of some branches and of the default branch, and the name of that one."""

@@ -16,6 +16,8 @@ from zenmesh._structs import prepare
 from zenmesh.files.borrower import origins
 from zenmesh.files.git import git
 
+HERS = "the user's branches"  # the owner of a second note about each, for her later conversations
+
 
 @dataclass
 class Pushed:
@@ -27,6 +29,10 @@ class Pushed:
     url: str = ""
     tips: list[str] = field(default_factory=list)  # each version of the work, the oldest first
     commits: list[str] = field(default_factory=list)  # all that the remote got from zenmesh
+    last: str = ""  # the last of `tips` that has arrived
+    fork: str = ""  # the commit of the base that the work is on
+    original: str = ""  # the commit from which the last tip was made, if merged work was left out
+    merged_in: str = ""  # where the base was when the forge first said that the pull request is merged
 
 
 class Notes:

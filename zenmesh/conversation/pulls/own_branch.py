@@ -3,36 +3,37 @@
 from __future__ import annotations
 
 import os
-import re
 import tempfile
-from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
 
 from zenmesh._submission import work_of
 from zenmesh._task import Task
 from zenmesh.conversation.drafts import Drafts
-from zenmesh.conversation.pulls.destination import Destination, Ended, NameTaken, Wishes
-from zenmesh.conversation.pulls.pull import Pull, PullRequest, publish
+from zenmesh.conversation.pulls.authorship import Authorship
+from zenmesh.conversation.pulls.destination import Wishes
+from zenmesh.conversation.pulls.finding import Finder
+from zenmesh.conversation.pulls.pull import NothingNew, Pull, PullRequest, publish
 from zenmesh.conversation.pulls.sources import task_facts
 from zenmesh.conversation.pulls.work import Work
 from zenmesh.errors import UsageError
+from zenmesh.files import check_branch
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.committing import check_commit
 from zenmesh.files.borrower.git_files import GitFiles
+from zenmesh.files.borrower.merging import Merge
 from zenmesh.files.borrower.patch import Patch
 from zenmesh.files.borrower.switching import uncommitted
 from zenmesh.files.borrower.unchecked import differing_on_disk, tell_unchecked
 from zenmesh.files.borrower.working_tree import working_tree
 from zenmesh.files.git import git
-from zenmesh.files.git.branch_names import check_name
 from zenmesh.files.git.building import lines_of, names_of
 from zenmesh.files.git.commit_writer import CommitWriter
 from zenmesh.files.git.rules import under
 from zenmesh.files.git.versions import changed_between, versions_in
-from zenmesh.files.trees.errors import DirectoryError, explained
-
-_WORDS = 6  # of a subject in the name of a branch
+from zenmesh.files.project.commit_files import CommitFiles
+from zenmesh.files.project.own_repository import OwnRepository
+from zenmesh.files.trees.blobs import Edits
+from zenmesh.files.trees.errors import explained
 
 
 class OwnBranch:
@@ -43,64 +44,81 @@ class OwnBranch:
         self._current, self._tip = check_commit(self._top), git.commit_of(self._top, "HEAD")
         if not self._tip:
             raise UsageError("your branch has no commit yet: /commit makes one")
-        to = self._destination(wishes)
+        to = Finder(self._top, task.info.get("conversation") or task.id, drafts.secrets, wishes).for_push()
         to.fetch()
         self._fork = self._git("merge-base", to.base_commit, self._tip) or to.base_commit
-        if not (made := self._git("rev-list", f"{to.base_commit}..{self._tip}").split()):
+        with explained(self._top):
+            edited = uncommitted(self._top, git.known_in(self._top))
+            facts, turns = task_facts(task, self._unchecked())
+            removed = self._removed(edited)
+        work = Work(
+            self._tip,
+            (),
+            (),
+            facts,
+            is_hers=True,
+            removed=removed,
+            secrets=drafts.secrets,
+            drafts=drafts,
+            authorship=Authorship(self._top, turns, task._session.chunks()),
+        )
+        try:
+            self.pull = Pull(to, work)
+        except NothingNew:
             advice = "/commit makes one"
             if to.default not in ("", to.base):  # the base may be her own branch, pushed under another name
                 advice += f", and `/pr {to.branch} {to.default}` names another base"
-            raise UsageError(f"{self._current} has no commit that {to.target.name}/{to.base} lacks: {advice}")
-        with explained(self._top):
-            edited = uncommitted(self._top, git.known_in(self._top))
-            facts, removed = task_facts(task, self._unchecked())[0], self._removed(edited)
-        work = Work(self._tip, made, (), facts, is_hers=True, removed=removed, secrets=drafts.secrets, drafts=drafts)
-        self.pull = Pull(to, work)
-        self.news = self.pull.news() + [f"Your uncommitted changes stay here: {names_of(edited)}"] * bool(edited)
-        if to.branch != self._current:
-            back = f", and {to.base} goes back to {self._fork[:8]}" * (to.base == self._current)
+            raise UsageError(
+                f"{self._current} has no commit that {to.target.name}/{to.base} lacks: {advice}"
+            ) from None
+        self._edited_and_moved = edited.intersection(changed_between(self._top, self._tip, self.pull.tip))
+        self._check_edits()
+        self.news = self.pull.news()
+        if edited:
+            self.news.append(f"Your uncommitted changes stay here: {names_of(edited)}")
+        if not to.is_start:
+            back = f", and {to.base} goes back to {self._fork[:8]}" if to.base == self._current else ""
             self.news.append(f"You and your commits move to the new branch {to.branch}{back}")
 
     def publish(self) -> PullRequest:
         to = self.pull.to
         if (git.branch_of(self._top), git.commit_of(self._top, "HEAD")) != (self._current, self._tip):
             raise UsageError("nothing was pushed, since your branch has changed meanwhile: type /pr again")
-        if to.branch != self._current:
-            git.run(self._top, "switch", "--quiet", "--no-track", "--create", to.branch)
-            origins.move_to_branch(work_of(self._task.info), to.branch)
-            if to.base == self._current:  # else a pull would conflict with the squashed pull request
-                self._git(
-                    "update-ref",
-                    "-m",
-                    f"zenmesh: moved to {to.branch}",
-                    f"refs/heads/{to.base}",
-                    self._fork,
-                    self._tip,
-                )
+        if not to.is_start or self.pull.tip != self._tip:
+            self._switch()
         (saved,) = publish([self.pull])
-        if not self._git("config", f"branch.{to.branch}.remote"):
-            self._git("config", f"branch.{to.branch}.remote", to.source.name)
-            self._git("config", f"branch.{to.branch}.merge", f"refs/heads/{to.branch}")
+        if not self._git("config", f"branch.{to.local_branch}.remote"):
+            self._git("config", f"branch.{to.local_branch}.remote", to.source.for_push)
+            self._git("config", f"branch.{to.local_branch}.merge", f"refs/heads/{to.branch}")
         return saved
 
-    def _destination(self, wishes: Wishes) -> Destination:
-        owner = self._task.info.get("conversation") or self._task.id
+    def _switch(self) -> None:
+        """Move her to the branch of the pull request, with her uncommitted changes."""
+        to = self.pull.to
+        if not to.is_start:
+            check_branch(self._top, to.branch, to.owner)
+        self._check_edits()
+        merging = ["--merge"] if self._edited_and_moved else []
+        options = "--quiet", "--no-track", "--no-recurse-submodules", "--no-overwrite-ignore", *merging
+        git.run(self._top, "switch", *options, "--force-create", to.local_branch, self.pull.tip)
+        origins.move_to_branch(work_of(self._task.info), to.local_branch)
+        if to.base == self._current != to.local_branch:  # else a pull would conflict with the squashed pull request
+            reason = f"zenmesh: moved to {to.branch}"
+            self._git("update-ref", "-m", reason, f"refs/heads/{to.base}", self._fork, self._tip)
 
-        def named(name: str) -> Destination:
-            if name != self._current:
-                check_name(self._top, name, "switch to it, or name another one", may_exist=False)
-            return Destination(self._top, owner, self._current, name, replace(wishes, branch=name))
-
-        if wishes.branch:
-            return named(wishes.branch)
-        with suppress(NameTaken):
-            if self._current not in ((to := named(self._current)).default, to.base):
-                return to
-        subject = self._drafts.secrets.mask(self._git("log", "-1", "--no-show-signature", "--format=%s"))
-        name = "-".join(re.findall(r"\w{1,20}", subject.lower())[:_WORDS]) or "change"
-        with suppress(NameTaken, Ended, DirectoryError):
-            return named(name)
-        return named(f"{name}-{self._tip[:8]}")
+    def _check_edits(self) -> None:
+        """Raise UsageError if her uncommitted changes conflict with what the base has gained."""
+        if not self._edited_and_moved:
+            return
+        repository = OwnRepository(self._top)
+        edits = CommitFiles(repository, self._tip).edits_to(CommitFiles(repository, self.pull.tip))
+        with explained(self._top), working_tree(self._top) as disk:
+            conflicts = Merge(Edits({path: edits[path] for path in self._edited_and_moved}), disk).conflicts
+        if conflicts:
+            raise UsageError(
+                f"nothing was pushed: your branch must move to the present {self.pull.to.base}, and your uncommitted "
+                f"changes in {names_of(conflicts)} conflict with that. Put them aside with `git stash -u`"
+            )
 
     def _removed(self, edited: set[bytes]) -> list[str]:
         """Return the files with committed changes that the working tree has lost, as after a rewind."""

@@ -8,11 +8,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TypedDict
 
-from zenmesh._text import counted
+from zenmesh._text import clean, counted
 from zenmesh.conversation.pulls.concerns import concerns_of
 from zenmesh.conversation.pulls.description import BEGIN, END, description_of, split, text_of, within
 from zenmesh.conversation.pulls.destination import Destination
 from zenmesh.conversation.pulls.pushing import Push
+from zenmesh.conversation.pulls.rebasing import without_merged
 from zenmesh.conversation.pulls.templates import template_in
 from zenmesh.conversation.pulls.work import Work
 from zenmesh.errors import OperationFailed, UsageError
@@ -33,19 +34,42 @@ class PullRequest(TypedDict):
     commit: str
 
 
+class NothingNew(UsageError):
+    """The base has all of the work."""
+
+
 class Pull:
     """A pull request that is ready to go. Show its `concerns` before you `publish` it. Raises ZenmeshError."""
 
     def __init__(self, to: Destination, work: Work) -> None:
-        self.to, self._work, self._is_new = to, work, to.open is None
+        self.to = to
         self.description = ""  # of a new pull request, once the user has seen it
+        self._is_new = to.open is None
+        self._original = work.tip
         if not work.is_hers:
             to.remember()
+        to.fetch()
+        rebased = without_merged(to, work)
+        copies = [copy for copy, original in rebased.originals.items() if original in work.made]
+        self._work = work = replace(work, tip=rebased.tip, made={*work.made, *copies})
         self._push = push = Push(to, work.tip, work.made, work.is_hers)
-        if not push.between(work.tip, to.base_commit):
-            raise UsageError(f"{to.target.name}/{to.base} has this work already")
         base = f"{to.target.name}/{to.base}"
+        if not push.between(work.tip, to.base_commit):
+            raise NothingNew(f"{base} has this work already")
         self.concerns = list(concerns_of(push, base, work))
+
+    @property
+    def tip(self) -> str:
+        """The last commit of the work, without what is merged already."""
+        return self._work.tip
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the open pull request has these commits, this base and these facts."""
+        found = self.to.open
+        if found is None or self._push.commit != self.to.remote_commit or found.base != self.to.base:
+            return False
+        return self._facts(()) in found.body.replace("\r\n", "\n")
 
     @property
     def url(self) -> str:
@@ -57,11 +81,18 @@ class Pull:
         commits = f"{self.to.base_commit[:12]}..{self._push.commit[:12]}"
         return shlex.join(["git", "-C", str(self.to.top), "log", "-p", commits])
 
+    def commits(self) -> list[tuple[str, str]]:
+        """Return the id and the subject of each commit of the work, the oldest first."""
+        options = "--topo-order", "--reverse", "--encoding=UTF-8", "--format=%H %s"
+        log = self._push.repository.run("log", *options, f"{self.to.base_commit}..{self.tip}", "--")
+        rows = [row.decode(errors="replace").partition(" ") for row in log.splitlines()]
+        return [(commit, clean(subject)) for commit, _, subject in rows]
+
     def draft(self, title: str = "") -> str:
         """Return a description: the agent's, or else that of the first commit with the repository's template."""
         to, work, text = self.to, self._work, ""
         path, template = template_in(to.top, to.base_commit)
-        fork = self._push.repository.run("merge-base", to.base_commit, work.tip, may_fail=True).decode().strip()
+        fork = self._push.repository.merge_base(to.base_commit, work.tip)
         if fork and (drafts := work.drafts):
             is_private = drafts.files.sent.prefix or drafts.files.rules.exclusion()(path)
             earlier = len(drafts.asked)
@@ -81,6 +112,7 @@ class Pull:
     def prepare(self) -> None:
         if self._is_new and not self.description:
             self.description = self.draft()
+        self.to.pushed.original = "" if self.tip == self._original else self._original
         self._push.prepare()
 
     def push(self) -> None:
@@ -106,6 +138,9 @@ class Pull:
     def news(self) -> list[str]:
         """Return sentences about what the push does, besides adding the work."""
         to, push, news = self.to, self._push, []
+        if self.tip != self._original:
+            commits = counted(len(push.between(self.tip, to.base_commit)), "unsigned commit")
+            news.append(f"{to.base} has the earlier work, so only the new work is put on top of it, as {commits}")
         if push.merge:
             news.append(f"others have pushed to {to.branch}: the new work is merged with their commits")
         elif push.replaced:
@@ -134,8 +169,12 @@ class Pull:
 
     def _differences(self) -> list[str]:
         tree_of = self._push.repository.tree_of
-        is_same = tree_of(self._push.commit) == tree_of(self._work.tip)
-        return [] if is_same else ["the branch also has commits of others, which the check has not seen"]
+        differences = []
+        if tree_of(self.tip) != tree_of(self._original):
+            differences.append("the work was put on newer commits of the base, which the check has not seen")
+        if tree_of(self._push.commit) != tree_of(self.tip):
+            differences.append("the branch also has commits of others, which the check has not seen")
+        return differences
 
 
 def publish(pulls: Sequence[Pull], links: Sequence[str] = ()) -> list[PullRequest]:

@@ -8,6 +8,7 @@ from collections.abc import Collection
 
 from zenmesh.conversation.pulls.destination import Destination
 from zenmesh.conversation.pulls.hook import applied_files, has_hook
+from zenmesh.conversation.pulls.sharing import earlier_tips
 from zenmesh.errors import OperationFailed
 from zenmesh.files.git import git
 from zenmesh.files.project.own_repository import OwnRepository
@@ -30,7 +31,7 @@ class Push:
         remote = destination.remote_commit
         if remote and is_hers:
             self._check_included(remote)
-        elif remote and not destination.pushed.tips and remote not in made:
+        elif remote and not (destination.pushed.tips or remote in made or self._continues(remote)):
             raise destination.taken()
         self._known = list(filter(None, (destination.base_commit, remote)))
         self.commit = self._joined(remote) if remote and not (is_hers or self._may_replace(remote)) else tip
@@ -61,7 +62,7 @@ class Push:
         if not self.runs_hook:
             return []
         work = self.repository.run("rev-list", "--topo-order", "--reverse", self._tip, f"^{self._to.base_commit}")
-        commits = [one for one in work.decode().split() if one in made]
+        commits = [one for one in work.decode().split() if self._is_hers or one in made]
         return applied_files(self._to.top, self._to.base_commit, commits, uncommitted)
 
     def prepare(self) -> None:
@@ -70,6 +71,7 @@ class Push:
         to.pushed.tips += [self._tip] * (to.pushed.tips[-1:] != [self._tip])
         if not self._is_hers:
             to.pushed.commits = list(dict.fromkeys([*to.pushed.commits, *self.new]))
+        to.pushed.fork = self.repository.merge_base(to.base_commit, self._tip)
         to.remember()
         if not self.runs_hook:
             return
@@ -84,10 +86,15 @@ class Push:
     def run(self) -> None:
         """Push what is prepared, unless somebody else has pushed since `Destination` looked."""
         to = self._to
-        if self.commit == to.remote_commit:
-            return
+        if self.commit != to.remote_commit:
+            self._upload()
+        to.pushed.last = self._tip
+        to.remember()
+
+    def _upload(self) -> None:
+        to = self._to
         if self._has_large_files():  # the hook of Git LFS would do this
-            to.programs.git("lfs", "push", to.source.name, self.commit)
+            to.programs.git("lfs", "push", to.source.for_push, self.commit)
         try:
             to.programs.git("push", *_OPTIONS, *self._what())
         except OperationFailed as error:
@@ -97,17 +104,20 @@ class Push:
 
     def _what(self) -> list[str]:
         to, ref = self._to, f"refs/heads/{self._to.branch}"
-        return [f"--force-with-lease={ref}:{to.remote_commit}", "--", to.source.name, f"{self.commit}:{ref}"]
+        return [f"--force-with-lease={ref}:{to.remote_commit}", "--", to.source.for_push, f"{self.commit}:{ref}"]
 
     def _check_included(self, remote: str) -> None:
         """As `git push --force-if-includes`: she may replace only commits that her branch has once had."""
-        to, run = self._to, self.repository.run
-        earlier = run("rev-list", "--walk-reflogs", "--max-count=500", f"refs/heads/{to.branch}", "--", may_fail=True)
-        if self.between(remote, self._tip, *earlier.decode().split()):
+        to = self._to
+        if self.between(remote, self._tip, *earlier_tips(to.top, to.local_branch)):
             pull = shlex.join(["git", "pull", "--rebase", to.source.name, to.branch])
             raise OperationFailed(
                 f"nothing was pushed: {to.source.name}/{to.branch} has commits that you lack: `{pull}`"
             )
+
+    def _continues(self, remote: str) -> bool:
+        """Return True if the work only adds to the branch that the user had checked out."""
+        return self._to.is_start and self.repository.is_ancestor(remote, self._tip)
 
     def _may_replace(self, remote: str) -> bool:
         return set(self.between(remote, self._tip, self._to.base_commit)) <= set(self._to.pushed.commits)
@@ -120,7 +130,7 @@ class Push:
         last = next((one for one in there if repository.is_ancestor(one, remote)), "")
         if not last or not set(self.between(last, self._tip)) <= set(to.pushed.commits):
             raise OperationFailed(f"{to.branch} has commits of others that this work would replace. {advice}")
-        shared = repository.run("merge-base", self._tip, remote).decode().strip()
+        shared = repository.merge_base(self._tip, remote)
         start = shared if repository.is_ancestor(last, shared) else last
         if start == self._tip:
             return remote

@@ -1,43 +1,62 @@
-"""Chooses the remote that gets the branch and the one that gets the pull request, and reads their URLs."""
+"""Chooses the remote that gets the branch and the one that gets the pull request. Git and ssh say where they are."""
 
 from __future__ import annotations
 
 import os
 import re
+import shlex
+import tempfile
 from collections.abc import Container
 from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from zenmesh.conversation.pulls.programs import Programs
 from zenmesh.errors import OperationFailed, UsageError
 from zenmesh.files.git import git
 
-_LIKE_SCP = re.compile(r"(?:[^@/]+@)?(\[[^\]]+\]|[^:/]+):(?!//)(.*)")
 _OVER_HTTPS_PORT = {"ssh.github.com": "github.com", "altssh.gitlab.com": "gitlab.com"}
+_UNNAMED = "zenmesh-unnamed"  # stands for a URL while git is asked about it
+_PRINTS_ARGUMENTS = {"GIT_SSH_COMMAND": r"printf '%s\0' >&2", "GIT_SSH_VARIANT": "ssh", "GIT_ALLOW_PROTOCOL": "ssh"}
 
 
 @dataclass(frozen=True, slots=True)
 class Remote:
     """A repository on a forge."""
 
-    name: str
+    name: str  # of a remote, or else `url`
     host: str  # without a port: that of ssh says nothing about the API
     path: str  # such as "group/project"
     location: str  # for `git fetch`: the remote's name, or its URL for pushes if that is another
     url: str = ""  # as the forge spells it, without a password
+    for_push: str = ""  # for `git push`: the remote's name, or the URL in the branch's settings
+
+
+class Address(NamedTuple):
+    """The parts of a URL. `ssh` has the arguments with which git calls ssh for it, if it does."""
+
+    host: str
+    path: str
+    ssh: tuple[str, ...] = ()
 
 
 class Remotes:
     """The remotes of a repository, for work that began on the branch `start`. `hosts` have a known forge."""
 
     def __init__(self, programs: Programs, start: str, hosts: Container[str]) -> None:
-        self._programs, self._hosts = programs, hosts
+        self._programs = programs
+        self._hosts = hosts
         self.names = self._ask("remote").splitlines()
         tracked = self._setting(f"branch.{start}.remote")
         self._tracked = tracked if tracked in self.names else ""
-        self._for_pushes = self._setting(f"branch.{start}.pushRemote") or self._setting("remote.pushDefault")
-        self.tracked_branch = self._tracked and self._setting(f"branch.{start}.merge").removeprefix("refs/heads/")
+        self._pushed_to = self._push_remote(start)
+        self._names_fork = self._pushed_to != tracked or bool(self._setting("remote.pushDefault"))
+        self.tracked_ref = self._setting(f"branch.{start}.merge")
+        self.tracked_branch = self.tracked_ref.removeprefix("refs/heads/") if self._tracked else ""
+        # `gh pr checkout` and `glab mr checkout` write the URL of a contributor's fork in place of a remote.
+        self.fork_branch = self.tracked_ref.removeprefix("refs/heads/") if self._is_url(tracked) else ""
 
     def split(self, base: str) -> tuple[str, str]:
         """Split "upstream/main" into remote and branch. A plain branch has no remote."""
@@ -45,14 +64,19 @@ class Remotes:
         return remote, base.removeprefix(f"{remote}/") if remote else base
 
     def source(self, earlier: str = "") -> Remote:
-        """Return the remote that gets the branch. Raises UsageError."""
+        """Return the remote that gets the branch: as for `git push`, unless that is `upstream`. Raises UsageError."""
+        choices = [earlier, "origin", self._tracked]
+        if self._names_fork or self.fork_branch:
+            choices.insert(0, self._pushed_to)
+        elif self._pushed_to != "upstream":
+            choices.insert(1, self._pushed_to)
+        if len(self.names) == 1:
+            choices += self.names
+        for name in choices:
+            if name in self.names or (name == self._pushed_to and self._is_url(name)):
+                return self._read(name, for_push=True)
         if not self.names:
             raise UsageError("a pull request needs a remote, and the repository has none: `git remote add` makes one")
-        tracked = "" if self._tracked == "upstream" else self._tracked
-        only = self.names[0] if len(self.names) == 1 else ""
-        for name in (self._for_pushes, earlier, tracked, "origin", self._tracked, only):
-            if name in self.names:
-                return self._read(name, for_push=True)
         raise UsageError(f"choose among the remotes {', '.join(self.names)}: `git config remote.pushDefault NAME`")
 
     def target(self, source: Remote, named: str = "") -> Remote:
@@ -62,32 +86,70 @@ class Remotes:
                 advice = "`git config remote.pushDefault NAME` names your fork"
                 raise UsageError(f"{named} is on {remote.host}, but the branch would go to {source.host}: {advice}")
             return remote
+        if source.name == self._tracked != "origin" and not self._names_fork:  # a second project, not a fork
+            return self._first_beside(source, [*self._chosen(), source.name])
+        return self.project_of(source)
+
+    def project_of(self, fork: Remote) -> Remote:
+        """Return the remote of which `fork` would be a fork, or `fork` itself."""
+        tracked = "" if self._tracked == fork.name else self._tracked
+        return self._first_beside(fork, [*self._chosen(), "upstream", tracked, "origin", fork.name])
+
+    def _chosen(self) -> list[str]:
         keys = ("gh-resolved", "glab-resolved")  # `gh repo set-default` writes the first
-        chosen = [name for name in self.names for key in keys if self._setting(f"remote.{name}.{key}") == "base"]
-        names = [name for name in (*chosen, "upstream", self._tracked, "origin", source.name) if name in self.names]
-        if source.name == self._tracked != "origin" and not self._for_pushes:  # a second project, not a fork
-            names = [*chosen, source.name]
-        return next((remote for remote in map(self._read, names) if remote.host == source.host), source)
+        return [name for name in self.names for key in keys if self._setting(f"remote.{name}.{key}") == "base"]
+
+    def _first_beside(self, source: Remote, names: list[str]) -> Remote:
+        remotes = (self._read(name) for name in names if name in self.names)
+        return next((remote for remote in remotes if remote.host == source.host), source)
+
+    def _push_remote(self, branch: str) -> str:
+        """Return the remote or the URL that a plain `git push` takes on a branch, if a setting names one."""
+        rows = self._ask("for-each-ref", "--format=%(refname) %(push:remotename)", f"refs/heads/{branch}")
+        found = dict(row.partition(" ")[::2] for row in rows.splitlines())
+        if name := found.get(f"refs/heads/{branch}"):
+            return name
+        return self._setting("remote.pushDefault") or self._setting(f"branch.{branch}.remote")  # it does not exist
+
+    def _is_url(self, remote: str) -> bool:
+        return remote not in self.names and ("/" in remote or ":" in remote)
 
     def _read(self, name: str, for_push: bool = False) -> Remote:
-        fetched = self._ask("remote", "get-url", "--", name)
-        url = self._ask("remote", "get-url", "--push", "--", name) if for_push else fetched
+        fetched, pushed = self._urls(name)
+        url = pushed if for_push else fetched
         written = (for_push and self._setting(f"remote.{name}.pushurl")) or self._setting(f"remote.{name}.url")
+        spelled = url
+        address = parse_url(url)
         # With `url.*.insteadOf`, either spelling may be the forge's: the other is a shorthand, or a mirror.
-        (host, path, by_ssh), spelled = parse_url(url), url
-        if host not in self._hosts and (other := parse_url(written))[0] in self._hosts:
-            (host, path, by_ssh), spelled = other, written
-        if host not in self._hosts and by_ssh:
-            host = self._behind_alias(host)
-        public = f"git@{host}:{path}.git" if by_ssh else re.sub(r"(?<=://)[^/]*@", "", spelled)
-        return Remote(name, host, path, name if url == fetched else url, public)
+        if address.host not in self._hosts and (other := parse_url(written or name)).host in self._hosts:
+            spelled = written or name
+            address = other
+        host = address.host
+        if host not in self._hosts and address.ssh:
+            host = self._behind_alias(address)
+        public = f"git@{host}:{address.path}.git" if address.ssh else re.sub(r"(?<=://)[^/]*@", "", spelled)
+        location = name if url == fetched else url
+        return Remote(name if name in self.names else public, host, address.path, location, public, name)
 
-    def _behind_alias(self, host: str) -> str:
-        """Return the host for which `host` stands in the user's settings of ssh, if that has a known forge."""
-        names = [host]
+    def _urls(self, remote: str) -> tuple[str, str]:
+        """Return the URLs from which git fetches and to which it pushes, after her `insteadOf` settings."""
+        if remote in self.names:
+            fetched = self._ask("remote", "get-url", "--", remote)
+            return fetched, self._ask("remote", "get-url", "--push", "--", remote)
+        rows = self._ask("-c", f"remote.{_UNNAMED}.url={remote}", "remote", "--verbose").splitlines()
+        urls = [row.partition("\t")[2].rpartition(" ")[0] for row in rows if row.startswith(f"{_UNNAMED}\t")]
+        return urls[0], urls[-1]
+
+    def _behind_alias(self, address: Address) -> str:
+        """Return the host that the user's ssh would reach."""
+        ssh = os.environ.get("GIT_SSH_COMMAND") or self._setting("core.sshCommand")
+        ssh = ssh or shlex.quote(os.environ.get("GIT_SSH", "ssh"))
+        names = [address.host]
         with suppress(UsageError, OperationFailed):
-            names += re.findall(r"^hostname (\S+)$", self._programs.run(["ssh", "-G", "--", host]), re.MULTILINE)
-        return next((real for name in names if (real := _OVER_HTTPS_PORT.get(name, name)) in self._hosts), host)
+            settings = self._programs.run(["sh", "-c", f'{ssh} -G "$@"', "ssh", *address.ssh])
+            names += re.findall(r"^hostname (\S+)$", settings, re.MULTILINE)
+        hosts = [_OVER_HTTPS_PORT.get(name, name) for name in names]
+        return next((host for host in hosts if host in self._hosts), hosts[-1])
 
     def _setting(self, name: str) -> str:
         return self._ask("config", "--get", name)
@@ -96,13 +158,25 @@ class Remotes:
         return os.fsdecode(git.run(self._programs.top, *arguments, codes=(0, 1)).stdout).strip()
 
 
-def parse_url(url: str) -> tuple[str, str, bool]:
-    """Return the host and the path of a remote's URL, and whether git reaches it by ssh. Passwords are dropped."""
-    host, path, by_ssh = "localhost", url, False
-    if found := _LIKE_SCP.fullmatch(url):
-        host, path, by_ssh = found[1].strip("[]"), found[2], True
+def parse_url(url: str) -> Address:
+    """Return the address in a remote's URL. A directory is on `localhost`. Passwords are dropped."""
+    host = "localhost"
+    path = url
+    if arguments := _ssh_arguments(url):
+        host = arguments[-2].rpartition("@")[2]
+        path = shlex.split(arguments.pop())[-1]
     elif "://" in url:
         with suppress(ValueError):
             parts = urlsplit(url)
-            host, path, by_ssh = parts.hostname or host, unquote(parts.path), "ssh" in parts.scheme
-    return host.lower().removeprefix("www."), path.strip("/").removesuffix(".git"), by_ssh
+            host = parts.hostname or host
+            path = unquote(parts.path)
+    return Address(host.lower().removeprefix("www."), path.strip("/").removesuffix(".git"), tuple(arguments))
+
+
+def _ssh_arguments(url: str) -> list[str]:
+    """Return the options, the host and the command that git gives to ssh for a URL. No connection is made."""
+    if ":" not in url or url.startswith(("http://", "https://")):
+        return []
+    with tempfile.TemporaryDirectory(prefix="zenmesh-") as empty:
+        done = git.run(Path(empty), "ls-remote", "--", url, codes=(128,), scratch=True, variables=_PRINTS_ARGUMENTS)
+    return list(map(os.fsdecode, git.names(done.stderr)))

@@ -15,21 +15,19 @@ from zenmesh._submission import is_rewind, work_of
 from zenmesh._task import UNFINISHED, Task
 from zenmesh._text import counted
 from zenmesh.conversation.drafts import Drafts
+from zenmesh.conversation.pulls.authorship import Authorship
 from zenmesh.conversation.pulls.description import Facts, code
 from zenmesh.conversation.pulls.destination import Destination, Ended, Wishes
 from zenmesh.conversation.pulls.work import Work
-from zenmesh.errors import UsageError, ZenmeshError
+from zenmesh.errors import UsageError
 from zenmesh.files import Branch, DirectoryError, check_branch
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.conversation import place_of
 from zenmesh.files.git import git
 from zenmesh.files.git.base_tree import BaseTree
-from zenmesh.files.git.returned import edits_of
 from zenmesh.files.git.sent_tree import SentTree
-from zenmesh.files.project.commit_files import CommitFiles
 from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.project.proposal import MARK
-from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.errors import explained
 from zenmesh.handover.masking import Secrets
 
@@ -59,7 +57,7 @@ def local_name(to: Destination) -> str:
 
     Once it is pushed, the user may check that branch out, or move it. The work then goes to another local one.
     """
-    if to.pushed.tips:
+    if to.pushed.tips or (to.is_start and to.open):
         for name in (to.branch, *(f"{to.branch}-{number}" for number in range(2, _SPARE_NAMES))):
             with suppress(DirectoryError):
                 check_branch(to.top, name, to.owner)
@@ -206,40 +204,41 @@ def _commits_of(repository: OwnRepository, review: Review, tip: str) -> list[str
 def _work(
     to: Destination, task: Task, branch: Branch, turns: Sequence[TaskInfo], facts: Facts, drafts: Drafts
 ) -> Work:
-    if not branch.commits:
-        return Work("", (), (), facts)
+    repository = OwnRepository(to.top)
+    store = task._session.chunks()
+    authorship = Authorship(to.top, turns, store)
     with explained():
-        tree = BaseTree(bytes.fromhex(task.info.get("sent_files") or ""), task._session.chunks())
-        hers = _uncommitted(to, task, branch, tree, turns)
-    tip, record = branch.commits[-1][0], tree.record
+        tree = BaseTree(bytes.fromhex(task.info.get("sent_files") or ""), store)
+    record = tree.record
+    if branch.commits:
+        tip = branch.commits[-1][0]
+    elif not (tip := _committed_work(to, record.head if record else "", authorship)):
+        return Work("", (), (), facts)
     sent = [record.head, *(record.history.refs.values() if record.history else ())] if record else []
-    listed = OwnRepository(to.top).run("rev-list", "--ignore-missing", tip, "--not", *filter(None, sent), "--")
+    listed = repository.run("rev-list", "--ignore-missing", tip, "--not", *filter(None, sent), "--")
     made = set(listed.decode().split()).intersection(one for one, _ in branch.commits)  # without merged ones
-    uncommitted = {os.fsdecode(tree.tree.prefix + path) for path in hers}
+    # The files of an old client do not say which of them were uncommitted.
+    uncommitted = [] if record else [os.fsdecode(tree.tree.prefix) + path for path in branch.uncommitted]
     return Work(
-        tip, made, uncommitted, facts, is_built=True, removed=branch.removed, secrets=drafts.secrets, drafts=drafts
+        tip,
+        made,
+        uncommitted,
+        facts,
+        is_built=True,
+        removed=branch.removed,
+        secrets=drafts.secrets,
+        drafts=drafts,
+        authorship=authorship,
     )
 
 
-def _uncommitted(
-    to: Destination, task: Task, branch: Branch, tree: BaseTree, turns: Sequence[TaskInfo]
-) -> set[bytes]:
-    """Return the files that were sent with uncommitted changes, unless those are the agent's applied work."""
-    store = task._session.chunks()
-    hers = [(path, tree.base(path)) for path in map(os.fsencode, branch.uncommitted)]
-    agents: dict[bytes, list[Blob | None]] = {}
-    for turn in turns:
-        with suppress(ZenmeshError), explained():  # the files of an old turn are gone
-            sent = BaseTree(bytes.fromhex(turn.get("sent_files") or "00"), store)
-            edited = [(path, sent.own(path)) for path in sent.older if sent.own(path) != sent.base(path)]
-            hers += [(path, blob) for path, blob in edited if blob not in agents.get(path, ())]
-            if turn["files"] and turn["id"] != task.id:
-                for path, edit in edits_of(sent.tree, bytes.fromhex(turn["files"]), store).items():
-                    agents.setdefault(path, []).append(edit.result)
-    if not (hers and tree.record and tree.record.head):
-        return {path for path, _ in hers}
-    committed = CommitFiles(OwnRepository(to.top), tree.record.head)
-    return {path for path, blob in hers if blob != committed.get(tree.tree.prefix + path)}
+def _committed_work(to: Destination, head: str, authorship: Authorship) -> str:
+    """Return `head`, from which the last turn was sent, if it has work of earlier turns that the base lacks."""
+    if not head:
+        return ""
+    to.fetch()
+    commits = OwnRepository(to.top).run("rev-list", "--no-merges", head, f"^{to.base_commit}", "--").decode().split()
+    return head if authorship.of_agent(commits) else ""
 
 
 def _lineage(turns: Sequence[Turn], last: str) -> list[Turn]:

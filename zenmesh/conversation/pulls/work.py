@@ -6,6 +6,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 
 from zenmesh.conversation.drafts import Drafts
+from zenmesh.conversation.pulls.authorship import Authorship
 from zenmesh.conversation.pulls.description import Facts
 from zenmesh.handover.masking import Secrets
 
@@ -16,7 +17,7 @@ class Work:
 
     tip: str
     made: Collection[str]  # the commits that zenmesh has built
-    uncommitted: Collection[str]  # the paths of the user's own changes in them
+    uncommitted: Collection[str]  # the paths of the user's own changes in them, beside those that `authorship` finds
     facts: Facts
     is_final: bool = False  # the user cannot send another turn
     is_hers: bool = False  # it is her own branch
@@ -25,3 +26,4 @@ class Work:
     secrets: Secrets = field(default_factory=Secrets)
     drafts: Drafts | None = None
     summary: str = ""  # the text, if nobody drafts one
+    authorship: Authorship | None = None  # of the turns that the work comes from

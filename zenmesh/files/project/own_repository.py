@@ -43,6 +43,10 @@ class OwnRepository:
         """Return True if `other` is `commit`, or descends from it."""
         return not self.run("rev-list", "-1", commit, f"^{other}", "--")
 
+    def merge_base(self, one: str, other: str) -> str:
+        """Return the newest commit that both have, or an empty text."""
+        return self.run("merge-base", one, other, may_fail=True).decode().strip()
+
     def tree_of(self, commit: str) -> str:
         """Return the id of a commit's tree."""
         return self.run("rev-parse", f"{commit}^{{tree}}").decode().strip()

@@ -56,7 +56,7 @@ def lacking(repository: OwnRepository, tip: str, changes: Sequence[AcceptedChang
         exists = repository.commit_of(change.commit)
         if exists and any(repository.is_ancestor(change.commit, other) for other in covered):
             continue
-        if _is_marked(repository, change, tip) or (exists and _is_squashed(repository, change, tip)):
+        if _is_marked(repository, change, tip) or (exists and squash_of(repository, change, tip)):
             covered += [change.commit] if exists else []
         elif exists and _is_marked(repository, change, "--branches", "--remotes"):
             found.append(change)
@@ -91,13 +91,13 @@ def _is_marked(repository: OwnRepository, change: AcceptedChange, *revisions: st
     return bool(repository.run("rev-list", "-1", "--basic-regexp", pattern, *revisions, *older, "--"))
 
 
-def _is_squashed(repository: OwnRepository, change: AcceptedChange, tip: str) -> bool:
-    """Return True if the base has, or once had, all edits of the change."""
+def squash_of(repository: OwnRepository, change: AcceptedChange, tip: str) -> str:
+    """Return the first commit of the base that has all edits of the change, or an empty text."""
     edits = _edits_of(repository, change)
     paths = [f":(literal){os.fsdecode(path)}" for path in list(edits.edits)[:_PATHS]]
     touching = repository.run("rev-list", "--reverse", tip, f"^{change.below}", "--", *paths).decode().split()
-    tried = dict.fromkeys([*touching[-1:], *touching[:_SEARCHED]])
-    return any(Merge(edits, CommitFiles(repository, commit)).is_empty for commit in tried)
+    tried = dict.fromkeys([*touching[:_SEARCHED], *touching[-1:]])
+    return next((commit for commit in tried if Merge(edits, CommitFiles(repository, commit)).is_empty), "")
 
 
 def _merge(repository: OwnRepository, tip: str, ours: str, change: AcceptedChange) -> str:

@@ -1,0 +1,137 @@
+"""Compares finished commits with the turns of a conversation, to tell the agent's lines from the user's.
+
+Lines are compared by their letters and digits, so that the spaces and quotes of a formatting hook change nothing.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+from zenmesh.errors import ZenmeshError
+from zenmesh.files.git import git
+from zenmesh.files.git.base_tree import BaseTree
+from zenmesh.files.git.building import lines_of
+from zenmesh.files.git.commits import digest_of
+from zenmesh.files.git.returned import edits_of
+from zenmesh.files.git.versions import versions_in
+from zenmesh.files.trees.blobs import Blob
+from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.store import Chunks
+
+if TYPE_CHECKING:
+    from zenmesh.results import TaskInfo
+
+_FORM = re.compile(rb"[^\w\x80-\xff]")
+
+
+class Change(NamedTuple):
+    """A file before and after. A merge has several versions before."""
+
+    before: Sequence[Blob | None]
+    after: Blob | None
+
+    @property
+    def added(self) -> set[bytes]:
+        return words_of(self.after) - words_of(*self.before)
+
+    @property
+    def removed(self) -> set[bytes]:
+        return words_of(*self.before[:1]) - words_of(self.after)
+
+
+class Authorship:
+    """Knows what the agent changed in `turns`, and what the user had not committed when she sent them.
+
+    Paths start at `top`. All methods raise DirectoryError.
+    """
+
+    def __init__(self, top: Path, turns: Iterable[TaskInfo], store: Chunks) -> None:
+        self._top = top
+        self._sent: list[BaseTree] = []
+        self._agents: dict[bytes, list[Change]] = defaultdict(list)
+        for turn in turns:
+            with suppress(ZenmeshError), explained():  # the files of an old turn are gone
+                sent = BaseTree(bytes.fromhex(turn.get("sent_files") or "00"), store)
+                self._sent.append(sent)
+                result = bytes.fromhex(turn["files"]) if turn["files"] else None
+                for path, edit in edits_of(sent.tree, result, store).items():
+                    if edit.sent != edit.result:
+                        self._agents[sent.tree.prefix + path].append(Change([edit.sent], edit.result))
+
+    def added(self, path: bytes) -> set[bytes]:
+        """Return the lines that the agent has added to a file."""
+        with explained():
+            return {line for change in self._agents.get(path, ()) for line in change.added}
+
+    def removed(self, path: bytes) -> set[bytes]:
+        """Return the lines that the agent has removed from a file."""
+        with explained():
+            return {line for change in self._agents.get(path, ()) for line in change.removed}
+
+    def of_agent(self, commits: Sequence[str]) -> list[str]:
+        """Return the commits with the agent's work: they are new, change only its files, and have lines of it."""
+        first = [sent.record.head for sent in self._sent[:1] if sent.record and sent.record.head]
+        revisions = "".join(f"{one}\n" for one in commits).encode()
+        options = "--ignore-missing", "--stdin", "--not", *first
+        newer = git.run(self._top, "rev-list", *options, stdin=revisions).stdout.decode().split()
+        return [commit for commit in commits if commit in newer and self._has_work(commit)]
+
+    def uncommitted(self, commits: Iterable[str]) -> set[str]:
+        """Return the files in which `commits` have changes that the user had not committed when she sent a turn."""
+        found = set[bytes]()
+        with explained():
+            for commit in commits:
+                for path, change in changes_of(self._top, commit).items():
+                    if path not in found and any(self._has(change, hers, path) for hers in self._hers(path)):
+                        found.add(path)
+        return set(map(os.fsdecode, found))
+
+    def _has_work(self, commit: str) -> bool:
+        changes = changes_of(self._top, commit)
+        if not changes.keys() <= self._agents.keys():
+            return False
+        filtered = git.filtered_among(self._top, changes)
+        for path, change in changes.items():
+            if path in filtered or not change.added or change.added & self.added(path):
+                return True
+        return not changes
+
+    def _hers(self, path: bytes) -> Iterator[Change]:
+        """Yield how the file differed from her commit in each turn, unless it was the agent's applied version."""
+        agents = [change.after for change in self._agents.get(path, ())]
+        for sent in self._sent:
+            inner = path.removeprefix(sent.tree.prefix)
+            if sent.record and digest_of(inner) in sent.record.dirty:
+                head = git.commit_of(self._top, sent.record.head or "HEAD")
+                committed = versions_in(self._top, head, [path]).get(path)
+                for version in (sent.base(inner), sent.own(inner)):
+                    if version != committed and version not in agents:
+                        yield Change([committed], version)
+
+    def _has(self, change: Change, hers: Change, path: bytes) -> bool:
+        if path not in self._agents or change.after == hers.after or git.filtered_among(self._top, [path]):
+            return True
+        added = change.added & (hers.added - self.added(path))
+        removed = change.removed & (hers.removed - self.removed(path))
+        return bool(added or removed)
+
+
+def changes_of(top: Path, commit: str) -> dict[bytes, Change]:
+    """Return the changes of a commit. For a merge, these are the files that differ from all parents."""
+    options = "-r", "-z", "-c", "--root", "--no-commit-id", "--name-only"
+    paths = git.names(git.run(top, "diff-tree", *options, commit).stdout)
+    parents = git.run(top, "rev-parse", f"{commit}^@").stdout.decode().split()
+    after = versions_in(top, commit, paths)
+    before = [versions_in(top, parent, paths) for parent in parents]
+    return {path: Change([files.get(path) for files in before], after.get(path)) for path in paths}
+
+
+def words_of(*versions: Blob | None) -> set[bytes]:
+    """Return the letters and digits of each line of these files."""
+    return {_FORM.sub(b"", line) for line in lines_of(*versions)} - {b""}

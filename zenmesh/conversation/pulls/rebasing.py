@@ -1,0 +1,252 @@
+"""Leaves out the work that an earlier pull request has brought into the base, however the forge has merged it.
+
+    fork - merged work - new work          the commits as they are
+        \\- others - the squash - new work  the commits that are pushed
+
+The new work is the difference between the last commit and `fork` with the merged work. Git merges that into the base.
+The same inputs give the same commits, so an update of the pull request adds to them.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from zenmesh.conversation.pulls.authorship import Change, words_of
+from zenmesh.conversation.pulls.destination import Destination
+from zenmesh.conversation.pulls.notes import Pushed
+from zenmesh.conversation.pulls.work import Work
+from zenmesh.errors import OperationFailed
+from zenmesh.files.borrower.branch import LEFT
+from zenmesh.files.borrower.merging import Fork, Merge
+from zenmesh.files.git import git
+from zenmesh.files.git.building import names_of, summary_of
+from zenmesh.files.git.commit_writer import CommitWriter
+from zenmesh.files.git.diffing import renames_in
+from zenmesh.files.git.inert import inert
+from zenmesh.files.git.versions import changed_between
+from zenmesh.files.project.commit_files import CommitFiles
+from zenmesh.files.project.own_repository import OwnRepository
+from zenmesh.files.project.starting import AcceptedChange, squash_of
+from zenmesh.files.trees.blobs import Edit, Edits
+from zenmesh.files.trees.errors import explained
+
+_SEARCHED = 50  # commits of the work that are tried as the end of a merged pull request
+_PEOPLE = {
+    "GIT_AUTHOR_NAME": "%an",
+    "GIT_AUTHOR_EMAIL": "%ae",
+    "GIT_AUTHOR_DATE": "@%ad",
+    "GIT_COMMITTER_NAME": "%cn",
+    "GIT_COMMITTER_EMAIL": "%ce",
+    "GIT_COMMITTER_DATE": "@%cd",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Rebased:
+    """The last commit of the new work. `originals` has the commit from which each new one was made."""
+
+    tip: str
+    originals: dict[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class _Merged:
+    """The commits after `start` up to `last`, which the base has got. It has them at the latest at `landed`."""
+
+    start: str
+    last: str
+    landed: str
+    original: str = ""  # the commit from which `last` was made
+
+
+def without_merged(to: Destination, work: Work) -> Rebased:
+    """Return the work without what is merged. No branch changes. Raises ZenmeshError."""
+    repository = OwnRepository(to.top)
+    fork = repository.merge_base(to.base_commit, work.tip)
+    if not fork or (to.open and (work.is_hers or not to.pushed.original)):  # people have read these commits
+        return Rebased(work.tip)
+    with explained(to.top), tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
+        return _Rebase(repository, to, work, fork, Path(scratch)).run()
+
+
+class _Rebase:
+    def __init__(self, repository: OwnRepository, to: Destination, work: Work, fork: str, scratch: Path) -> None:
+        self._repository = repository
+        self._to = to
+        self._work = work
+        self._fork = fork
+        self._scratch = scratch
+        self._writer = self._writer_with({})
+
+    def run(self) -> Rebased:
+        tip = self._work.tip
+        merged = list(filter(None, [*map(self._noted, self._to.earlier), self._found()]))
+        if not merged:
+            return Rebased(tip)
+        before = self._fork_with(merged)
+        own = self._list("--no-merges", tip, f"^{self._to.base_commit}")
+        new = self._after(merged, own)
+        if new == own and before == self._writer.tree_of(self._fork):
+            return Rebased(tip)
+        self._check_submodules(before)
+        conflicts: list[bytes] = []
+        for onto in self._places(merged):
+            final, conflicts = self._apply(before, tip, onto)
+            if not conflicts:
+                return self._replay(new or [tip], onto, final)
+        raise OperationFailed(
+            f"nothing was pushed: the earlier pull request is merged, and the work since then conflicts with "
+            f"{self._to.base} in {names_of(conflicts)}. Pull {self._to.base}, and send another turn from there"
+        )
+
+    def _noted(self, pushed: Pushed) -> _Merged | None:
+        """Return the work of an earlier push, if the forge or git says that it is merged."""
+        repository = self._repository
+        base = self._to.base_commit
+        last = repository.commit_of(pushed.last or pushed.tips[-1])
+        if not last:
+            return None
+        start = repository.merge_base(repository.commit_of(pushed.fork or self._fork) or self._fork, last)
+        if not start or start == last:
+            return None
+        if repository.is_ancestor(last, base):
+            return _Merged(start, last, last, pushed.original)
+        landed = squash_of(repository, AcceptedChange("", "", last, start), base)
+        if not landed and pushed.last and pushed.base == self._to.base:  # a reviewer has changed its lines
+            landed = repository.commit_of(pushed.merged_in)
+        return _Merged(start, last, landed, pushed.original) if landed else None
+
+    def _found(self) -> _Merged | None:
+        """Return the first commits of the work, as far as the base has got their changes. This needs no note."""
+        base = self._to.base_commit
+        options = "-z", "--format=", "--name-only", "--no-renames"
+        changed = set(git.names(self._repository.run("log", *options, base, f"^{self._fork}", "--")))
+        commits = self._list("--first-parent", f"-{_SEARCHED}", self._work.tip, f"^{base}") if changed else []
+        for commit in reversed(commits):
+            start = self._repository.merge_base(commit, base)
+            paths = changed_between(self._to.top, start, commit) if start else []
+            change = AcceptedChange("", "", commit, start)
+            if paths and changed.issuperset(paths) and (landed := squash_of(self._repository, change, base)):
+                return _Merged(start, commit, landed)
+        return None
+
+    def _fork_with(self, merged: list[_Merged]) -> str:
+        """Return the tree from which the new work starts."""
+        tree = self._writer.tree_of(self._fork)
+        files = CommitFiles(self._repository, self._work.tip)
+        for one in merged:
+            if self._repository.is_ancestor(one.landed, self._fork):
+                continue
+            if self._repository.is_ancestor(one.last, self._work.tip):
+                tree, _ = self._apply(one.start, one.last, tree)
+            else:
+                tree, _ = self._apply(one.start, one.last, tree, lambda path, edit: self._has_had(files, path, edit))
+        return tree
+
+    def _has_had(self, files: CommitFiles, path: bytes, edit: Edit) -> bool:
+        """Return True if the work has a merged edit, or the agent took it back. Else its absence is no change."""
+        change = Change([edit.base], edit.result)
+        authorship = self._work.authorship
+        now = words_of(files.get(path))
+        if change.added:
+            return bool(change.added & now or (authorship and change.added & authorship.removed(path)))
+        if change.removed:
+            return bool(change.removed - now or (authorship and change.removed & authorship.added(path)))
+        return files.get(path) != edit.base
+
+    def _after(self, merged: list[_Merged], commits: list[str]) -> list[str]:
+        """Return the commits after the last that is merged. One that was built anew is known by its tree."""
+        ends = [end for one in merged for end in (one.last, one.original) if end]
+        options = "--ignore-missing", "--format=%T", *ends, f"^{self._fork}"
+        trees = self._repository.run("log", *options, "--").decode().split() if ends else []
+        new = list(commits)
+        while new and self._writer.tree_of(new[0]) in trees:
+            del new[0]
+        return new
+
+    def _places(self, merged: list[_Merged]) -> list[str]:
+        """Return the commits of the base that the new work may go on, the best first.
+
+        An update stays where it was. Work that conflicts with later commits goes right after the merged work.
+        """
+        base = self._to.base_commit
+        places = [self._to.pushed.fork if self._to.open else "", base, merged[-1].landed]
+        return [
+            place
+            for place in dict.fromkeys(places)
+            if place
+            and self._repository.commit_of(place)
+            and self._repository.is_ancestor(self._fork, place)
+            and self._repository.is_ancestor(place, base)
+        ]
+
+    def _replay(self, commits: list[str], onto: str, final: str) -> Rebased:
+        """Copy the commits. One in conflict becomes part of the last, which gets the tree `final`."""
+        paths = set(changed_between(self._to.top, onto, final))
+        steps: dict[str, str] = {}
+        tree = self._writer.tree_of(onto)
+        for commit in commits:
+            new, conflicts = self._apply(f"{commit}^", commit, tree, lambda path, _: path in paths)
+            if commit == commits[-1]:
+                new = final
+            elif conflicts:
+                continue
+            if new != tree:
+                steps[commit] = tree = new
+        tip = onto
+        originals = {}
+        for commit, tree in steps.items():
+            tip = self._copy(commit, tree, tip)
+            originals[tip] = commit
+        return Rebased(tip, originals)
+
+    def _copy(self, commit: str, tree: str, parent: str) -> str:
+        fields = "%x00".join([*_PEOPLE.values(), "%B"])
+        row = self._repository.run("log", "-1", "--date=raw", "--encoding=UTF-8", f"--format={fields}", commit, "--")
+        *people, text = row.split(b"\0")
+        message = text.decode(errors="replace").strip()
+        if message.endswith(LEFT):  # these words were written about the merged work too
+            message = f"{self._described(self._writer.tree_of(parent), tree)}\n\n{LEFT}"
+        writer = self._writer_with(dict(zip(_PEOPLE, map(os.fsdecode, people), strict=True)))
+        return writer.commit(tree, [parent], message)
+
+    def _described(self, old: str, new: str) -> str:
+        draft = self._work.drafts.commit(old, new) if self._work.drafts else ""
+        return draft or inert(summary_of(changed_between(self._to.top, old, new)))
+
+    def _apply(
+        self, old: str, new: str, onto: str, keeps: Callable[[bytes, Edit], bool] = lambda *_: True
+    ) -> tuple[str, list[bytes]]:
+        """Merge the change from `old` to `new` into `onto`. Return the tree, and the conflicts, which `onto` wins."""
+        start = CommitFiles(self._repository, old)
+        ours = CommitFiles(self._repository, onto)
+        all_edits = start.edits_to(CommitFiles(self._repository, new))
+        edits = {path: edit for path, edit in all_edits.items() if keeps(path, edit)}
+        merge = Merge(Edits(edits, renames_in(edits)), ours, fork=Fork(start, lambda: start.edits_to(ours), _none))
+        return self._writer.tree(onto, merge.writes), list(merge.conflicts)
+
+    def _check_submodules(self, before: str) -> None:
+        """Refuse a change of a submodule's commit. `Merge` knows only files."""
+        rows = git.names(self._repository.run("diff-tree", "-r", "-z", before, self._work.tip))
+        pairs = zip(rows[::2], rows[1::2], strict=True)
+        if paths := [path for row, path in pairs if b"160000" in row.removeprefix(b":").split()[:2]]:
+            raise OperationFailed(
+                f"nothing was pushed: the earlier pull request is merged, and the branch moves the submodule "
+                f"{names_of(paths)}. Rebase your new commits onto {self._to.base} with git"
+            )
+
+    def _list(self, *revisions: str) -> list[str]:
+        return self._repository.run("rev-list", "--topo-order", "--reverse", *revisions, "--").decode().split()
+
+    def _writer_with(self, people: dict[str, str]) -> CommitWriter:
+        variables = self._repository.variables | people
+        return CommitWriter(self._to.top, b"", self._scratch, exact=True, variables=variables)
+
+
+def _none(_: object) -> dict[bytes, str]:
+    """Refuse no file: the commits have passed the rules for files already."""
+    return {}

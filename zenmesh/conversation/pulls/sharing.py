@@ -1,0 +1,47 @@
+"""Tells a branch that others share, such as `develop`, from one of the user's own. Git's records decide."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from zenmesh.files.git import git
+
+_REFLOG = 500  # entries of a branch that are read
+
+
+def is_shared(top: Path, branch: str, commit: str, base: str, *, is_open: bool) -> bool:
+    """Return True unless the remote's `branch`, which is at `commit`, is the user's own. Raises DirectoryError.
+
+    It is her own if she has written all commits that `base` lacks. If she has pushed it from here, the commits of
+    other branches do not count, since she may have begun on one. Nor do later ones, once its pull request `is_open`.
+    """
+    authors = _authors(top, commit, "--not", base)
+    if _has_pushed(top, branch):
+        authors = _authors(top, commit, "--not", base, f"--exclude=*/{branch}", "--remotes") or authors
+        if is_open:
+            authors = authors[:1]
+    elif not authors:
+        return True
+    identity = _ask(top, "var", "GIT_AUTHOR_IDENT").lower()
+    return any(f"<{author}>" not in identity for author in authors)
+
+
+def earlier_tips(top: Path, branch: str) -> list[str]:
+    """Return the commits at which a local branch has been since it was created."""
+    return _ask(top, "rev-list", "--walk-reflogs", f"--max-count={_REFLOG}", f"refs/heads/{branch}", "--").split()
+
+
+def _authors(top: Path, *revisions: str) -> list[str]:
+    """Return the address of each commit's author, the oldest first."""
+    return _ask(top, "log", "--reverse", "--topo-order", "--format=%ae", *revisions, "--").lower().splitlines()
+
+
+def _has_pushed(top: Path, branch: str) -> bool:
+    refs = _ask(top, "for-each-ref", "--format=%(refname)", f"refs/remotes/*/{branch}").splitlines()
+    options = "--walk-reflogs", "-1", "--format=%H", "--grep-reflog=^update by push"
+    return any(_ask(top, "log", *options, ref, "--") for ref in refs)
+
+
+def _ask(top: Path, *arguments: str) -> str:
+    return os.fsdecode(git.run(top, *arguments, codes=(0, 128)).stdout)
