@@ -3,10 +3,12 @@
     a quorum answered this node's own probes within the fence ──► it acknowledges writes
     longer ago ──► a backup may have taken over: it acknowledges nothing until a quorum answers again
 
-Only a queen that can be replaced is fenced: it has backups, and the queens govern. Contact counts from when the
-answered probe was sent, so a delayed answer does not extend the lease. An answer from a peer with a longer chain does
-not count, because its newer blocks may replace this queen. A HELLO does not count either: it answers no probe, and
-may have been queued while this node was paused.
+Only a queen that can be replaced is fenced: it has backups, and the queens govern. No backup takes over for a member
+without a vote, and that member gets one only by its own PROMOTE. It is fenced again before it signs that.
+
+Contact counts from when the answered probe was sent, so a delayed answer does not extend the lease. An answer from a
+peer with a longer chain does not count, because its newer blocks may replace this queen. A HELLO does not count
+either: it answers no probe, and may have been queued while this node was paused.
 
 A backup that takes over waits a little longer than the fence (`Profile.guard_of`). The process may pause between
 making a reply and sending it, so each reply carries the time until which it may be sent.
@@ -59,6 +61,8 @@ class QuorumContact(Service):
         context = self._context
         member = context.chain.member(context.me.swarm)
         if member is None or not member.backups or not context.chain.governed:
+            return None
+        if context.chain.against_vote(member.swarm):
             return None
         width = context.config.profile.fence_of(len(context.chain.members()))
         # cached: this is called after every event
