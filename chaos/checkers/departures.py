@@ -1,6 +1,7 @@
 """A node keeps nothing for a swarm that has left or was expelled, once its chain says so.
 
 Leases end in the same step. All else may stay only while the node deletes it, and in the end no deletion is open.
+A swarm that has gone keeps the changes that wait for its own review.
 Hosts that are Byzantine, or have a lost or corrupted disk, are exempt.
 """
 
@@ -69,7 +70,8 @@ def kept_for_former_members(node: Node) -> Iterator[str]:
     held += [("a borrowed lease", peer) for peer in gone if services.find(Borrowing).leases_of(peer)]
     deleting = {peer for deletion in _deletions(node) for peer in deletion.peers}
     for store in _STORES:
-        rows = ((kind, PeerId(_BORROWER[kind](body))) for kind, body in services.find(store).records())
+        records = (record for record in services.find(store).records() if not _is_own_to_review(node, *record))
+        rows = ((kind, PeerId(_BORROWER[kind](body))) for kind, body in records)
         held += [(f"a {kind.name} record", peer) for kind, peer in rows if peer not in deleting]
     yield from (f"it keeps {what} of {gone[peer]} after the membership" for what, peer in held if peer in gone)
 
@@ -78,6 +80,10 @@ def undeleted(core: Sequence[Host]) -> list[str]:
     """Describe the core's nodes that still delete the work of a former member."""
     running = (host.process for host in core if host.process is not None and honest(host))
     return [f"{one.host.name} never deletes what a former member has left" for one in running if _deletions(one.node)]
+
+
+def _is_own_to_review(node: Node, kind: RecordKind, body: bytes) -> bool:
+    return kind is RecordKind.REVIEW and node.context.is_out() and cbor.decode_as(body, Review).is_open
 
 
 def _asker(review: Review) -> str:

@@ -12,7 +12,7 @@ from mesh.protocol.config import NodeConfig, VotingPolicy
 from mesh.protocol.core.notices import Departed
 from mesh.protocol.work.commands import GetAgents, RequestAgents, TaskRemove, TaskShow
 from mesh.protocol.work.lender.audit.history import LentShow
-from mesh.protocol.work.review_commands import ListReviews, SendReviewBack, ShowReview
+from mesh.protocol.work.review_commands import AcceptReview, ListReviews, RejectReview, SendReviewBack, ShowReview
 from tests.support.borrower import ask, pool, refused, restart, show, sim_of, submit, wait
 from tests.support.governed import propose, result, swarm_hex
 from tests.support.lenders import tell
@@ -147,11 +147,19 @@ def test_the_review_of_a_former_member_says_why_it_has_ended(sim):
     assert "has expired" in refused(sim, "beta", SendReviewBack(review=id_, comment="again")).message
 
 
-def test_a_lender_that_leaves_deletes_the_work_of_all_others_and_keeps_her_own(sim):
-    change(sim), change(sim, "beta")
+def test_a_lender_that_leaves_keeps_her_own_work_and_what_waits_for_her_review(sim):
+    waiting, decided, _ = change(sim)["review"]["id"], change(sim, "gamma")["review"]["id"], change(sim, "beta")
+    ask(sim, "beta", RejectReview(review=decided))
+    files = bytes.fromhex(ask(sim, "beta", ShowReview(review=waiting))["files"])
+    given = orders(sim, "beta")
     leave(sim, "beta")
-    assert askers(sim) == ["beta"]
+    restart(sim, "beta")
+    assert askers(sim) == ["alpha", "beta"]
+    assert {files in one.keep for one in given if isinstance(one, DeleteChunks)} == {True}
     assert not list(kept_for_former_members(sim.node("beta")))
+    assert "accept or reject it" in refused(sim, "beta", SendReviewBack(review=waiting, comment="again")).message
+    assert ask(sim, "beta", AcceptReview(review=waiting))["state"] == "accepted"
+    assert askers(sim) == ["beta"]
 
 
 def test_a_borrower_ends_what_waits_for_a_former_lender(sim):

@@ -206,12 +206,14 @@ class Reviews(Service):
         return [review.draft.changes for review in found if review.draft.changes]
 
     def close_all(self, covers: Covers, now: Instant, out: Outbox) -> list[bytes]:
-        """End a former member's reviews, and return their changes. Only each outcome stays on record."""
-        found = self._covered(covers)
+        """End a former member's reviews, and return their changes. Only each outcome stays on record.
+
+        If this swarm is the one that has gone, the open reviews stay: their owner can still decide on them.
+        """
+        found = [one for one in self._covered(covers) if not (one.is_open and self._context.is_out())]
         for review in found:
             if review.is_open:
-                who = self._context.me.name if self._context.is_out() else review.swarm
-                note = f"the membership of {who} has ended, so the change is deleted"
+                note = f"the membership of {review.swarm} has ended, so the change is deleted"
                 self._save(self._step(review, ReviewState.EXPIRED, now, out, note=note).outcome_only(), out)
             elif review.id in self._reviews:  # else the newly expired ones have pushed it out
                 self._save(review.outcome_only(), out)
@@ -319,6 +321,9 @@ class Reviews(Service):
             if not comment.strip():
                 return Failure(kind=FailureKind.USAGE, message="say what must change: the comment is empty")
             borrower = review.draft.borrower
+            if borrower != self._context.me.peer and self._context.is_out():
+                why = f"this swarm is no longer in a federation with {review.swarm}: accept or reject it"
+                return Failure(kind=FailureKind.REJECTED, message=why)
             if borrower != self._context.me.peer and not self._context.swarm_behind(borrower):
                 why = f"the node of {review.swarm} that asked for it is no longer a member: accept or reject it"
                 return Failure(kind=FailureKind.REJECTED, message=why)
@@ -368,7 +373,8 @@ class Reviews(Service):
         comment = review.comment if state is ReviewState.SENT_BACK else ""
         others = (one for one in self._reviews.values() if one.draft.key == review.draft.key and one.id != review.id)
         self._drafts.reviewed(review.draft.key, any(one.is_open for one in others), comment, now, out)
-        self._save(review, out)
+        is_former = self._context.is_out() and review.draft.borrower != self._context.me.peer
+        self._save(review.outcome_only() if is_former else review, out)
         self._tell(review.draft.borrower, TELL_AGAIN, now, out)
         return review
 
