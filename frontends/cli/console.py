@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from frontends.text.controls import harmless
+from wire.errors import UsageError
 from wire.text import clean
 
 if TYPE_CHECKING:
@@ -28,6 +29,7 @@ __all__ = [
     "say",
     "show_text",
     "table",
+    "yes_or_no",
 ]
 
 _GAP = "  "
@@ -47,6 +49,18 @@ def agrees(question: str) -> bool:
     """Ask a question whose default is no."""
     print(f"{clean(question)} [y/N] ", end="", flush=True)
     return sys.stdin.readline().strip().lower() in ("y", "yes")
+
+
+def yes_or_no(question: str) -> bool:
+    """Ask a question that has no default, until it is answered. Raises UsageError if the input ends."""
+    while True:
+        print(f"{clean(question)} [y/n] ", end="", flush=True)
+        line = sys.stdin.readline()
+        if not line:
+            print()
+            raise UsageError("no answer came, so nothing was changed")
+        if (answer := line.strip().lower()) in ("y", "yes", "n", "no"):
+            return answer.startswith("y")
 
 
 def rich_console() -> Console:

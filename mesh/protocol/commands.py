@@ -181,9 +181,10 @@ class Join(ServiceOperation):
 @operation("admit")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Admit(ServiceOperation):
-    """The creator's operator admits a swarm whose request is pending."""
+    """Approve a swarm whose request is pending, or a vote for a member. With `no_vote`, the swarm gets no vote."""
 
     swarm: str
+    no_vote: bool = False
 
 
 @operation("pairing/admit")

@@ -31,7 +31,6 @@ def wait_for_members(count: int, *homes: Home) -> None:
 def test_laptops_work_without_a_vote_and_no_decision_waits_for_them(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         (server,) = federation.govern("server")
-        assert "federation upgrade" in server.cli("invite", "--no-vote", check=False).json["error"]["message"]
         conforms(server.cli("federation", "upgrade").json, "federation-upgrade")
         server.wait_until(lambda seen: seen["consensus"]["protocol_version"] == 6, "the new rules")
         assert server.cli("federation", "upgrade").json == {"protocol_version": 6}, "a late voter has not failed"

@@ -83,6 +83,17 @@ def approve(
     return _tell(asked, result, as_json, "You have voted for it. The other voters run the same command.")
 
 
+def decide_alone(asked: Asked, as_json: bool, done: str) -> int:
+    """Cast the only vote on a proposal. Print `done` if it took effect, and otherwise the decision."""
+    with suppress(UsageError):  # it is no longer open, because the voting policy has decided it
+        asked.client.vote(asked.proposal, "approve")
+    result = asked.client.call("decisions", {"proposal": asked.proposal, "wait_s": _COUNTED_S})
+    if result["status"] != APPROVED or result["void"]:
+        return _tell(asked, result, as_json, "")
+    hand_over(result, as_json, lambda _: say(done))
+    return 0
+
+
 def await_decision(asked: Asked) -> dict[str, Any]:
     """Wait until the proposal is decided, and return the decision with its proof.
 

@@ -8,10 +8,19 @@ from typing import Annotated
 import typer
 
 from frontends.cli.asking import Result, ask, hand_over, node_of
-from frontends.cli.console import facts, on_terminal, say, table
-from frontends.cli.governance.deciding import POLICY, Asked, approve, deadline_of, swarm_id, tell_decision
+from frontends.cli.console import agrees, can_ask, facts, on_terminal, say, table
+from frontends.cli.governance.deciding import (
+    POLICY,
+    Asked,
+    approve,
+    deadline_of,
+    decide_alone,
+    swarm_id,
+    tell_decision,
+)
 from frontends.cli.governance.decision_text import shown_id
 from frontends.cli.node.health_text import health_text, quorum_facts
+from frontends.cli.node.status_text import has_no_vote
 from frontends.cli.options import (
     CredentialsOption,
     DeadlineOption,
@@ -21,10 +30,16 @@ from frontends.cli.options import (
     WaitOption,
 )
 from wire.errors import Rejected
+from wire.text import counted
+from zenmesh import Client
 
 GONE = ("LEFT", "EXPELLED")
 BELONGS = ("LEARNER", "ACTIVE", "SUSPENDED", "QUARANTINED", "TAKING_OVER", "EXPIRED")
 RETURNS = ("SUSPENDED", "QUARANTINED", "EXPELLED")
+_DONE = {
+    "expel": "{name} is expelled. `zenmesh reinstate {name} --reason TEXT` takes it back.",
+    "reinstate": "{name} is a member again.",
+}
 
 Swarm = Annotated[str, typer.Argument(metavar="SWARM", help="Its name, or its id.")]
 Reason = Annotated[
@@ -32,9 +47,67 @@ Reason = Annotated[
 ]
 
 
-def members(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:
-    """Show present and former members, with their health. It also shows versions, weights and the quorum."""
-    hand_over(node_of(home, credentials).call("members"), as_json, _show_members)
+def members(
+    home: NodeOption = None,
+    as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
+    verbose: Annotated[
+        bool, typer.Option("--verbose", "-v", help="Show weights and the quorum also where laptops have no vote.")
+    ] = False,
+) -> None:
+    """Show present and former members, with their health. It also shows versions, votes and the quorum."""
+    node = node_of(home, credentials)
+
+    def show(result: Result) -> None:
+        if not verbose and _has_laptops(node.call("status")):
+            _show_team(result)
+        else:
+            _show_members(result)
+
+    hand_over(node.call("members"), as_json, show)
+
+
+def _has_laptops(status: Result) -> bool:
+    """Return True if this swarm has no vote, or another one is meant to have none."""
+    return has_no_vote(status) or any(one.get("intended") for one in status.get("without_vote", ()))
+
+
+def _show_team(result: Result) -> None:
+    """Show the members in plain words: who is online, and who votes."""
+    facts({"federation": f"{result['federation_name']} {result['federation_id']}"})
+    say("")
+    table(
+        ["swarm", "id", "state", "votes", "invited by", "until", "version", "project"],
+        [
+            [
+                row["swarm"],
+                shown_id(row["swarm_id"], on_terminal()),
+                _presence(row),
+                "yes" if row["weight"] else "no",
+                *_last_cells(row),
+            ]
+            for row in _sorted(result["members"])
+        ],
+    )
+    if "decide" not in (quorum := result["quorum"])["can"]:
+        say(f"warning: nobody can join or leave now: {quorum['reason']}. To fix it, {quorum['remedy']}")
+    for warning in result["warnings"]:
+        say(f"warning: {warning}")
+
+
+def _presence(row: Result) -> str:
+    if row["state"] not in ("ACTIVE", "LEARNER"):
+        return str(row["state"])
+    return "online" if row["in_reach"] else "offline"
+
+
+def _last_cells(row: Result) -> list[object]:
+    until = time.strftime("%Y-%m-%d", time.gmtime(row["expires_ms"] / 1000))
+    return [row["inviter"], until, row.get("version"), row["project"]]
+
+
+def _sorted(rows: list[Result]) -> list[Result]:
+    return sorted(rows, key=lambda row: (row["state"] in GONE, str(row["swarm"])))
 
 
 def _show_members(result: Result) -> None:
@@ -59,12 +132,9 @@ def _show_members(result: Result) -> None:
                 row["term"],
                 "yes" if row["in_reach"] else "no",
                 health_text(row["health"], time.time() * 1000),
-                row["inviter"],
-                time.strftime("%Y-%m-%d", time.gmtime(row["expires_ms"] / 1000)),
-                row.get("version"),
-                row["project"],
+                *_last_cells(row),
             ]
-            for row in sorted(result["members"], key=lambda row: (row["state"] in GONE, str(row["swarm"])))
+            for row in _sorted(result["members"])
         ],
     )
     for warning in result["warnings"]:
@@ -83,7 +153,7 @@ def expel(
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
 ) -> int:
-    """Ask the queens to expel a member. That member has no vote on it."""
+    """Ask the queens to expel a member. That member has no vote on it. The only voter expels it at once."""
     states = (*BELONGS, *GONE) if with_invited else BELONGS
     more: dict[str, object] = {"with_invited": True} if with_invited else {}
     return _ask(home, "expel", swarm, reason, states, deadline, wait, as_json, more, credentials)
@@ -115,9 +185,27 @@ def _ask(
     credentials: str | None = None,
 ) -> int:
     deadline_s = deadline_of(deadline, wait)
-    whom = swarm_id(node_of(home, credentials).call("members")["members"], swarm, *states)
+    node = node_of(home, credentials)
+    rows = node.call("members")["members"]
+    whom, me = swarm_id(rows, swarm, *states), node.call("status")["swarm_id"]
+    is_only_voter = [row["swarm_id"] for row in rows if row["weight"]] == [me] and whom != me
+    name = next((row["swarm"] for row in rows if row["swarm_id"] == whom), swarm)
+    if is_only_voter and action == "expel" and not as_json:
+        _confirm_loss_of_reviews(node, name)
     asked = Asked.of(home, POLICY, action, {"swarm": whom, "reason": reason, **(more or {})}, deadline_s, credentials)
+    if is_only_voter:
+        return decide_alone(asked, as_json, _DONE[action].format(name=name))
     return tell_decision(asked, wait, as_json)
+
+
+def _confirm_loss_of_reviews(node: Client, name: str) -> None:
+    """Ask before an expulsion deletes changes that wait for this user's review. Raises Rejected."""
+    if not can_ask():
+        return
+    if count := sum(row["swarm"] == name for row in node.call("review/list")["reviews"]):
+        say(f"This deletes {counted(count, 'change')} of {name} that you have not reviewed: `zenmesh review`")
+        if not agrees(f"Expel {name} now?"):
+            raise Rejected("nobody was expelled")
 
 
 def demote(
@@ -145,13 +233,31 @@ def _show_resigned(result: Result) -> None:
         say("No voter has shown yet that it knows. Let this node run until one is back.")
 
 
-def leave(home: HomeOption = None, as_json: JsonOption = False) -> None:
+def leave(
+    home: HomeOption = None,
+    as_json: JsonOption = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask first. A script is never asked.")] = False,
+) -> None:
     """Take this swarm out of the federation, for good. Returns when the members have confirmed it."""
+    status = ask(home, "status")
+    if can_ask() and not yes and not as_json and status["lifecycle"] != "INIT":
+        _confirm_leaving(status)
     hand_over(ask(home, "leave"), as_json, _show_leave)
+    if not as_json and (count := status.get("reviews")):
+        say(f"You can still accept or reject {counted(count, 'change')} in your projects: `zenmesh review`")
+
+
+def _confirm_leaving(status: Result) -> None:
+    """Say what leaving ends, and ask. Raises Rejected."""
+    say(f"{status['swarm']} would leave {status['federation_name']} for good: it can return only with a new home.")
+    say("Your tasks at other members end. They delete your workspaces, and your changes that wait for their review.")
+    say("Their tasks on your agents end too. To be away for a while, just stop the node.")
+    if not agrees("Leave for good?"):
+        raise Rejected(f"{status['swarm']} did not leave")
 
 
 def _show_leave(result: Result) -> None:
-    say(f"{result['swarm']} has left the federation, at height {result['height']}.")
+    say(f"{result['swarm']} has left the federation.")
     if result["others_know"]:
         say("Its node can be stopped.")
     else:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 import typer
 
 from frontends.cli.asking import Result, ask, client_of, hand_over, home_of, node_of, typed_ticket, warn, write_new
-from frontends.cli.console import facts, say, table
+from frontends.cli.console import can_ask, facts, say, table, yes_or_no
 from frontends.cli.maintenance.certificates import RootOption
 from frontends.cli.options import CredentialsOption, HomeOption, JsonOption, NodeOption, between
 from mesh.protocol.commands import Join
@@ -28,8 +28,12 @@ _POLL_S = 0.1
 AbandonOption = Annotated[
     bool, typer.Option("--abandon", help="As --switch, but also without `leave`: if the quorum is lost for good.")
 ]
-NoVoteOption = Annotated[
-    bool, typer.Option("--no-vote", help="The newcomer gets no vote, so no decision waits for it. For laptops.")
+VoteOption = Annotated[
+    bool | None,
+    typer.Option(
+        "--vote/--no-vote",
+        help="Give a vote to a machine that always runs, and none to a laptop. A terminal asks; a script gives one.",
+    ),
 ]
 
 
@@ -114,30 +118,53 @@ def admit(
     code: Annotated[
         str | None, typer.Option("--code", metavar="DIGITS", help="The code that you and the newcomer both see.")
     ] = None,
-    no_vote: NoVoteOption = False,
+    vote: VoteOption = None,
 ) -> None:
-    """Admit a swarm that asks to join, or vote for it. `status` lists the swarms that wait for you."""
+    """Admit a swarm that asks to join, or give a member a vote. `status` lists the swarms that wait for you."""
     node = node_of(home, credentials)
-    if no_vote and code is None:
-        raise UsageError(
-            "--no-vote goes with --code. Otherwise give the newcomer a ticket: `zenmesh invite --no-vote`"
-        )
+    status = node.call("status")
+    is_member = any(row["swarm"] == swarm for row in status["members"])
+    if vote is None and not as_json and _waits(status, swarm, code):
+        vote = _always_runs(status, f"{swarm}'s machine")
+        if vote is False and is_member:
+            raise Rejected(f"{swarm} stays without a vote, and works as all other members do")
+    fields = given(swarm=swarm, no_vote=True if vote is False else None)
     if code is None:
-        admitted = _vote_for(node, swarm)
+        admitted = _vote_for(node, fields)
     else:
-        admitted = node.call("pairing/admit", given(swarm=swarm, code="".join(code.split()), no_vote=no_vote or None))
-    hand_over(admitted, as_json, lambda result: print(_ADMITTED[result["state"]] % swarm))
+        admitted = node.call("pairing/admit", {**fields, "code": "".join(code.split())})
+    texts = _GIVEN_VOTE if is_member and code is None else _ADMITTED
+    hand_over(admitted, as_json, lambda result: say(texts[result["state"]] % swarm))
     for note in () if as_json else _notes(admitted):
         warn(note)
+
+
+def _waits(status: Result, swarm: str, code: str | None) -> bool:
+    """Return True if the node lists this request. Otherwise its refusal comes without a question before it."""
+    if code is not None:
+        return any(
+            (one["swarm"], one["code"]) == (swarm, "".join(code.split())) for one in status.get("pairings", ())
+        )
+    return any(one["swarm"] == swarm for one in (*status["pending_joins"], *status.get("without_vote", ())))
+
+
+def _always_runs(status: Result, machine: str) -> bool | None:
+    """Ask whether a machine should get a vote. Return None in a script, and where this swarm has none to give."""
+    own = (one for one in status.get("without_vote", ()) if one["swarm"] == status["swarm"])
+    if not can_ask() or status["read_only"] or any(one.get("intended") for one in own):
+        return None
+    say("A machine that always runs gets a vote on who joins and leaves. A laptop needs none to work.")
+    return yes_or_no(f"Does {machine} always run, as a server does?")
 
 
 def _notes(invitation: Result) -> list[str]:
     return [note for name in ("note", "wait_note") if (note := invitation.get(name))]  # an older node has none
 
 
-def _vote_for(node: Client, swarm: str) -> Result:
+def _vote_for(node: Client, fields: dict[str, Any]) -> Result:
+    swarm = fields["swarm"]
     try:
-        return node.call("admit", {"swarm": swarm})
+        return node.call("admit", fields)
     except UsageError:
         if any(request["swarm"] == swarm for request in node.call("status").get("pairings", ())):
             raise UsageError(f"{swarm} asks with a code: have {swarm} read it out, and add --code DIGITS") from None
@@ -147,7 +174,11 @@ def _vote_for(node: Client, swarm: str) -> Result:
 _ADMITTED = {
     "invited": "%s may join, and does so after confirming the code too.",
     "admitted": "%s is admitted.",
-    "approved": "this queen approves; %s is admitted, or has its vote, once enough others do: `zenmesh proposals`",
+    "approved": "this queen approves; %s is admitted once enough others do: `zenmesh proposals`",
+}
+_GIVEN_VOTE = {
+    "admitted": "%s gets its vote as soon as its node runs.",
+    "approved": "this queen approves; %s has its vote once enough others do: `zenmesh proposals`",
 }
 
 
@@ -182,15 +213,18 @@ def invite(
     ] = "24h",
     home: HomeOption = None,
     as_json: JsonOption = False,
-    no_vote: NoVoteOption = False,
+    vote: VoteOption = None,
 ) -> None:
     """Print a ticket that admits one swarm. It is one line; send it over a channel that you trust."""
-    result = ask(
-        home, "invite", given(expires_s=int(between("--expires", expires, "1s", "366d")), no_vote=no_vote or None)
-    )
+    expires_s = int(between("--expires", expires, "1s", "366d"))
+    if vote is None and not as_json and can_ask():
+        vote = _always_runs(ask(home, "status"), "the new machine")
+    result = ask(home, "invite", given(expires_s=expires_s, no_vote=True if vote is False else None))
     hand_over(result, as_json, lambda result: print(result["ticket"]))
     if not as_json and sys.stdout.isatty():
         print(f"(good for one swarm, for {expires}: paste this line into `zenmesh up --join -`)", file=sys.stderr)
+    if vote is None and not as_json and sys.stderr.isatty() and result["votes"]:  # a person pipes the ticket
+        print("(the new swarm gets a vote: for a laptop, add --no-vote)", file=sys.stderr)
     for note in () if as_json else _notes(result):
         print(f"({note})", file=sys.stderr)
     if not as_json and result.get("reach_note"):

@@ -24,6 +24,8 @@ MAX_NAMED = 12  # the most online members, and the most offers, that are listed
 MAX_WAITING = 3  # queued tasks whose reason is shown
 BRIEF = 100  # characters of a question
 
+FOR_A_LAPTOP = "For a laptop, add `--no-vote`"
+
 _DOING = {
     "INIT": "in no federation",
     "DISCOVERING": "looking for members",
@@ -105,7 +107,13 @@ def without_vote_text(member: dict[str, str], *, own: bool) -> str:
     """Say that a member has no vote, why, and how it gets one."""
     name = member["swarm"]
     where = "on the nodes of the voting members gives it one" if own else "casts this queen's approval"
-    return f"{name} takes part without a vote: {member['reason']}. `zenmesh federation admit {name}` {where}"
+    give = f"A laptop needs none. If it always runs, `zenmesh federation admit {name}` {where}"
+    return f"{name} takes part without a vote: {member['reason']}. {give}"
+
+
+def has_no_vote(status: Result) -> bool:
+    """Return True if the node's own swarm takes part without a vote."""
+    return any(one["swarm"] == status["swarm"] for one in status.get("without_vote", ()))
 
 
 def code_text(code: str) -> str:
@@ -122,7 +130,7 @@ def pairing_text(request: Result) -> str:
     name, code = request["swarm"], request["code"]
     return (
         f"{name} asks to join, with the code {code_text(code)}. Talk to {name}, and admit only if you both see this"
-        f" code: `{admit_command(name, code)}`"
+        f" code: `{admit_command(name, code)}`. {FOR_A_LAPTOP}"
     )
 
 
@@ -140,7 +148,9 @@ def _members(status: Result) -> list[str]:
         else:
             others.append(f"{name} is offline{_since(health)}")
     more = f" and {len(online) - MAX_NAMED} more" if len(online) > MAX_NAMED else ""
-    alone = "; `zenmesh invite` makes a ticket for a teammate" if len(rows) == 1 else ""
+    alone = (
+        "; `zenmesh invite` makes a ticket for a teammate, with `--no-vote` for a laptop" if len(rows) == 1 else ""
+    )
     pair = "; a decision takes both voters" if (status["quorum"] or {}).get("total") == 2 else ""
     if non_voters := sorted(one["swarm"] for one in status.get("without_vote", ()) if one.get("intended")):
         others.append(f"without a vote: {', '.join(non_voters)}")
@@ -190,7 +200,8 @@ def _reviews(status: Result) -> Iterator[str]:
 
 def _limits(status: Result) -> Iterator[str]:
     quorum, consensus = status["quorum"], status.get("consensus")
-    if status["lifecycle"] != "OPERATIONAL":
+    waits_for_voters = has_no_vote(status) and "decide" not in quorum["can"]
+    if status["lifecycle"] != "OPERATIONAL" and not waits_for_voters:
         yield status["lifecycle_reason"]
     if status["lifecycle"] == "INIT":  # the rest is about a federation
         return
@@ -199,6 +210,9 @@ def _limits(status: Result) -> Iterator[str]:
     if consensus and consensus["governed_by"] == "creator":
         handover = consensus["handover"]
         yield f"the federation is governed by its creator alone; {handover['reason']}: {handover['remedy']}"
+    elif waits_for_voters:
+        still = "" if status["read_only"] else "You can still write, and use the agents of those who are online. "
+        yield f"{quorum['reason']}. {still}Nobody can join or leave now. To fix it, {quorum['remedy']}"
     elif quorum and "decide" not in quorum["can"]:
         yield f"the federation cannot {POWERS['decide']}: {quorum['reason']}. To fix it, {quorum['remedy']}"
     if status.get("work", {}).get("draining"):
@@ -208,7 +222,9 @@ def _limits(status: Result) -> Iterator[str]:
 def _decisions(status: Result) -> Iterator[str]:
     yield from map(pairing_text, status.get("pairings", ()))
     for request in status["pending_joins"]:
-        yield f"{request['swarm']} asks to be admitted: `zenmesh federation admit {request['swarm']}`"
+        name = request["swarm"]
+        if all(row["swarm"] != name for row in status["members"]):  # a member asks for a vote, which is a proposal
+            yield f"{name} asks to be admitted: `zenmesh federation admit {name}`. {FOR_A_LAPTOP}"
     for member in status.get("without_vote", ()):  # an older node lacks this field
         if not member.get("intended"):
             yield without_vote_text(member, own=member["swarm"] == status["swarm"])

@@ -27,6 +27,7 @@ from wire.time import Instant
 FEW = 3  # the average number of nodes for which `among_few` is True
 MUTE = "it does not vote now"
 REMEDY = "start their nodes or repair the network: see `zenmesh peers`"
+REMEDY_FOR_ONE = "start its node or repair the network: see `zenmesh peers`"
 SUSPENDED = "A suspended member votes again only after a quorum of the others has run together with it"
 LONE = (
     "this home knows no other member that votes. If there is none, stop this node and run `zenmesh recover --new-term"
@@ -79,6 +80,7 @@ class Reach:
     apart: tuple[str, ...] = ()  # reachable members that reach no quorum, if the rest are too few
     mend: str = REMEDY
     able: tuple[SwarmId, ...] = ()  # the voters in reach that can vote
+    has_vote: bool = True  # False: this swarm takes part without one, so its sentences name members and no weights
 
     @property
     def away(self) -> tuple[str, ...]:
@@ -87,12 +89,23 @@ class Reach:
     @property
     def reason(self) -> str:
         """The sentence for `status` that explains the state."""
+        if not self.has_vote:
+            return self._reason_by_names()
         here = f"{self.weight} of {self.total} weight is in reach"
         if self.state is QuorumState.QUORATE:
             return f"{here}: decisions can be made"
         if self.apart:
             return f"{here}, but too few reach each other: {', '.join(self.apart)} cannot reach enough"
         return f"{here} and a decision takes {self.needed}: waiting for {', '.join(self.away)}"
+
+    def _reason_by_names(self) -> str:
+        if self.state is QuorumState.QUORATE:
+            return "decisions can be made"
+        if self.apart:
+            return f"{', '.join(self.apart)} cannot reach enough other members"
+        if self.votes_away:
+            return f"waiting for {', '.join(self.away)}"
+        return f"{', '.join(sorted(self.silent))} {'is' if len(self.silent) == 1 else 'are'} offline"
 
     @property
     def remedy(self) -> str:
@@ -103,7 +116,8 @@ class Reach:
         """Why nothing can be decided; empty when it can."""
         if Power.DECIDE in self.state.powers:
             return ""
-        return f"{self.reason} ({self.state.value}); {self.remedy}"
+        state = f" ({self.state.value})" if self.has_vote else ""
+        return f"{self.reason}{state}; {self.remedy}"
 
 
 def reach(context: Context, now: Instant) -> Reach:
@@ -126,6 +140,7 @@ def reach(context: Context, now: Instant) -> Reach:
         ),
         mend=_remedy(context),
         able=tuple(heard),
+        has_vote=not context.chain.against_vote(context.me.swarm),
     )
 
 
@@ -211,7 +226,9 @@ def _remedy(context: Context) -> str:
     if context.chain.decides_alone(context.me.swarm):
         return LONE
     suspended = any(member.state is MemberState.SUSPENDED for member in context.chain.members())
-    return f"{REMEDY}. {SUSPENDED}" if suspended else REMEDY
+    if suspended:
+        return f"{REMEDY}. {SUSPENDED}"
+    return REMEDY_FOR_ONE if len(context.chain.validators()) == 1 else REMEDY
 
 
 def await_creator(context: Context) -> str:

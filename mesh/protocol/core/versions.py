@@ -12,8 +12,10 @@ import json
 
 from consensus.governance.actions import SetProtocolVersion, read_details
 from consensus.governance.proposals import ProposalBody
-from consensus.governance.state import BOUND_INVITATIONS, unknown_rules
+from consensus.governance.state import BOUND_INVITATIONS, RULES_SINCE, unknown_rules
 from mesh.protocol.core.context import Context
+from mesh.protocol.features import release_number
+from wire.ids import PeerId
 
 
 def outdated(context: Context) -> str:
@@ -26,6 +28,23 @@ def beyond_us(context: Context, body: ProposalBody) -> str:
     details = read_details(body.subject, body.action, body.details)
     version, known = details.version if isinstance(details, SetProtocolVersion) else 0, context.config.rules
     return f"this node knows rules up to version {known}, not {version}: update it first" if version > known else ""
+
+
+def too_old_for(context: Context, rules: int) -> list[str]:
+    """Name the other nodes that were not seen with a release that knows these rules, with their versions.
+
+    A backup counts only if it was seen, because few members have a link to it.
+    """
+    versions: dict[str, str | None] = {}
+    for member in context.chain.members():
+        if member.peer != context.me.peer:
+            versions[member.name] = context.dialer.last_version(member.peer)
+        for backup in member.backups:
+            if version := context.dialer.last_version(PeerId(backup.peer)):
+                versions[f"the backup …{backup.peer[-8:]} of {member.name}"] = version
+    needed = release_number(RULES_SINCE[rules])
+    old = {name: version for name, version in versions.items() if release_number(version or "") < needed}
+    return [f"{name} ({version or 'version unknown'})" for name, version in sorted(old.items())]
 
 
 def old_rules(context: Context) -> str:

@@ -38,6 +38,7 @@ from consensus.governance.proposals import (
     seal_ballot,
     seal_proposal,
 )
+from consensus.governance.state import NON_VOTERS, RULES_SINCE
 from consensus.governance.tally import Status
 from consensus.membership import Member, MemberState
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Propose, Success, Vote, not_now
@@ -47,7 +48,7 @@ from mesh.protocol.core.notices import VotesWait, VotingChanged
 from mesh.protocol.core.reachability import quorum_loss, reach, remain_a_quorum
 from mesh.protocol.core.roll_call import after_roll_call
 from mesh.protocol.core.service import OnCommand, OnNotice, Service, at_once
-from mesh.protocol.core.versions import beyond_us, old_rules
+from mesh.protocol.core.versions import beyond_us, old_rules, too_old_for
 from mesh.protocol.effects import Conclude, Deliberate, RecordKind
 from mesh.protocol.governance import decisions
 from mesh.protocol.governance.decision_waiters import DecisionWaiters
@@ -262,19 +263,42 @@ class Voting(Service):
 
     def give_vote(self, member: Member, now: Instant, out: Outbox) -> Outcome:
         """Propose to give a member its vote, and approve that proposal."""
-        context = self._context
-        reason = self._no_vote() or quorum_loss(context, now)
-        if reason:
-            return Failure(kind=FailureKind.REJECTED, message=f"no vote was given: {reason}")
-        details, deadline_s = {"swarm": member.swarm.hex(), "weight": 1}, context.config.admission_deadline_s
+        context, what = self._context, "no vote was given"
+        if reason := self._no_vote() or quorum_loss(context, now):
+            return Failure(kind=FailureKind.REJECTED, message=f"{what}: {reason}")
+        if failure := self.sponsor(what, "set_weight", {"swarm": member.swarm.hex(), "weight": 1}, now, out):
+            return failure
+        state = "approved" if context.chain.against_vote(member.swarm) else "admitted"
+        return Success(result={"admitted": member.name, "state": state, "height": context.chain.height})
+
+    def sponsor(
+        self, what: str, action: str, details: Mapping[str, object], now: Instant, out: Outbox
+    ) -> Failure | None:
+        """Propose a change of policy, and approve it. The only voter has then decided it. `what` begins a failure."""
+        deadline_s = self._context.config.admission_deadline_s
         try:
-            opened = self.open(Subject.FEDERATION_POLICY, "set_weight", details, deadline_s, now, out)
+            opened = self.open(Subject.FEDERATION_POLICY, action, details, deadline_s, now, out)
         except (RemoteError, Overloaded) as error:
-            return Failure(kind=FailureKind.REJECTED, message=f"no vote was given: {error}")
+            return Failure(kind=FailureKind.REJECTED, message=f"{what}: {error}")
         outcome = self.vote(Vote(proposal=opened.hex(), choice=Choice.APPROVE.name), now, out)
-        if isinstance(outcome, Failure):
-            return outcome
-        return Success(result={"admitted": member.name, "state": "approved", "height": context.chain.height})
+        return outcome if isinstance(outcome, Failure) else None
+
+    def allow_non_voters(self, what: str, now: Instant, out: Outbox) -> Failure | None:
+        """Make sure that the rules allow members without a vote. The only voter raises them if no node stops."""
+        context = self._context
+        if context.chain.standing.protocol_version >= NON_VOTERS:
+            return None
+        if old := too_old_for(context, NON_VOTERS):
+            why = (
+                f"a member without a vote needs zenmesh {RULES_SINCE[NON_VOTERS]} or newer on all nodes. Upgrade and"
+                f" start these first: {', '.join(old)}. `zenmesh federation upgrade` goes on without them"
+            )
+            return Failure(kind=FailureKind.REJECTED, message=f"{what}: {why}")
+        if not context.chain.decides_alone(context.me.swarm):
+            why = "a member without a vote takes newer rules: the voters run `zenmesh federation upgrade` once"
+            return Failure(kind=FailureKind.REJECTED, message=f"{what}: {why}")
+        details = {"version": NON_VOTERS}
+        return self.refusal(what, now) or self.sponsor(what, "set_protocol_version", details, now, out)
 
     # events
 

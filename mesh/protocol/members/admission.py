@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from consensus import invitations
 from consensus.admission import JoinRequest, JoinStatus
 from consensus.certificates import parse_member_cert
-from consensus.governance.state import NON_VOTERS, unknown_rules
+from consensus.governance.state import unknown_rules
 from consensus.tickets import Anchor, make_ticket
 from mesh.protocol.commands import Admit, Failure, FailureKind, Invite, Join, Outcome, Success, not_now
 from mesh.protocol.core.context import Context
@@ -75,7 +75,7 @@ class Admission(Service):
     def _admit(self, command: Admit, now: Instant, out: Outbox) -> Outcome:
         if reason := self._signing.read_only_reason(now):
             return not_now("nobody was admitted", reason)
-        return self._authority.admit(command.swarm, now, out)
+        return self._authority.admit(command, now, out)
 
     def _join(self, command: Join, now: Instant, out: Outbox) -> Outcome:
         name = self._context.chain.genesis.name
@@ -88,14 +88,13 @@ class Admission(Service):
         if reason := self._signing.read_only_reason(now):
             return not_now("no ticket was made", reason)
         context = self._context
-        if command.no_vote and context.chain.standing.protocol_version < NON_VOTERS:
-            message = "a ticket without a vote takes newer rules: the voters run `zenmesh federation upgrade` once"
-            return Failure(kind=FailureKind.REJECTED, message=message)
         no_vote = command.no_vote or context.chain.state.membership.everyone[context.me.swarm].no_vote
         addresses = [f"{address}/p2p/{context.me.peer}" for address in context.addresses]
         if not addresses:
             message = "this node has no address that others could dial: give one with --listen or `announce`"
             return Failure(kind=FailureKind.FAILED, message=message)
+        if command.no_vote and (failure := self._authority.allow_non_voters("no ticket was made", now, out)):
+            return failure
         expires_ms = context.chain_ms(now) + command.expires_s * 1000
         chain, name = context.chain, context.chain.genesis.name
         relays, addresses = self._relays.for_ticket(expires_ms // 1000 + 1), self._direct_members() + addresses

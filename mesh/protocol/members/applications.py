@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from consensus.certificates import parse_member_cert
 from consensus.governance.actions import Admit, SetWeight, read_details
-from consensus.governance.proposals import Proposal, ProposalBody
+from consensus.governance.proposals import Proposal, ProposalBody, ProposalId
 from consensus.membership import Member
 from mesh.protocol.core.context import Context
 from wire.errors import RemoteError
@@ -26,6 +26,19 @@ def applications(context: Context) -> dict[str, list[Proposal]]:
         if name is not None:
             found.setdefault(name, []).append(entry.proposal)
     return found
+
+
+def admission_of(proposal: Proposal) -> Admit | None:
+    """Return the details of a proposal to admit a swarm, or None for another action."""
+    body = proposal.body
+    details = read_details(body.subject, body.action, body.details)
+    return details if isinstance(details, Admit) else None
+
+
+def open_admissions(context: Context, certificate: str) -> dict[ProposalId, Admit]:
+    """Return the open proposals that would admit the swarm of this certificate."""
+    found = {id_: admission_of(entry.proposal) for id_, entry in context.chain.standing.open.items()}
+    return {id_: details for id_, details in found.items() if details and details.certificate == certificate}
 
 
 def without_vote(context: Context, member: Member) -> str:

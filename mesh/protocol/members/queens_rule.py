@@ -8,24 +8,24 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from consensus.admission import JoinRequest, JoinStatus
 from consensus.blocks import join_tx
 from consensus.certificates import MemberCert, parse_member_cert
-from consensus.governance.proposals import Choice, ProposalId, Subject
+from consensus.governance.proposals import Choice, Proposal, ProposalId, Subject
 from consensus.governance.tally import Status
 from consensus.tickets import peek_grant
 from consensus.transactions import NeedsVote, withholds_vote
-from mesh.protocol.commands import Failure, FailureKind, Outcome, Success, Vote
+from mesh.protocol.commands import Admit, Failure, FailureKind, Outcome, Success, Vote
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import quorum_loss, reach
 from mesh.protocol.core.service import Service
 from mesh.protocol.governance.decisions import yet_to_vote
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.governance.voting import Voting
-from mesh.protocol.members.applications import applications, without_vote
+from mesh.protocol.members.applications import admission_of, applications, open_admissions, without_vote
 from mesh.protocol.members.join_responses import respond, too_heavy
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -97,11 +97,17 @@ class QueensRule(Service):
     def waiting(self) -> list[str]:
         return list(applications(self._context))
 
-    def admit(self, swarm: str, now: Instant, out: Outbox) -> Outcome:
+    def allow_non_voters(self, what: str, now: Instant, out: Outbox) -> Failure | None:
+        return self._voting.allow_non_voters(what, now, out)
+
+    def admit(self, command: Admit, now: Instant, out: Outbox) -> Outcome:
         """Vote to admit a swarm, or to give a vote to a member that has none yet."""
-        context = self._context
+        context, swarm = self._context, command.swarm
         waiting = applications(context)
         member = context.chain.member_by_name(swarm)
+        if member is not None and command.no_vote:
+            message = f"{swarm} is a member already. `zenmesh federation demote {swarm}` removes a member's vote"
+            return Failure(kind=FailureKind.REJECTED, message=message)
         if swarm not in waiting and member is not None and without_vote(context, member):
             if refusal := self._voting.refusal("no vote was given", now):
                 return refusal
@@ -111,13 +117,43 @@ class QueensRule(Service):
             return Failure(kind=FailureKind.USAGE, message=message)
         if refusal := self._voting.refusal("nobody was admitted", now):
             return refusal
+        approve = self._approve_without_vote if command.no_vote else self._approve
         for proposal in waiting[swarm]:
-            outcome = self._voting.vote(Vote(proposal=proposal.id.hex(), choice=Choice.APPROVE.name), now, out)
-            if isinstance(outcome, Failure):
-                return outcome
-        member = context.chain.member_by_name(swarm)
-        state = "approved" if member is None or without_vote(context, member) else "admitted"
+            if failure := approve(proposal, now, out):
+                return failure
+        joined = context.chain.member_by_name(swarm)
+        is_decided = joined is not None and (member is None or not without_vote(context, joined))
+        state = "admitted" if is_decided else "approved"
         return Success(result={"admitted": swarm, "state": state, "height": context.chain.height})
+
+    def _approve(self, proposal: Proposal, now: Instant, out: Outbox) -> Failure | None:
+        return self._vote(proposal, Choice.APPROVE, now, out)
+
+    def _approve_without_vote(self, proposal: Proposal, now: Instant, out: Outbox) -> Failure | None:
+        """Approve an admission without a vote. Reject one with a vote, and propose the other kind if nobody has."""
+        asked, what = admission_of(proposal), "nobody was admitted"
+        assert asked is not None, "a swarm that is no member waits only for its admission"
+        if asked.no_vote:
+            return self._approve(proposal, now, out)
+        is_proposed = any(one.no_vote for one in open_admissions(self._context, asked.certificate).values())
+        if not is_proposed and not self._is_member(asked.certificate):
+            details = {"certificate": asked.certificate, "inviter": asked.inviter, "no_vote": True}
+            if failure := self.allow_non_voters(what, now, out) or self._voting.sponsor(
+                what, "admit", details, now, out
+            ):
+                return failure
+        if proposal.id not in self._context.chain.standing.open:
+            return None
+        return self._vote(proposal, Choice.REJECT, now, out)
+
+    def _is_member(self, certificate: str) -> bool:
+        context = self._context
+        swarm = parse_member_cert(bytes.fromhex(certificate), context.federation, context.verify).swarm
+        return context.chain.member(swarm) is not None
+
+    def _vote(self, proposal: Proposal, choice: Choice, now: Instant, out: Outbox) -> Failure | None:
+        outcome = self._voting.vote(Vote(proposal=proposal.id.hex(), choice=choice.name), now, out)
+        return outcome if isinstance(outcome, Failure) else None
 
     def apply(self, peer: PeerId, request: JoinRequest, now: Instant, out: Outbox) -> None:
         """Submit a stranger's join request, or propose its admission if it needs a vote."""
@@ -181,17 +217,26 @@ class QueensRule(Service):
         respond(self._context, peer, JoinStatus.PENDING, f"{reason}; {why}", out)
 
     def _conclude(self, now: Instant) -> None:
-        """Forget the decided admissions. Remember the rejected ones for a while."""
+        """Forget the decided admissions. Remember the rejected ones for a while.
+
+        A rejection is not final while another proposal would admit the swarm, such as one without a vote.
+        """
         outcomes = self._context.chain.standing.outcomes
         for swarm, asked in list(self._proposed.items()):
             outcome = outcomes.get(asked.proposal)
             if outcome is None and now < asked.until + _LATE:
                 continue
             del self._proposed[swarm]
-            if outcome is not None and outcome.status is not Status.APPROVED:
-                while len(self._declined) >= _REMEMBERED:
-                    del self._declined[next(iter(self._declined))]
-                self._declined[swarm] = f"the members decided: {outcome.status.value}"
+            if outcome is None or outcome.status is Status.APPROVED:
+                continue
+            rejected = admission_of(outcome.proposal)
+            assert rejected is not None, "this queen has proposed an admission"
+            if others := open_admissions(self._context, rejected.certificate):
+                self._proposed[swarm] = replace(asked, proposal=next(iter(others)))
+                continue
+            while len(self._declined) >= _REMEMBERED:
+                del self._declined[next(iter(self._declined))]
+            self._declined[swarm] = f"the members decided: {outcome.status.value}"
 
     def _await(self, peer: PeerId, cert: MemberCert, now: Instant, out: Outbox) -> None:
         """Register `peer` to get its answer once the chain names its swarm."""

@@ -182,7 +182,7 @@ def test_status_says_what_an_operator_should_look_at(alpha: Machine, capsys: pyt
     read_only = "read-only: asking the other members"
     show_status({**status, "pending_joins": [{"swarm": "eve"}], "warnings": ["check NTP"], "read_only": read_only})
     told = capsys.readouterr().out
-    assert "eve asks to be admitted: `zenmesh federation admit eve`\n" in told
+    assert "eve asks to be admitted: `zenmesh federation admit eve`. For a laptop, add `--no-vote`\n" in told
     assert "- check NTP\n" in told
     assert "is read-only, and cannot write or vote: asking the other members\n" in told
 
@@ -203,8 +203,8 @@ def test_status_of_an_older_node_is_shown(alpha: Machine, capsys: pytest.Capture
     show_status({**status, "without_vote": [{"swarm": "eve", "reason": "alpha has brought in enough"}]})
     told = capsys.readouterr().out
     assert (
-        "eve takes part without a vote: alpha has brought in enough. `zenmesh federation admit eve` casts this"
-        in told
+        "eve takes part without a vote: alpha has brought in enough. A laptop needs none. If it always runs,"
+        " `zenmesh federation admit eve` casts this" in told
     )
 
 

@@ -1,0 +1,159 @@
+"""A server and its laptops on simulated nodes: what their people are asked, and what they read."""
+
+from __future__ import annotations
+
+import io
+import re
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from consensus.genesis import Params
+from consensus.tickets import parse_ticket, peek_grant
+from mesh.protocol.commands import Invite
+from tests.support.commands import serving_sim
+from tests.support.governed import proposals, put, result, sim_of, status
+from tests.support.small_swarms import SimFederation
+from wire.time import SECOND
+
+pytestmark = pytest.mark.long
+
+JARGON = re.compile("weight|LEARNER|height|MINORITY")
+Type = Callable[[str], None]
+
+
+@pytest.fixture
+def type_(monkeypatch: pytest.MonkeyPatch) -> Type:
+    """Return a function that puts a person at the terminal, who types these lines."""
+
+    def typed(lines: str) -> None:
+        for module in ("node.federations", "governance.members"):
+            monkeypatch.setattr(f"frontends.cli.{module}.can_ask", lambda: True)
+        monkeypatch.setattr("sys.stdin", io.StringIO(lines))
+
+    return typed
+
+
+def team() -> SimFederation:
+    sim = SimFederation("server", "ana", "ben")
+    sim.form(["server"])
+    for name in ("ana", "ben"):
+        sim.join(name, result(sim.world.ask(sim["server"], Invite(no_vote=True)))["ticket"])
+    sim.settle()
+    return sim
+
+
+def gives_a_vote(printed: str) -> bool:
+    return bool(peek_grant(parse_ticket(re.findall(r"zm1\w+", printed)[0]).grant).weight)
+
+
+@pytest.mark.parametrize(
+    ("lines", "options", "votes"),
+    [("y\n", (), True), ("\nperhaps\nNo\n", (), False), ("", ("--vote",), True), ("", ("--no-vote",), False)],
+)
+def test_invite_asks_whether_the_machine_always_runs(
+    tmp_path: Path, type_: Type, lines: str, options: tuple[str, ...], votes: bool
+) -> None:
+    type_(lines)
+    with serving_sim(sim_of(1, None), tmp_path, "alpha") as (alpha,):
+        printed = alpha("invite", *options).out
+    assert (printed.count("always run, as"), gives_a_vote(printed)) == (lines.count("\n"), votes)
+
+
+def test_a_script_gives_a_vote_and_a_missing_answer_gives_nothing(tmp_path: Path, type_: Type) -> None:
+    with serving_sim(sim_of(1), tmp_path, "alpha") as (alpha,):
+        assert gives_a_vote(alpha("invite").out)
+        type_("")
+        assert gives_a_vote(alpha.json("invite")["ticket"])
+        ran = alpha("invite")
+        assert (ran.code, "zm1" in ran.out) == (2, False)
+
+
+def test_the_only_voter_does_not_raise_the_rules_over_an_old_member(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("mesh.protocol.discovery.handshake.SOFTWARE", "zenmesh/0.5")
+    sim = SimFederation("server", "ana", params=Params(max_unvouched_per_inviter=0))
+    sim.form()
+    with serving_sim(sim, tmp_path, "server") as (server,):
+        assert "Upgrade and start these first: ana (0.5)" in server("invite", "--no-vote").error(6)
+    assert status(sim, "server")["consensus"]["protocol_version"] == 2
+
+
+def test_one_of_two_voters_does_not_raise_the_rules(tmp_path: Path) -> None:
+    sim = sim_of(2)
+    with serving_sim(sim, tmp_path, "alpha") as (alpha,):
+        assert "the voters run `zenmesh federation upgrade`" in alpha("invite", "--no-vote").error(6)
+    assert proposals(sim, "alpha") == []
+
+
+@pytest.mark.parametrize("voters", [["server"], ["server", "second"]])
+def test_a_laptop_that_asks_is_admitted_without_a_vote(tmp_path: Path, type_: Type, voters: list[str]) -> None:
+    sim = SimFederation(*voters, "ana", params=Params(admission="vote"), version=2 if len(voters) == 1 else 6)
+    sim.form(voters)
+    sim.ask_to_join("ana", "server")
+    with serving_sim(sim, tmp_path, *voters) as machines:
+        for machine in machines:
+            sim.world.run(20 * SECOND)  # the newcomer asks again meanwhile
+            assert "`zenmesh federation admit ana`. For a laptop, add `--no-vote`" in machine("status").out
+            type_("n\n")
+            told = machine("federation", "admit", "ana")
+            assert told.code == 0
+        sim.settle()
+        assert machines[0]("status").out.count("ana") == 2, "she is online, and without a vote"
+        assert "is a member already" in machines[0]("federation", "admit", "ana", "--no-vote").error(6)
+    assert (status(sim, "ana")["quorum"]["total"], proposals(sim, "server")) == (len(voters), [])
+
+
+def test_a_member_gets_a_vote_only_if_it_always_runs(tmp_path: Path, type_: Type) -> None:
+    sim = team()
+    with serving_sim(sim, tmp_path, "server") as (server,):
+        type_("n\ny\n")
+        assert "ana stays without a vote" in server("federation", "admit", "ana").err
+        assert "ana gets its vote" in server("federation", "admit", "ana").out
+    sim.world.run_until(lambda: status(sim, "server")["quorum"]["total"] == 2)
+
+
+def test_the_only_voter_expels_and_reinstates_with_one_command(tmp_path: Path) -> None:
+    sim = team()
+    with serving_sim(sim, tmp_path, "server") as (server,):
+        assert server("expel", "ana", "--reason", "lost").out.startswith("ana is expelled.")
+        assert sim.node("server").context.chain.member_by_name("ana") is None
+        assert server("reinstate", "ana", "--reason", "found").out == "ana is a member again.\n"
+        proposal = server.json("expel", "ben", "--reason", "gone")["proposal"]
+        assert server("vote", proposal, "approve").code == 0, "a script may still cast its vote"
+
+
+def test_a_laptop_reads_that_the_server_is_offline(tmp_path: Path) -> None:
+    sim = team()
+    sim.world.stop(sim["server"])
+    sim.world.run(20 * SECOND)
+    with serving_sim(sim, tmp_path, "ana") as (ana,):
+        for command in ("status", "members", "invite", "leave"):
+            ran = ana(command)
+            assert "server is offline" in ran.out + ran.err
+            assert not JARGON.search(re.sub(r"zm1\w+", "", ran.out) + ran.err), command
+        assert "LEARNER" in ana("members", "--verbose").out
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_laptop_with_a_backup_writes_while_the_server_is_off(restarts: bool) -> None:
+    sim = team()
+    sim.name_backups("ana", sim.add_backup("ana"))
+    sim.world.stop(sim["server"])
+    sim.world.stop(sim["ben"])
+    if restarts:
+        sim.restart("ana")
+    sim.world.run(60 * SECOND)
+    put(sim, "ana")
+
+
+def test_leave_asks_first(tmp_path: Path, type_: Type) -> None:
+    sim = team()
+    with serving_sim(sim, tmp_path, "ana", "ben") as (ana, ben):
+        type_("\ny\n")
+        assert (ana("leave").code, sim.node("ana").context.has_left()) == (6, False)
+        ran = ana("leave")
+        assert (ran.code, JARGON.search(ran.out), sim.node("ana").context.has_left()) == (0, None, True)
+        assert ben("leave", "--yes").code == 0
