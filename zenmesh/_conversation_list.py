@@ -119,11 +119,11 @@ def with_notes(session: Session, row: Info) -> Info:
     row["directory"] = directory = _directory_of(sent) if sent else None
     row["repository"] = row["repository"] or (directory and Path(directory).name)
     row["branch"] = _branch_of(row["last_turn"])
-    row["applied"] = None if row["last_work"] is None else _is_applied(session, row["last_work"])
+    row["applied"] = None if row["last_work"] is None else is_applied(session, row["last_work"])
     return row
 
 
-def _is_applied(session: Session, turn: TaskInfo) -> bool | None:
+def is_applied(session: Session, turn: TaskInfo) -> bool | None:
     """Whether the user's files have a turn's changes. None if it has nothing to apply, or that is unknown."""
     from zenmesh.files.borrower.pending import seems_applied
 

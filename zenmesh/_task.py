@@ -390,11 +390,13 @@ class Task:
         plan_file: Path | None = None,
     ) -> Branch:
         from zenmesh.files import make_branch
+        from zenmesh.files.borrower import origins
 
-        roots = self._roots()
+        sent, result = self._roots()
         self._warn_of_outcome()
-        return make_branch(
-            *roots,
+        branch = make_branch(
+            sent,
+            result,
             self._session.chunks(),
             self._session.warn,
             name,
@@ -409,6 +411,8 @@ class Task:
             plan_file=plan_file,
             masker=lambda place: self._secrets(place).mask,
         )
+        origins.note_on_branch(result)
+        return branch
 
     def _secrets(self, place: Path) -> Secrets:
         """Return the values that no commit message or pull request may have: of her files, and of the transcript."""

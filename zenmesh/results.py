@@ -245,6 +245,11 @@ class TaskInfo(TypedDict):
     limits: NotRequired[TaskLimits]
     image: NotRequired[Annotated[str | None, _doc("the root of its sandbox, with the digest")]]
     start_in: NotRequired[Annotated[str | None, _doc("the directory in which its chat began")]]
+    decided_alone: NotRequired[
+        Annotated[list[str], _doc("the questions of its agent that nobody answered, in brief")]
+    ]
+    read: NotRequired[Annotated[bool, _doc("an attached client has got its failure, or those questions")]]
+    dismissed: NotRequired[Annotated[bool, _doc("see `conversation/dismiss`")]]
 
 
 class TaskReview(TypedDict):
@@ -334,6 +339,21 @@ class ConversationInfo(TypedDict):
     branch: NotRequired[
         Annotated[str | None, _doc("a client adds it: that of the last turn; empty: a detached HEAD")]
     ]
+
+
+WaitingKind = Literal["not_applied", "failed", "decided_alone", "plan"]
+
+
+class Waiting(TypedDict):
+    """Something that a conversation leaves for its user."""
+
+    conversation: str
+    title: str
+    repository: str | None
+    kind: WaitingKind
+    text: Annotated[str, _doc("for people")]
+    since_ms: Annotated[int, _doc("when its turn ended")]
+    command: Annotated[str, _doc("that deals with it")]
 
 
 class ConversationList(TypedDict):
@@ -618,12 +638,20 @@ class FederationAgents(TypedDict):
     members: list[MemberAgents]
 
 
+class ClosedPool(TypedDict):
+    """A pool that a member lends to others by name, and not to this swarm."""
+
+    swarm: str
+    type: str
+
+
 class Agents(TypedDict):
     """This node's agents, and those that others offer it."""
 
     agents: list[Agent]
     draining: NotRequired[Annotated[bool, _doc("this node takes no new work")]]
     offers: list[Offer]
+    without_access: NotRequired[list[ClosedPool]]
     runs: NotRequired[list[RecentRun]]
     allowed_types: NotRequired[Annotated[list[str] | None, _doc("that the policy lets this swarm borrow; null: all")]]
     federation: NotRequired[Annotated[FederationAgents, _doc("with `zenmesh agents --all`")]]
@@ -1439,6 +1467,7 @@ class FederationStatus(TypedDict):
 class Status(Swarm):
     """The whole visible state of a node."""
 
+    waiting_for_you: NotRequired[Annotated[list[Waiting], _doc("`zenmesh status` adds it")]]
     project: str
     peer_id: PeerId
     addresses: Annotated[list[str], _doc("multiaddrs that end with /p2p/PEER_ID")]
@@ -1510,6 +1539,7 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "conversation/list": (ConversationList,),
     "conversation/show": (ConversationTurns,),
     "conversation/rewind": (TaskInfo,),
+    "conversation/dismiss": (ConversationInfo,),
     "conversation/rm": (Removed,),
     "agents": (Agents,),
     "agents/reload": (Reloaded,),

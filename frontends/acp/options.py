@@ -32,6 +32,7 @@ class Options:
         self.defaults: Mapping[str, Any] = {}  # from the user's settings file
         self.offers: Sequence[Offer] = ()
         self._allowed: Sequence[str] | None = None  # the types that the policy allows, if nothing is on offer
+        self._refusal = "no coding agent is on offer"  # with the teammates to ask, after `look`
         self.fixed_type: str | None = None  # the type of the conversation, once it has begun
 
     @property
@@ -52,8 +53,10 @@ class Options:
     def look(self, client: Client) -> None:
         """Fetch the offers of coding agents. An old lender does not mark them, so also fetch the chosen type."""
         offers: list[Offer] = []
-        with suppress(Rejected):
+        try:
             offers += coding_offers(client)
+        except Rejected as error:
+            self._refusal = str(error)
         if self.type is not None and all(offer.type != self.type for offer in offers):
             with suppress(Rejected):
                 offers += coding_offers(client, self.type)
@@ -67,7 +70,7 @@ class Options:
         if not self.offers and self._allowed is not None:
             return f"no coding agent is on offer: {allowed_text(self._allowed)}"
         if not self.offers:
-            return "nobody offers you a coding agent. A teammate lends one with `zenmesh lend`"
+            return self._refusal
         offered = ", ".join(sorted({f"{offer.type} of {offer.swarm}" for offer in self.offers}))
         if self._lender() == "@":
             return f"choose the lender, or start `zenmesh acp` with `--type`. On offer: {offered}"

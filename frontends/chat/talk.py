@@ -25,7 +25,7 @@ from zenmesh._async import in_thread
 from zenmesh._settings import SETTINGS
 from zenmesh._submission import several
 from zenmesh.conversation import mentions
-from zenmesh.conversation.offers import Offer, coding_offers
+from zenmesh.conversation.offers import Offer, coding_offers, who_pays
 from zenmesh.conversation.opening import Wishes
 from zenmesh.conversation.words import Words
 from zenmesh.files.borrower.switching import Switch, branch_text, current_branch
@@ -98,6 +98,8 @@ class Talk:
         directory = ONLY_WORDS if self.wishes.only_words else str(self.wishes.directory)
         branch = None if self.wishes.only_words else await in_thread(lambda: branch_in(self.wishes.directory))
         self._open(conversation, f"{type_} {where}", directory, branch)
+        if payer := await in_thread(lambda: who_pays(self.client, [one for one in offers if one.type == type_])):
+            self.view.print(note(payer))
         return True
 
     async def begin_again(self) -> None:

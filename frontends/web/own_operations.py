@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
-from frontends.web import diffs, markdown
+from frontends.web import diffs, markdown, waiting
 from zenmesh import Client
 
 
@@ -23,5 +23,6 @@ OWN_OPERATIONS: Mapping[str, OwnOperation] = {
     diffs.OF_REVIEW: OwnOperation(diffs.GetReviewDiff, diffs.ReviewDiff, diffs.review_diff),
     "review/files": OwnOperation(diffs.GetReviewFiles, diffs.ReviewFiles, diffs.review_files),
     "task/size": OwnOperation(diffs.GetSize, diffs.Size, diffs.size),
+    "conversation/waiting": OwnOperation(waiting.GetWaiting, waiting.WaitingList, waiting.answer),
     "markdown": OwnOperation(markdown.ParseMarkdown, markdown.Documents, lambda _, body: markdown.documents(body)),
 }

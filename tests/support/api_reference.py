@@ -188,6 +188,7 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     "conversation list": (Conversations,),
     "conversation show": (results.ConversationTurns,),
     "conversation export": (results.ExportedConversation,),
+    "conversation dismiss": (results.ConversationInfo,),
     "conversation rm": (results.Removed,),
     "agents": (results.Agents,),
     "hive attach": (Attached,),

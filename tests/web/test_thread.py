@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -137,6 +138,39 @@ def test_an_open_thread_gets_questions_and_answers_them(scene: Scene) -> None:
     expect(page.get_by_role("button", name="Send answer")).to_be_visible()
     scene.say("Teal")
     expect(scene.answer).to_contain_text("colour: Teal")
+
+
+def test_what_turns_have_left_comes_first_until_she_deals_with_it(scene: Scene) -> None:
+    texts = "$ touch applied", "$ touch branched", "$ touch unwanted", "refuse", "<b>alone</b> ask"
+    applied, branched, unwanted, failed, alone = tasks = [
+        scene.node.submit("small", text=text, repo=scene.shop) for text in texts
+    ]
+    for task in tasks:
+        task.wait()
+
+    def left() -> dict[str, str]:
+        items = json.loads(scene.bob.cli_text("status", "--json"))["waiting_for_you"]
+        return {item["title"]: item["kind"] for item in items if item["title"] in texts}
+
+    assert left() == dict(zip(texts, [*["not_applied"] * 3, "failed", "decided_alone"], strict=True))
+    heading, first, *_ = scene.bob.cli_text("status").splitlines()
+    assert heading == "Waiting for you:"
+    assert first.endswith(f'in shop: the agent decided "Which colour?" alone: `zenmesh chat --resume {alone.id[:8]}`')
+    scene.page.goto(f"{scene.url}/#/")
+    rows = scene.page.get_by_role("region", name="Waiting for you").locator(".items > div")
+    expect(rows.filter(has_text="touch applied")).to_contain_text(f"zenmesh task apply {applied.id[:8]}")
+    assert scene.page.locator("html").evaluate("one => one.scrollWidth") <= PHONE["width"]
+
+    applied.apply()
+    (scene.shop / "applied").unlink()  # as on another branch
+    branched.branch("kept")
+    scene.node.submit(text="try again", continues=failed.id).wait()
+    rows.filter(has_text="touch unwanted").get_by_role("button", name="Dismiss").click()
+    expect(rows.filter(has_text=re.compile("touch (applied|branched|unwanted)"))).to_have_count(0)
+    rows.get_by_role("link", name="<b>alone</b> ask").click()
+    expect(scene.page.get_by_role("region", name="Question")).to_contain_text("not answered")
+    assert left() == {}
+    assert [change.path for change in unwanted.changes()] == ["unwanted"]
 
 
 def test_a_plan_is_rejected_and_then_approved(scene: Scene) -> None:

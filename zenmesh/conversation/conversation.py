@@ -347,6 +347,8 @@ class Conversation:
             if last.get("repo") and has_history(bytes.fromhex(sent), self._client._session.chunks()):
                 options["history"] = True
         self._replaced = last["id"] if "limits" in last else None  # an older node keeps no settings for a turn
+        if "dismissed" in last:
+            self._client.call("conversation/dismiss", {"conversation": last["id"]})
         self.id = self.task = None
 
     def _check_ended(self, why: str) -> None:

@@ -11,7 +11,7 @@ from typing import Any
 from zenmesh._checker import CHECKER
 from zenmesh._client import Client
 from zenmesh._conversation_list import rows as conversations
-from zenmesh._policy import allowed_text, forbidden_text, withdrawn_text
+from zenmesh._policy import access_text, allowed_text, forbidden_text, payer_text, withdrawn_text
 from zenmesh.errors import Rejected
 
 STARTING_S = 10  # after its start, a node may not have all offers
@@ -49,8 +49,25 @@ def coding_offers(client: Client, type_: str | None = None, to: Sequence[str] = 
             if withdrawn := _withdrawn(client, status, offers, type_, to):
                 raise Rejected(withdrawn)
             policy = "" if type_ or allowed is None else f"; {allowed_text(allowed)}"
-            raise Rejected(_nothing(offers, type_, to, offline_members(status, to), status["swarm"]) + policy)
+            raise Rejected(_nothing(offers, type_, to, status, _whom_to_ask(found, status, type_, to)) + policy)
         time.sleep(_LOOK_S)
+
+
+def _whom_to_ask(agents: Mapping[str, Any], status: Mapping[str, Any], type_: str | None, to: Sequence[str]) -> str:
+    """Name the members that can give this swarm access to their pools. Empty if no such pool is known."""
+    pools = [(row["swarm"], row["type"]) for row in agents.get("without_access", ())]
+    fitting = [(swarm, name) for swarm, name in pools if type_ in (None, name) and (not to or swarm in to)]
+    return access_text(fitting, status["swarm"]) if fitting else ""
+
+
+def who_pays(client: Client, offers: Sequence[Offer]) -> str:
+    """Say whose key pays, if both the user and a teammate have a coding agent. `offers` are of one type."""
+    if len(offers) < 2:
+        return ""
+    me = client.status()["swarm"]
+    own = next((offer for offer in offers if offer.swarm == me and offer.preset), None)
+    others = [offer.swarm for offer in offers if offer.swarm != me]
+    return payer_text(own.type, others) if own and others else ""
 
 
 def _withdrawn(
@@ -92,15 +109,22 @@ def _offer(row: dict[str, Any]) -> Offer:
     return Offer(row["type"], row["swarm"], preset, abilities, models, efforts, works_on)
 
 
-def _nothing(others: list[Offer], type_: str | None, to: Sequence[str], offline: list[str], me: str) -> str:
+def _nothing(others: list[Offer], type_: str | None, to: Sequence[str], status: Mapping[str, Any], ask: str) -> str:
     what = f"no agent of type {type_!r}" if type_ else "no coding agent"
     if not type_ and any(offer.preset for offer in others):
         what += " for your own files"
     types = ", ".join(sorted({offer.type for offer in others} - {CHECKER}))
-    lend = f"a teammate lends one with `zenmesh lend --preset`, or adds you with `zenmesh lend TYPE --add {me}`"
-    advice = f"--type can name one of: {types}" if types else lend
-    if offline:
+    advice = "; ".join(filter(None, (ask, types and f"--type can name one of: {types}"))) or _ask_anybody(status)
+    if offline := offline_members(status, to):
         names = ", ".join(offline[:_NAMED]) + f" and {len(offline) - _NAMED} more" * (len(offline) > _NAMED)
         away = f"{names} {'is' if len(offline) == 1 else 'are'} offline, and may lend one when back"
         advice = f"{away}; {advice}"
     return f"{what} is on offer{' at ' * bool(to)}{', '.join(to)}; {advice}"
+
+
+def _ask_anybody(status: Mapping[str, Any]) -> str:
+    """Name the members that are online. A pool that its owner lends to nobody is not known here."""
+    me = status["swarm"]
+    online = sorted(row["swarm"] for row in status["members"] if row["connected"] and row["swarm"] != me)
+    who = f"ask {' or '.join(online[:_NAMED])}: " if online else ""
+    return f"{who}a teammate lends one with `zenmesh lend --preset`, or adds you with `zenmesh lend TYPE --add {me}`"

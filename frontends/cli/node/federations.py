@@ -297,6 +297,16 @@ def join(
         switch(found, leaving, parse_ticket(operation.ticket), root, (lambda _: None) if as_json else say)
         result = _after_switch(found)
     hand_over({"home": str(found.path), **result}, as_json, _show_join)
+    if not as_json:
+        _tell_who_pays(found)
+
+
+def _tell_who_pays(home: Home) -> None:
+    from zenmesh._policy import payer_text
+
+    for pool in home.config().agents:
+        if pool.coding_agent:
+            say(f"In this team, {payer_text(pool.type)}.")
 
 
 def _pair(home: Home, member: str, root_key: Path | None) -> str:

@@ -13,8 +13,9 @@ from bootstrap.system import git_variables
 from frontends.cli.asking import Result, hand_over, home_of, node_of, warn
 from frontends.cli.console import facts, on_terminal, say, table
 from frontends.cli.node.health_text import health_text, quorum_facts
-from frontends.cli.node.status_text import Activity, activity_of, attention, summary
+from frontends.cli.node.status_text import Activity, activity_of, attention, summary, waiting_for_user
 from frontends.cli.options import CredentialsOption, HomeOption, JsonOption, MapPortOption, NodeOption
+from frontends.cli.work.waiting import waiting_at
 from frontends.text.times import duration_text
 from wire.errors import ZenmeshError
 
@@ -101,13 +102,14 @@ def status(
         bool, typer.Option("--verbose", "-v", help="Also show addresses, the chain, the quorum and the state root.")
     ] = False,
 ) -> None:
-    """Show members, agents, work, and what needs attention."""
+    """Show what waits for you, then members, agents and work."""
     node = node_of(home, credentials)
     result = node.call("status")
     if everyone:
         result["federation"] = node.call("federation/status", {"wait_s": _ANSWERS_S})
         hand_over(result, as_json, show_federation)
     else:
+        result["waiting_for_you"] = waiting_at(node)
         hand_over(result, as_json, lambda result: show_status(result, activity_of(node), verbose))
 
 
@@ -118,6 +120,11 @@ def peers(home: NodeOption = None, as_json: JsonOption = False, credentials: Cre
 
 def show_status(status: Result, activity: Activity | None = None, verbose: bool = False) -> None:
     activity = activity or Activity()
+    if waiting := waiting_for_user(status, activity):
+        say("Waiting for you:")
+        for line in waiting:
+            say(f"- {line}")
+        say("")
     facts(summary(status, activity) | (_details(status) if verbose else {}))
     if verbose:
         _show_members(status)

@@ -11,8 +11,10 @@ from typing import TYPE_CHECKING
 from frontends.cli.asking import Result
 from frontends.cli.governance.decision_text import details_text
 from frontends.cli.node.health_text import POWERS
+from frontends.cli.work.waiting import waiting_lines
 from frontends.text.times import duration_text
 from wire.text import counted, shortened
+from zenmesh._policy import access_text, payer_text
 from zenmesh._version import VERSION
 from zenmesh.errors import UsageError
 
@@ -44,6 +46,7 @@ class Activity:
     offers: Sequence[Result] = ()
     running: Sequence[Result] = ()
     queued: Sequence[Result] = ()
+    without_access: Sequence[Result] = ()
 
 
 def activity_of(node: Client) -> Activity:
@@ -56,14 +59,24 @@ def activity_of(node: Client) -> Activity:
         pools = node.call("agents")
     except UsageError:
         return Activity()
+    activity = Activity(pools["agents"], pools["offers"], without_access=pools.get("without_access", ()))
     try:
-        return Activity(pools["agents"], pools["offers"], tasks("RUNNING", MAX_TASKS), tasks("QUEUED", MAX_WAITING))
+        return replace(activity, running=tasks("RUNNING", MAX_TASKS), queued=tasks("QUEUED", MAX_WAITING))
     except UsageError:
-        return Activity(pools["agents"], pools["offers"])
+        return activity
+
+
+def waiting_for_user(status: Result, activity: Activity) -> list[str]:
+    """Return one line for each piece of work that waits for the user. An agent that asks her comes first."""
+    return [
+        *(_question(task) for task in activity.running if task.get("question")),
+        *_reviews(status),
+        *waiting_lines(status.get("waiting_for_you", ())),
+    ]
 
 
 def summary(status: Result, activity: Activity) -> dict[str, object]:
-    """Return the first part of `zenmesh status`, as rows for `facts`."""
+    """Return the main part of `zenmesh status`, as rows for `facts`."""
     role = "" if status["role"] in ("queen", "applicant") else f", {status['role']}"
     federation = f", in the federation {status['federation_name']}" if status["federation_name"] else ""
     if status["lifecycle"] == "INIT":  # a former member's node still knows the federation, and its last offers
@@ -75,7 +88,7 @@ def summary(status: Result, activity: Activity) -> dict[str, object]:
         "node": f"{doing}, running for {duration_text(status['uptime_s'])}",
         "members": _members(status) if member else None,
         "relays": ", ".join(relay["name"] for relay in status.get("relays", ()) if relay["connected"]) or None,
-        "agents": _agents(activity) if member else None,
+        "agents": [*_agents(activity), *_terms(status, activity)] if member else None,
         "sandbox": ", ".join(f"{pool['type']}: {pool['isolation']}" for pool in status.get("pools", ())) or None,
         "work": _work(status["work"]) if member and "work" in status else None,
     }
@@ -85,8 +98,6 @@ def attention(status: Result, activity: Activity) -> list[str]:
     """Return one line for each problem or pending decision of the user. Those that block work come first."""
     problems = Counter((row["type"], row["problem"]) for row in activity.agents if row.get("problem"))
     return [
-        *(_question(task) for task in activity.running if task.get("question")),
-        *_reviews(status),
         *_limits(status),
         *(f"{counted(count, f'{type_} agent')} cannot work: {why}" for (type_, why), count in problems.items()),
         *(f"task {task['id'][:8]} waits: {task['reason']}" for task in activity.queued if task["reason"]),
@@ -171,6 +182,15 @@ def _agents(activity: Activity) -> list[str]:
     if len(activity.offers) > MAX_NAMED:
         lines.append(f"and {counted(len(activity.offers) - MAX_NAMED, 'more offer')}: `zenmesh agents`")
     return lines or ["none, and nobody who is online lends you any; `zenmesh lend` adds your own"]
+
+
+def _terms(status: Result, activity: Activity) -> Iterator[str]:
+    """Say whose key pays if there is a choice, and whom to ask if nobody lends to this swarm."""
+    for type_ in dict.fromkeys(row["type"] for row in activity.agents if row.get("coding_agent")):
+        if lenders := [offer["swarm"] for offer in activity.offers if offer["type"] == type_]:
+            yield payer_text(type_, lenders)
+    if activity.without_access and not activity.offers:
+        yield access_text([(pool["swarm"], pool["type"]) for pool in activity.without_access], status["swarm"])
 
 
 def _free(offer: Result) -> str:

@@ -15,6 +15,7 @@ from frontends.cli.work.bookings import give_back, show_bookings, show_negotiati
 from frontends.text.times import duration_text
 from mesh.protocol.agent_io import WAITS
 from zenmesh._checker import CHECKER
+from zenmesh._policy import access_text
 
 _ABILITIES = {"steer": "take words in a turn", "questions": "ask", "plan": "plan", "images": "see images"}
 
@@ -33,6 +34,8 @@ def agents(
     if everyone:
         result["federation"] = {"members": node.all_agents()}
     hand_over(result, as_json, show_all_agents if everyone else _show_agents)
+    if not (as_json or everyone) and (pools := result.get("without_access")):
+        say(f"for more agents, {access_text([(one['swarm'], one['type']) for one in pools], node.status()['swarm'])}")
 
 
 def leases(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:

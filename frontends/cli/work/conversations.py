@@ -1,4 +1,4 @@
-"""`conversation list`, `conversation show`, `conversation export` and `conversation rm`."""
+"""The commands `conversation list`, `show`, `export`, `dismiss` and `rm`."""
 
 from __future__ import annotations
 
@@ -83,6 +83,21 @@ def _show_exported(result: Result) -> None:
         warn(warning)
     warn(f"exported {counted(result['messages'], 'message')}. To go on:")
     say(result["command"])
+
+
+def dismiss(
+    conversation: Annotated[str, typer.Argument(metavar="ID", help="The conversation or any of its turns.")],
+    home: NodeOption = None,
+    credentials: CredentialsOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Take a conversation off the list of what waits for you.
+
+    It keeps its changes, and you can still go on with it.
+    """
+    node = node_of(home, credentials)
+    fields = {"conversation": node.conversation(conversation)["id"]}
+    hand_over(node.call("conversation/dismiss", fields), as_json, lambda row: say(f"dismissed {row['id'][:8]}"))
 
 
 def rm(

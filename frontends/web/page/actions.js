@@ -21,6 +21,15 @@ export function cancelButton(task) {
     );
 }
 
+export function dismissButton(conversation) {
+    const dismiss = () =>
+        call("conversation/dismiss", { conversation }).then(
+            () => dispatchEvent(new Event("acted")),
+            (error) => toast(error.message),
+        );
+    return may("tasks") && button("Dismiss", dismiss);
+}
+
 export function cancelPlanButton({ name }) {
     const text = h("p", {}, "The steps that have not ended are cancelled. Those that are done keep their results.");
     const cancel = () => call("plan/cancel", { name });

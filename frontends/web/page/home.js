@@ -1,5 +1,6 @@
 // The first view: what waits for the reader, then the work that runs, then what has ended last.
 
+import { dismissButton } from "./actions.js";
 import { call, may } from "./api.js";
 import { hasPlan } from "./conversations.js";
 import { size } from "./diff.js";
@@ -13,25 +14,34 @@ const MAX_RUNNING = 20; // rows of each side
 const MAX_ENDED = 5;
 const SEARCHED = 200; // running tasks, for their questions
 const SLOW_MS = 10_000; // for answers that cost the node more
+const LEFT = {
+    not_applied: ["queued", "to apply"],
+    failed: ["failed", "failed"],
+    decided_alone: ["queued", "decided"],
+    plan: ["queued", "plan"],
+};
+
+let acts = 0; // the reader's own changes are shown at once
+addEventListener("acted", () => acts++, { capture: true });
 
 export async function home({ status, memo, redraw }) {
     const slowly = (name, version, ask) => remembered(memo, name, [version, Math.floor(Date.now() / SLOW_MS)], ask);
     const tasksIn = async (state, limit) => (await call("task/list", { state, limit, results: false })).tasks;
-    const [newest, running, { runs }, { reviews = [] }, { proposals = [] }, { conversations }] = await Promise.all([
+    const [newest, running, { runs }, { reviews = [] }, { proposals = [] }, { waiting: left }] = await Promise.all([
         tasksIn(undefined, MAX_RUNNING),
         tasksIn("RUNNING", SEARCHED),
         call("lent/list", { limit: 1 }),
         status.reviews > 0 && may("admin") && slowly("reviews", status.reviews, () => call("review/list")),
         status.consensus?.open_proposals > 0 && call("proposals"),
-        slowly("talks", status.work?.tasks_done, () => call("conversation/list", { limit: 20 })),
+        slowly("left", [status.work?.tasks_done, status.work?.tasks_failed, acts], () => call("conversation/waiting")),
     ]);
     const asking = running.filter((task) => task.question);
     if (may("tasks")) slowly("attached", asking.length, () => asking.forEach(keepOpen));
-    const plans = conversations.map((row) => row.last_turn).filter((task) => task.state === "DONE" && hasPlan(task));
     const applicants = proposals.some((one) => one.action === "admit") ? [] : status.pending_joins; // or else votes
     const waiting = [
         ...reviews.map(reviewItem),
-        ...[...asking, ...plans].map(questionItem),
+        ...asking.map(questionItem),
+        ...left.map(leftItem),
         ...proposals
             .filter((one) => status.consensus.voting && !Object.hasOwn(one.ballots, status.swarm))
             .map(voteItem),
@@ -49,7 +59,7 @@ export async function home({ status, memo, redraw }) {
     return [
         heading("Home", `${status.swarm}, in the federation ${status.federation_name}`),
         alarms(status),
-        list("Waiting for you", waiting, "No review, question, vote or request waits for you."),
+        list("Waiting for you", waiting, "No work, question, review, vote or request waits for you."),
         isNew && firstSteps(status, await call("agents")),
         list("Running", [...own.map(row), ...lent.map(lentItem)], "No task runs for you, or on your agents."),
         ended.length > 0 &&
@@ -116,6 +126,19 @@ function questionItem(task) {
     const text = hasPlan(task) ? "Approve the plan?" : task.question.fields?.[0]?.text || task.question.text;
     const about = joined(`${task.type} at ${task.swarm}`, title(task));
     return item(`#/conversations/${task.id}`, badge("queued", "question"), text, about);
+}
+
+/** Something that an ended turn has left. The page cannot write the reader's files, so it names the command. */
+function leftItem({ conversation, title, repository, kind, text, since_ms, command }) {
+    const name = visible(title) || `Conversation ${shortId(conversation)}`;
+    const link = h("a", { href: `#/conversations/${conversation}` }, h("strong", {}, name));
+    return h(
+        "div",
+        { key: `${conversation} ${kind}` },
+        h("span", {}, badge(...LEFT[kind])),
+        h("div", {}, link, h("small.muted", {}, joined(ago(since_ms), repository, text))),
+        h("p.row", {}, h("code", {}, command), dismissButton(conversation)),
+    );
 }
 
 function voteItem({ action, details, proposer, left_s }) {

@@ -98,7 +98,8 @@ export class Thread {
     }
 
     async #catchUp(turn) {
-        while ((await this.#read(turn, { wait_s: 0 })) && !turn.complete && turn.task.ended_ms !== null);
+        const fields = { wait_s: 0, attached: may("tasks") || undefined }; // so the turn counts as read
+        while ((await this.#read(turn, fields)) && !turn.complete && turn.task.ended_ms !== null);
     }
 
     /** Fetches a turn's new events, and returns whether any came. Drops duplicates, as requests may overlap. */

@@ -463,6 +463,7 @@ class TaskResult(Struct, frozen=True, array_like=True):
     proposal: Proposal | None = None
     uncounted: bool = False  # the run may have spent more than `usage`: its lender has crashed, or forgotten it
     unfit: bool = False  # with `error`: the pool lacks what the project needs, so nothing has run
+    ended_ms: Natural = 0  # by the lender's wall clock; 0: it does not say
 
     EARLIER_FIELDS = 16
 

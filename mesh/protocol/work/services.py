@@ -129,7 +129,7 @@ def borrower_services(
     The records of these services are copied to a queen's backups.
     """
     store = TaskStore(context, archive)
-    offers = ReceivedOffers(context, direct, lending.entitlement.blocks.why_distrusted)
+    offers = ReceivedOffers(context, direct, lending.entitlement.blocks.why_distrusted, lending.lent_to_others)
     requests = LeaseRequests(context, direct, offers)
     borrowing = Borrowing(context, direct, lending.problem, offers, requests)
     reservations = Reservations(context, offers, borrowing)

@@ -60,6 +60,7 @@ class WorkStatus(Service):
             "draining": self._lending.draining,
             "offers": offers,
             "allowed_types": None if allowed is None else list(allowed),
+            "without_access": [{"swarm": swarm, "type": type_} for swarm, type_ in self._offers.without_access()],
             "runs": self._lending.recent_runs(),
         }
         return Success(result=result)

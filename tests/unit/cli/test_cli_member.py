@@ -151,14 +151,26 @@ def test_status_lists_agents_and_what_waits(alpha: Machine, capsys: pytest.Captu
         {"id": "c" * 32, "question": None},
     ]
     show_status(alpha.json("status"), Activity(agents, offers, running, [{"id": "d" * 32, "reason": "all are busy"}]))
-    head, _, waiting = capsys.readouterr().out.partition("Needs attention:\n")
+    waiting, head, problems = capsys.readouterr().out.split("\n\n")
     assert "agents   yours: coder, 1 of 2 busy\n         from beta: codex, 1 of 2 free\n" in head
     assert [line.partition(":")[0] for line in waiting.splitlines()] == [
+        "Waiting for you",
         '- task aaaaaaaa asks "Which database??[2J"',
         "- task bbbbbbbb has a plan that waits for your approval",
+    ]
+    assert [line.partition(":")[0] for line in problems.splitlines()] == [
+        "Needs attention",
         "- 1 coder agent cannot work",
         "- task dddddddd waits",
     ]
+
+
+def test_status_says_whom_to_ask_and_whose_key_pays(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
+    coder = {"swarm": "beta", "type": "coder", "free": 1, "total": 1, "state": "free", "coding_agent": "claude"}
+    show_status(alpha.json("status"), Activity(without_access=[coder]))
+    assert "ask beta to run `zenmesh lend coder --add alpha`" in capsys.readouterr().out
+    show_status(alpha.json("status"), Activity(agents=[coder], offers=[coder]))
+    assert "your key pays for those. With `--to beta`" in capsys.readouterr().out
 
 
 def test_status_says_everything_with_verbose(beta: Machine) -> None:

@@ -89,6 +89,17 @@ def note_undone(sent: bytes, result: bytes, place: Path, paths: Iterable[bytes])
         note_applied(sent, result, place, applied=True, rest=rest)
 
 
+def note_on_branch(result: bytes) -> None:
+    """Record that `result` was put on a branch."""
+    write_note(_on_branch(result), b"")
+
+
+def was_taken(origin: Origin, result: bytes) -> bool:
+    """Return True if all of `result` was once applied or put on a branch, whatever the files have now."""
+    is_applied = result.hex() in origin.applied and not origin.unapplied.get(result.hex())
+    return is_applied or os.path.exists(_on_branch(result))
+
+
 def note_branch(task: str, sent: bytes) -> None:
     """Record the branch of a new task. The note of its root may change: two branches can have the same files."""
     origin, file = recall(sent), _branch(task)
@@ -178,6 +189,10 @@ def _left_out(top: Path) -> Path:
 
 def _branch(task: str) -> Path:
     return _of_task("branches", task)
+
+
+def _on_branch(result: bytes) -> Path:
+    return state_directory() / "on-branch" / result.hex()[:2] / result.hex()
 
 
 def _of_task(kind: str, task: str) -> Path:

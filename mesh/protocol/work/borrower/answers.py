@@ -128,7 +128,7 @@ class Answers:
             "key": task.key,
             "attempt": task.attempt,
             "submitted_ms": task.submitted_ms,
-            "ended_ms": task.ended_ms or None,
+            "ended_ms": task.true_end_ms or None,
             "revision": self.revision(task),
             "summary": task.summary,
             "usage": task.usage.tokens_shown() if task.usage.total else None,
@@ -170,6 +170,9 @@ class Answers:
             "limits": _limits_row(task),
             "image": (task.project and task.project.image) or None,
             "start_in": task.start_in or None,
+            "decided_alone": list(task.decided_alone),
+            "read": task.read,
+            "dismissed": task.dismissed,
         }
 
     def _expected_ms(self, task: Task, now: Instant) -> int | None:

@@ -10,12 +10,14 @@ from msgspec import Struct, to_builtins
 
 from mesh.protocol import task_events
 from mesh.protocol.task_events import KINDS, TALK, Event, Restart, as_line, checked, decode, encode, subject
-from mesh.protocol.work.borrower.task import Line
+from mesh.protocol.work.borrower.task import SUMMARY, Line
 from mesh.protocol.work.messages import MAX_REMARKS, TaskOutput
+from wire.text import shortened
 
 MAX_CHARACTERS = 256_000  # of the newest lines
 LINE_COST = 32  # added to the length of each line, so that MAX_CHARACTERS also limits the number of lines
 MAX_STREAMS = 64
+MAX_ASKED = 64  # questions of one task that are remembered
 NOTICE = "notice"  # the kind of a line that this node wrote
 
 
@@ -46,6 +48,7 @@ class Live:
     _size: int = 0
     _next: dict[tuple[str, int], int] = field(default_factory=dict)
     warning: str = field(default="", kw_only=True)  # about the running attempt
+    asked: dict[str, str] = field(default_factory=dict, kw_only=True)  # the agent's questions in brief, by id
 
     def take(self, output: TaskOutput) -> None:
         """Add the lines that are new and valid. A lender repeats lines until they are acknowledged."""
@@ -93,6 +96,8 @@ class Live:
             case task_events.Question() | task_events.Plan() as asked:
                 self.question, self.question_seq = asked, line.seq
                 self.in_plan_mode = line.kind == "plan" or self.in_plan_mode
+                if isinstance(asked, task_events.Question) and len(self.asked) < MAX_ASKED:
+                    self.asked[asked.id] = _brief(asked)
             case task_events.Answered(id=id_, approved=approved):
                 self.question = None if self.question and self.question.id == id_ else self.question
                 self.in_plan_mode = False if approved else self.in_plan_mode
@@ -119,6 +124,11 @@ class Live:
         self._size -= len(line.text) + LINE_COST
         if self._newest.get(about := subject(line.kind, line.text)) == seq:
             del self._newest[about]
+
+
+def _brief(question: task_events.Question) -> str:
+    text = " ".join(one.text for one in question.fields) or question.text
+    return shortened(" ".join(text.split()), SUMMARY)
 
 
 def plain_lines(lines: Iterable[Line]) -> Iterator[Line]:

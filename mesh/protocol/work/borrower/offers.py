@@ -25,7 +25,7 @@ from mesh.protocol.work.messages import ONLY_WORDS, Choices, Offer
 from mesh.protocol.work.permits import MAX_SWARMS
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant, seconds
-from zenmesh._policy import forbidden_text, withdrawn_text
+from zenmesh._policy import access_text, forbidden_text, withdrawn_text
 from zenmesh.images.names import lack_of
 
 FAILURES = 3  # in a row
@@ -72,11 +72,16 @@ class ReceivedOffers:
     """The pools that this node may borrow from, its own included."""
 
     def __init__(
-        self, context: Context, direct: Direct, why_distrusted: Callable[[SwarmId | None], str] = lambda swarm: ""
+        self,
+        context: Context,
+        direct: Direct,
+        why_distrusted: Callable[[SwarmId | None], str] = lambda swarm: "",
+        lent_to_others: Callable[[], list[tuple[PeerId, str]]] = list,
     ) -> None:
         self._context = context
         self._direct = direct
         self._why_distrusted = why_distrusted
+        self._lent_to_others = lent_to_others
         self._offers: dict[PeerId, dict[str, Offer]] = {}
         self._away: dict[PeerId, dict[str, Offer]] = {}  # what lenders offered until their links broke
         self._denied: dict[tuple[PeerId, str], str] = {}  # why a lender with free agents gives us none of this type
@@ -160,6 +165,11 @@ class ReceivedOffers:
     def is_forbidden(self, type_: str) -> bool:
         allowed = self.allowed_types()
         return allowed is not None and type_ not in allowed
+
+    def without_access(self) -> list[tuple[str, str]]:
+        """Return the lenders and types of the pools that this swarm could use if their owners added it."""
+        pools = (one for one in self._lent_to_others() if not (self.is_forbidden(one[1]) or self.of(*one)))
+        return sorted({(self._context.name_of_peer(peer), type_) for peer, type_ in pools})
 
     def denies(self, peer: PeerId, type_: str) -> bool:
         """Return True if this lender refused a request for this type for another reason than busy agents."""
@@ -393,6 +403,8 @@ class ReceivedOffers:
         if (want.swarm or want.swarms) and not any(map(self._direct.reaches, named)):
             there = f"{'its node' if len(named) == 1 else 'their nodes'} cannot be reached now"
         message = f"{self._nobody(want, 'nobody')} agents of type {want.type!r} to this swarm; {there}"
+        if closed := [(swarm, type_) for swarm, type_ in self.without_access() if type_ == want.type]:
+            message += f"; {access_text(closed, context.me.name)}"
         return Failure(kind=FailureKind.REJECTED, message=self.why_unmet(want) or self._too_old(want) or message)
 
     def warning(self, task: Task, lenders: Iterable[PeerId]) -> str:

@@ -158,6 +158,8 @@ class TaskOperations(Service):
             return self._store.live(task).seq > operation.after or self._answers.revision(task) != revision
 
         def events(then: Instant) -> Row:
+            if operation.attached:
+                self._mark_read(task, then)
             lines = [line for line in self._lines(task) if line.seq > operation.after]
             return {
                 "id": task.id,
@@ -169,6 +171,11 @@ class TaskOperations(Service):
 
         answer = self._answers.later(request_id, events)
         self._tasks.waiters.add(request_id, [task], now + operation.wait_s * SECOND, answer, now, out, has_news)
+
+    def _mark_read(self, task: Task, now: Instant) -> None:
+        if (task.state is TaskState.FAILED or task.decided_alone) and not task.read:
+            task.read = True
+            self._store.save(task, now)
 
     def _output(self, request_id: int, operation: TaskGetOutput, now: Instant, out: Outbox) -> None:
         task = self._answers.fetch(self._answers.find(operation.task), now, operation.peek)

@@ -261,6 +261,17 @@ class Task(Struct, array_like=True, kw_only=True):
     made_from: Bytes32 | None = None  # the user's files without the agent's changes; only a removal reads it
     restored: bool = False  # it was open in an archive of the home, and may have run since
 
+    # what waits for the user
+    finished_ms: Natural = 0  # when its run ended at the lender, if this node heard of that much later
+    decided_alone: tuple[str, ...] = ()  # the questions of its agent that nobody answered
+    read: bool = False  # somebody was shown its failure, or those questions
+    dismissed: bool = False  # the user wants no reminder of it
+
+    @property
+    def true_end_ms(self) -> int:
+        """When it ended for its user. `ended_ms` is when this node knew, and decides how long it is kept."""
+        return self.finished_ms or self.ended_ms
+
     @property
     def warnings(self) -> list[str]:
         combined = self.combination.warnings if self.combination else ()

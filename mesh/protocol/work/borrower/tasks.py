@@ -34,6 +34,7 @@ from mesh.protocol.spending import NO_USAGE, Allowance, Limits, Usage
 from mesh.protocol.task_events import Reviewed
 from mesh.protocol.work.borrower.borrowing import Borrowing
 from mesh.protocol.work.borrower.lease import BorrowedLease
+from mesh.protocol.work.borrower.missing_commands import missing_commands_warning
 from mesh.protocol.work.borrower.negotiation.wording import yield_text
 from mesh.protocol.work.borrower.notices import (
     AgentsMayBeFree,
@@ -88,6 +89,7 @@ SKIPPED_TURNS = 100  # the most turns in a row that `origin` skips because they 
 LEAVE_LENDER_AFTER = seconds(6)  # before a conversation leaves a lender that is not reachable
 LEAVE_LENDER_FAILURES = 2  # after this many attempts of a turn, it leaves the lender that has its workspace
 LENDER_GONE = seconds(120)  # a turn without a deadline waits this long for the lender of its conversation
+LATE_MS = 10_000  # the clocks of members may differ by this much, so only an older result counts as late
 # A task may itself crash its agents. It fails when the weights of its consecutive unanswered attempts reach MAX_LOST.
 MAX_LOST = 20
 NODE_LOST = 1  # the node restarted, or was cut off: mostly for reasons of its own
@@ -662,11 +664,14 @@ class Tasks(Service):
             self._again(task, result.error, delay, now, out)
         elif stay.unfit and self._has_other_lender(task):
             self._again(task, result.error, 0, now, out)
+            if task.keeper and not task.ended:
+                self._leave_lender(task, "lacks what the project needs", now, out)
         elif result.error and task.retries > 0 and not task.used_up:
             task.retries, task.lost = task.retries - 1, 0
             self._again(task, result.error, self._backoff(task, result.retry_after_s), now, out)
         else:
             _keep_result(task, stay, result)
+            self._keep_for_user(task, stay, result, now)
             if good and task.works_on and result.proposal is not None:
                 _keep_proposal(task, stay, result.proposal)
                 self._store.save_event(task, Reviewed(state=ReviewState.WAITING.value))
@@ -678,9 +683,19 @@ class Tasks(Service):
             self.may_begin(now, out)
 
     def _has_other_lender(self, task: Task) -> bool:
-        """Return True if a lender could take the task who has not said that she lacks what it needs."""
-        want = requirements_of(task)
+        """Return True if another suitable lender is left. A conversation can go there only with its history."""
+        want = requirements_of(replace(task, keeper="") if task.has_history else task)
         return task.lease is None and bool(self._offers.candidates(want).keys() - set(want.failed))
+
+    def _keep_for_user(self, task: Task, attempt: Attempt, result: TaskResult, now: Instant) -> None:
+        """Note what a user who was away needs to know of the task's last run."""
+        live = self._store.live(task)
+        if attempt.started_ms <= result.ended_ms < self._context.wall_ms(now) - LATE_MS:
+            task.finished_ms = result.ended_ms
+        if not result.error:
+            task.decided_alone = tuple(text for id_, text in live.asked.items() if task.remark(id_) is None)
+        if task.repo and task.project is None and not task.works_on:
+            task.warning = "; ".join(filter(None, (task.warning, missing_commands_warning(live.lines()))))
 
     def _overtake(self, task: Task, winner: Attempt, now: Instant, out: Outbox) -> None:
         """Cancel the current attempt, because an earlier attempt has delivered its result first."""
@@ -793,7 +808,7 @@ class Tasks(Service):
         if state is not TaskState.DONE:  # for a DONE task, the result lists the delivered remarks
             task.heard = tuple(remark.id for remark in task.remarks if remark.id in (*live.heard, *task.heard))
         self._step(task, state, out, **({"why": logged[:SUMMARY]} if error else {}))
-        task.leave(error or state.lower(), wall_ms)
+        task.leave(error or state.lower(), task.finished_ms or wall_ms)
         task.prompt = task.whole_prompt if task.conversation_id else ""
         task.error, task.ended_ms, task.input, task.given, task.chat = error, wall_ms, b"", None, None
         task.revision += 1

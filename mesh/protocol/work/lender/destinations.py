@@ -72,6 +72,16 @@ class Destinations(Service):
             if offer.type == type_ and swarm in offer.borrowers
         }
 
+    def lent_to_others(self) -> list[tuple[PeerId, str]]:
+        """Return the nodes and types of the pools that are lent by name, and not to this swarm."""
+        me = self._context.me.swarm
+        return [
+            (peer, offer.type)
+            for peer, heard in self._heard.items()
+            for offer in heard.offers
+            if me not in offer.borrowers
+        ]
+
     def _offer(self, pool: Pool) -> MoveOffer:
         named = [swarm for swarm in self._context.others() if self._entitlement.is_named(swarm, pool.lend_to)]
         allowed = (swarm for swarm in named if not self._entitlement.is_blocked(swarm))

@@ -162,6 +162,10 @@ class Lending(Service):
         """The pools that `peer` may borrow from."""
         return self._offers.of(peer, now)
 
+    def lent_to_others(self) -> list[tuple[PeerId, str]]:
+        """The nodes and types of the members' pools that this swarm has no access to."""
+        return self._lender.destinations.lent_to_others()
+
     def at_work(self) -> list[str]:
         """Agents that have a run."""
         return [agent.name for agent in self._roster.agents.values() if agent.run is not None]

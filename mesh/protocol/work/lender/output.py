@@ -3,6 +3,8 @@
 One TASK_OUTPUT for each run is in flight. Lines that come meanwhile travel together in the next one, so a talkative
 agent cannot flood the link. When the borrower falls too far behind, the oldest lines are dropped. A line here is any
 event; a borrower that knows only plain lines gets those.
+
+The streams are not on disk. The records of a turn and of its result have the lines that were not acknowledged.
 """
 
 from __future__ import annotations
@@ -55,6 +57,9 @@ class _Stream:
         self.lines, self.subject = deque(OutputLine(kind, text[:MAX_LINE]) for kind, text in pairs), ""
         self.size = sum(len(line.text.encode()) for line in self.lines)
 
+    def message(self) -> TaskOutput:
+        return TaskOutput(self.run, self.id, self.first, tuple(self.lines))
+
     def drop_before(self, number: int) -> None:
         while self.lines and self.first < number:
             self.size -= len(self.lines.popleft().text.encode())
@@ -88,11 +93,25 @@ class LiveOutput:
         stream = self._open.pop(run.name, None)
         if stream is None or not stream.lines:
             return
+        self._end(stream)
+        if stream.awaited < stream.first + len(stream.lines):
+            self._send(stream, now, out)
+
+    def unacknowledged(self, name: str) -> TaskOutput | None:
+        """Return the lines of a run that its borrower may lack."""
+        streams = [stream for stream in self._streams_of(name) if stream.lines]
+        return streams[-1].message() if streams else None
+
+    def take_up(self, peer: PeerId, saved: TaskOutput, now: Instant, out: Outbox) -> None:
+        """Send the saved lines of an ended run, unless their stream is still in memory."""
+        if not self.has(run_name(peer, saved.run)):
+            self._end(stream := _Stream(peer, saved.run, saved.stream, deque(saved.lines), saved.first))
+            self._send(stream, now, out)
+
+    def _end(self, stream: _Stream) -> None:
         self._ended.append(stream)
         if len(self._ended) > MAX_ENDED:
             self._ended.pop(0).lines.clear()
-        if stream.awaited < stream.first + len(stream.lines):
-            self._send(stream, now, out)
 
     def linked(self, peer: PeerId, now: Instant, out: Outbox) -> None:
         """Resend the unacknowledged lines to `peer`, since its previous link may have lost them."""
@@ -123,6 +142,5 @@ class LiveOutput:
         stream.awaited = stream.first + len(stream.lines) if stream.lines else 0
         if stream.lines and reached:
             stream.sent = stream.awaited
-            message = TaskOutput(stream.run, stream.id, stream.first, tuple(stream.lines))
-            if self._direct.send(stream.borrower, MessageType.TASK_OUTPUT, message, now, out):
+            if self._direct.send(stream.borrower, MessageType.TASK_OUTPUT, stream.message(), now, out):
                 self._context.timers.set(("output", stream.id), now + AGAIN, partial(self._send, stream))

@@ -18,7 +18,7 @@ from mesh.protocol.messages import Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.files import Files
 from mesh.protocol.work.lender.roster import Covers, run_name, task_in
-from mesh.protocol.work.messages import RESULT_S, TaskAck, TaskMoved, TaskResult
+from mesh.protocol.work.messages import RESULT_S, TaskAck, TaskMoved, TaskOutput, TaskResult
 from wire import cbor
 from wire.ids import PeerId
 from wire.time import Instant, seconds
@@ -40,6 +40,7 @@ class KeptResult(Struct, frozen=True, array_like=True):
     moved: TaskMoved | None = None  # the run came from another lender
     type: str = ""  # of its pool
     size: Natural = 0  # bytes, with its directories
+    lines: TaskOutput | None = None  # the live output that the borrower had not acknowledged
 
     @property
     def roots(self) -> list[bytes]:
@@ -105,12 +106,15 @@ class Results:
         moved: TaskMoved | None = None,
         type_: str = "",
         files_size: int = 0,
+        lines: TaskOutput | None = None,
     ) -> None:
         """Keep a result. It is sent by the next `flush`."""
         name = run_name(peer, result.run)
         size = len(result.value or b"") + len(result.output or b"") + len(result.log)
         size += files_size if result.files or result.output_files or result.checkpoint else 0
-        self._put(name, kept := KeptResult(peer, self._context.wall_ms(now), result, moved, type_, size))
+        if lines is not None:
+            size += sum(len(line.text) for line in lines.lines)
+        self._put(name, kept := KeptResult(peer, self._context.wall_ms(now), result, moved, type_, size, lines))
         for oldest in list(self.of(peer))[:-MAX_RESULTS] if len(self._kept) > MAX_RESULTS else ():
             self._forget(oldest)
         for root in kept.roots:

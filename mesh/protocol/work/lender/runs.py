@@ -174,6 +174,7 @@ class Runs(Service):
         """
         runs = {run.name: run for run in self._lender.metering.runs()} | self._roster.runs
         for name, run in runs.items():
+            self._unfinished.keep_lines(name, self._output.unacknowledged(name), out)
             if self._unfinished.get(name) is not None:
                 self._unfinished.settle(name, run.usage, out)
             elif run.order.allowance is not None and run.moved is None and not self._results.has(name):
@@ -193,6 +194,8 @@ class Runs(Service):
             if moved is not None:
                 self._direct.send(peer, MessageType.TASK_MOVED, moved, now, out)
         self._output.linked(peer, now, out)
+        for lines in filter(None, (kept.lines for kept in results.values())):
+            self._output.take_up(peer, lines, now, out)
         self._questions.linked(peer, now, out)
         for run in runs:
             self._tell_progress(run, now, out)
@@ -534,6 +537,8 @@ class Runs(Service):
         self._steering.on_output(run, notice.lines, now, out)
 
     def _run_saved(self, run: Run, notice: RunSaved, now: Instant, out: Outbox) -> None:
+        if not self._direct.reaches(run.borrower):
+            self._unfinished.keep_lines(run.name, self._output.unacknowledged(run.name), out)
         if (turn := self._unfinished.get(run.name)) is None or turn.private:
             return
         number = run.saved[-1].number + 1 if run.saved else 1
@@ -588,6 +593,7 @@ class Runs(Service):
         result = TaskResult(run, None, turn.why, lost=True, log=ended.log, others_wait=True, usage=turn.usage)
         counted = turn.counted or self._lender.metering.has(turn.name)
         result = replace(result, uncounted=not counted, trouble=turn.why == BOOKED)
+        result = replace(result, ended_ms=self._context.wall_ms(now))
         if ended.value is not None or (turn.expired and ended.error and not ended.lost):
             result = replace(result, value=ended.value, error=ended.error, lost=False, trouble=False)
             result = replace(result, check=ended.check)
@@ -598,7 +604,10 @@ class Runs(Service):
             self._direct.send(borrower, MessageType.TASK_MOVED, turn.moved, now, out)
         draft = self._lender.drafts.of_turn(turn.conversation)
         result = self._reviewed(draft, ended, _fitting(_with_checkpoint(result, turn, ended)), now, out)
-        self._results.keep(borrower, result, now, out, turn.moved, turn.conversation.type, ended.files_size)
+        if turn.lines is not None:
+            self._output.take_up(borrower, turn.lines, now, out)
+        lines = self._output.unacknowledged(turn.name)
+        self._results.keep(borrower, result, now, out, turn.moved, turn.conversation.type, ended.files_size, lines)
         self._unfinished.close(turn.name, out)
         if (arrived := self._roster.arriving.get(turn.lease)) is not None:  # so it never resumes from the stale copy
             arrived.ended(now, out)
@@ -623,7 +632,8 @@ class Runs(Service):
         lent.room = result.room
         if result.lost or result.others_wait:
             self._backlogs.give_back(lent, now, out)
-        self._results.keep(run.borrower, result, now, out, run.moved, run.pool.type, ended.files_size)
+        lines = self._output.unacknowledged(run.name)
+        self._results.keep(run.borrower, result, now, out, run.moved, run.pool.type, ended.files_size, lines)
         self._unfinished.close(run.name, out)
         while lent.backlog and lent.run is None:
             self._on_task(run.borrower, self._backlogs.take(lent), now, out)
@@ -668,6 +678,7 @@ class Runs(Service):
             output_files=ended.output_files,
             check=ended.check,
             unfit=ended.lack is not None,
+            ended_ms=self._context.wall_ms(now),
             heard=_heard(ended),
             room=self._backlogs.room_after(run, now),
         )

@@ -18,7 +18,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import NO_USAGE, Usage
 from mesh.protocol.work.lender.conversations import Conversation
 from mesh.protocol.work.lender.roster import Roster, run_name
-from mesh.protocol.work.messages import TaskMoved
+from mesh.protocol.work.messages import TaskMoved, TaskOutput
 from wire import cbor
 
 RESTARTED = "its node was restarted"
@@ -38,6 +38,7 @@ class Turn(Struct, frozen=True, array_like=True, kw_only=True):
     over: bool = False
     usage: Usage = NO_USAGE  # so far; it is not persisted as it grows
     counted: bool = False  # `usage` is final, since the node stopped cleanly
+    lines: TaskOutput | None = None  # the live output that the borrower had not acknowledged
 
     @property
     def name(self) -> str:
@@ -82,6 +83,11 @@ class Unfinished:
         """Persist a run's final usage."""
         self.open(replace(self._turns[name], usage=usage, counted=True), out)
 
+    def keep_lines(self, name: str, lines: TaskOutput | None, out: Outbox) -> None:
+        """Persist the live output that the borrower lacks, if there is any."""
+        if lines is not None and name in self._turns:
+            self.open(replace(self._turns[name], lines=lines), out)
+
     def stop(self, name: str, why: str, *, expired: bool) -> None:
         """Record that the run has lost its lease."""
         turn = self._turns[name] = replace(self._turns[name], why=why, expired=expired)
@@ -91,7 +97,7 @@ class Unfinished:
         """Forget a run that has a durable result, or has moved away."""
         if (turn := self._turns.get(name)) is not None:
             self._forget(name)
-            out.persist(RecordKind.TURN, cbor.encode_struct(replace(turn, over=True)))
+            out.persist(RecordKind.TURN, cbor.encode_struct(replace(turn, over=True, lines=None)))
 
     def _forget(self, name: str) -> None:
         self._turns.pop(name, None)

@@ -51,15 +51,27 @@ class ShowConversation(ServiceOperation):
     results: bool = True  # false: `result` is null in each turn
 
 
+@operation("conversation/dismiss")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DismissConversation(ServiceOperation):
+    """Take a conversation off the list of what waits for the user, until its next turn ends. It keeps its work."""
+
+    conversation: Id
+
+
 class ConversationList(Service):
-    """Answers `conversation/list` and `conversation/show`. A result that they show does not count as fetched."""
+    """Lists, shows and dismisses conversations. A result that it shows does not count as fetched."""
 
     def __init__(self, store: TaskStore, answers: Answers) -> None:
         self._store = store
         self._answers = answers
 
     def commands(self) -> Mapping[type, OnCommand]:
-        return {ListConversations: refusable(self._list), ShowConversation: refusable(self._show)}
+        return {
+            ListConversations: refusable(self._list),
+            ShowConversation: refusable(self._show),
+            DismissConversation: refusable(self._dismiss),
+        }
 
     def _list(self, request_id: int, operation: ListConversations, now: Instant, out: Outbox) -> None:
         found = list(islice(self._newest(operation), operation.limit + 1))
@@ -89,6 +101,15 @@ class ConversationList(Service):
             rows.append(self._answers.row(whole, now, results=operation.results) | {"prompt": turn.whole_prompt})
             room -= len(whole.value or b"") + len(turn.whole_prompt)
         self._answers.reply(request_id, self._row(turns, now) | {"turns": rows[::-1]}, now, out)
+
+    def _dismiss(self, request_id: int, operation: DismissConversation, now: Instant, out: Outbox) -> None:
+        *earlier, last = self._turns_with(operation.conversation)
+        if not last.ended:
+            raise Refused(FailureKind.REJECTED, f"task {last.id[:8]} has not ended, so there is nothing to dismiss")
+        last = self._answers.whole(last)
+        last.dismissed = True
+        self._store.save(last, now)
+        self._answers.reply(request_id, self._row([*earlier, last], now), now, out)
 
     def _turns_with(self, beginning: str) -> list[Task]:
         """Return a conversation's turns by any task's id. Its full id works even after its first turn is removed."""
@@ -120,7 +141,7 @@ class ConversationList(Service):
             "last_turn": self._answers.row(last, now, results=False),
             "last_work": None if worked is None else self._answers.row(worked, now, results=False),
             "started_ms": first.submitted_ms,
-            "updated_ms": last.ended_ms or last.submitted_ms,
+            "updated_ms": last.true_end_ms or last.submitted_ms,
             "usage": usage.tokens_shown() if usage.total else None,
             "cost": usage.cost_shown() if usage.total else None,
         }

@@ -1,0 +1,40 @@
+"""The first lines of `zenmesh status`: what the user's conversations leave for her."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from frontends.text.times import ago
+from wire.text import shortened
+from zenmesh.errors import ZenmeshError
+
+if TYPE_CHECKING:
+    from zenmesh import Client
+    from zenmesh.results import Waiting
+
+MAX_SHOWN = 10
+TITLE = 40  # characters
+
+
+def waiting_at(node: Client) -> list[Waiting]:
+    """Fetch what waits. An old node, one without a federation and one with a damaged archive still have a status."""
+    from zenmesh.conversation.waiting import waiting
+
+    try:
+        return waiting(node)
+    except ZenmeshError:
+        return []
+
+
+def waiting_lines(items: Sequence[Waiting]) -> list[str]:
+    """Return one line for each of the first items, with its time and its command."""
+    lines = [_line(item) for item in items[:MAX_SHOWN]]
+    if len(items) > MAX_SHOWN:
+        lines.append(f"and {len(items) - MAX_SHOWN} more: `zenmesh conversation list`")
+    return lines
+
+
+def _line(item: Waiting) -> str:
+    place = f" in {item['repository']}" if item["repository"] else ""
+    return f'{ago(item["since_ms"])}, "{shortened(item["title"], TITLE)}"{place}: {item["text"]}: `{item["command"]}`'

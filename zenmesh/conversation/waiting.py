@@ -1,0 +1,81 @@
+"""Lists what the ended turns of the newest conversations leave for the user.
+
+| what | it waits until |
+|---|---|
+| work | she has applied it, or put it on a branch |
+| a failure, or a question that the agent decided alone | a chat, an editor or the page has shown it to her |
+| a plan | she has judged it |
+
+Only a conversation's last turn counts. So nothing waits while she goes on with it, or after she has dismissed it.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from itertools import islice, takewhile
+from typing import TYPE_CHECKING
+
+from zenmesh import _conversation_list as listing
+from zenmesh._checker import CHECKER
+from zenmesh._client import Client
+from zenmesh._text import shortened
+
+if TYPE_CHECKING:
+    from zenmesh.results import ConversationInfo, TaskInfo, Waiting, WaitingKind
+
+SEARCHED = 50  # conversations
+KEPT_S = 30 * 24 * 3600  # the node keeps no work for longer
+BRIEF = 120  # characters of an error or a question
+
+
+def waiting(client: Client) -> list[Waiting]:
+    """Return what waits, from the newest conversation on. Raises ZenmeshError."""
+    oldest_ms = (time.time() - KEPT_S) * 1000
+    newest = islice(listing.rows(client._session, None, SEARCHED), SEARCHED)
+    recent = takewhile(lambda row: row["updated_ms"] >= oldest_ms, newest)
+    return [item for row in recent for item in _items(client, row)]
+
+
+def _items(client: Client, row: ConversationInfo) -> Iterator[Waiting]:
+    last = row["last_turn"]
+    if not last["ended_ms"] or last.get("dismissed") or row["type"] == CHECKER:
+        return
+    resume = f"zenmesh chat --resume {row['id'][:8]}"
+    if last["state"] == "FAILED" and not last.get("read"):
+        yield _item(row, last, "failed", f"the turn failed ({_brief(last['error'] or '')})", resume)
+    if (questions := last.get("decided_alone")) and not last.get("read"):
+        more = f" and {len(questions) - 1} more" if questions[1:] else ""
+        yield _item(row, last, "decided_alone", f'the agent decided "{_brief(questions[0])}"{more} alone', resume)
+    if last["state"] == "DONE" and last.get("plan"):
+        yield _item(row, last, "plan", "its plan is not approved", resume)
+    if (work := row["last_work"]) and _is_left(client, work):
+        yield _item(row, work, "not_applied", "its changes are not applied", f"zenmesh task apply {work['id'][:8]}")
+
+
+def _is_left(client: Client, work: TaskInfo) -> bool:
+    """Return True for changes that the user has never taken. Only the machine that sent the files can know."""
+    from zenmesh.files.borrower import origins
+
+    if not ((sent := work.get("sent_files")) and (result := work["files"])):
+        return False
+    origin = origins.recall(bytes.fromhex(sent))
+    if origin is None or origins.was_taken(origin, bytes.fromhex(result)):
+        return False
+    return listing.is_applied(client._session, work) is False
+
+
+def _item(row: ConversationInfo, turn: TaskInfo, kind: WaitingKind, text: str, command: str) -> Waiting:
+    return {
+        "conversation": row["id"],
+        "title": row["title"],
+        "repository": row["repository"],
+        "kind": kind,
+        "text": text,
+        "since_ms": turn["ended_ms"] or turn["submitted_ms"],
+        "command": command,
+    }
+
+
+def _brief(text: str) -> str:
+    return shortened(" ".join(text.split()), BRIEF)
