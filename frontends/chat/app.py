@@ -22,7 +22,7 @@ from frontends.chat.completions import Completions
 from frontends.chat.drawing import BLANK, prompt
 from frontends.chat.history import PromptHistory
 from frontends.chat.screen import Screen
-from frontends.chat.shell import run_in_shell
+from frontends.chat.shell import Shell
 from frontends.chat.slash import as_sent, is_slash_command
 from frontends.chat.talk import Talk
 from frontends.chat.view import Transfer, View, Warnings
@@ -50,6 +50,7 @@ class Chat:
         )
         self._view = View(self._screen, transfer)
         self._talk: Talk = Talk(self._view, client, wishes)
+        self._own_shell = Shell(self._talk)
         self._actions: asyncio.Queue[Callable[[], Awaitable[None]]] = asyncio.Queue()
         self._unsent: list[str] = []
         self._commands: list[str] = []  # those that wait for an earlier line
@@ -103,6 +104,7 @@ class Chat:
             await self._actions.join()
         work.cancel()
         self._talk.close()
+        self._own_shell.close()
         if (id_ := self._talk.conversation.id) is not None:
             if left := self._talk.follower.changes:
                 self._view.tell(f"The changes of {counted(len(left), 'file')} are not applied", "yellow")
@@ -124,7 +126,11 @@ class Chat:
     def _hint(self) -> str:
         if self._may_leave():
             return "ctrl+c again leaves"
-        return "runs in your own shell; the agent does not see it" * self._screen.input.text.startswith("!")
+        if self._screen.input.text.startswith("!!"):
+            return "runs in your own shell; then you can send its output"
+        if self._screen.input.text.startswith("!"):
+            return "runs in your own shell; the agent does not see it, unless you begin with !!"
+        return ""
 
     # lines
 
@@ -152,7 +158,7 @@ class Chat:
     async def _shell(self, line: str) -> None:
         self._commands.remove(line)
         self._view.print(BLANK, prompt(line))
-        await run_in_shell(self._talk, line[1:])
+        await self._own_shell.run(line)
 
     async def _send(self, line: str) -> None:
         try:

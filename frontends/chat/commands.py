@@ -114,6 +114,7 @@ async def _help(talk: Talk, _: str) -> None:
     table.add_row(EXITS[0], "leave")
     table.add_row("/…", "other commands go to the agent, such as /compact")
     table.add_row("!COMMAND", "run it in your own shell")
+    table.add_row("!!COMMAND", "run it, and offer its output to the agent; !! repeats the last one")
     for row in [("", ""), *KEYS.items()]:
         table.add_row(*row)
     talk.view.print(BLANK, Marked("  ", table))

@@ -1,38 +1,121 @@
-"""`!COMMAND`: runs a line in the user's own shell, with the whole terminal. The agent sees none of it."""
+"""Runs a line in the user's own shell.
+
+`!COMMAND` gets the whole terminal, and the agent sees none of it. `!!COMMAND` writes to a pipe, so that no pager or
+progress bar spoils its output. The user sees that output, and is asked whether it goes with her next words.
+"""
 
 from __future__ import annotations
 
 import os
+import select
 import signal
 import subprocess
+import sys
+import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from frontends.chat.talk import Talk
+from frontends.chat.user import ChatUser
+from wire.text import counted
 from zenmesh import UsageError
 from zenmesh._async import in_thread
+from zenmesh._submission import MAX_ATTACHMENTS
+from zenmesh.conversation.command_output import KEPT, attachment_of
+
+_QUIET_S = 0.1  # a background process may hold the pipe open, so the reader also looks whether the shell has ended
 
 
-async def run_in_shell(talk: Talk, command: str) -> None:
-    """Run `command` in the conversation's directory, and say if it has failed."""
-    if not command.strip():
-        raise UsageError("name a command for your shell, as in: !git status")
-    async with talk.view.screen.handed_over():
-        process = _start(command, talk.directory or talk.wishes.directory)
-        with _ignored(signal.SIGINT), _ignored(signal.SIGQUIT):  # Ctrl-C ends the command, and not the agent's turn
-            status = await in_thread(process.wait)
-    if status:
-        talk.view.tell(f"exit status {status}" if status > 0 else f"ended by signal {-status}", "yellow")
-    if talk.conversation.id is not None and not talk.follower.runs:
-        await talk.follower.look_at_changes()  # the command may have been `git restore`
+class Shell:
+    """Runs the user's commands, and keeps the outputs that she has attached until the chat ends."""
+
+    def __init__(self, talk: Talk) -> None:
+        self._talk = talk
+        self._last = ""
+        self._outputs = ExitStack()
+
+    async def run(self, line: str) -> None:
+        """Run a line that begins with `!` or `!!`, and say if it has failed. `!!` alone repeats the last command."""
+        talk, captures = self._talk, line.startswith("!!")
+        command = (line[2:].strip() or self._last) if captures else line[1:].strip()
+        if not command:
+            raise UsageError("name a command for your shell, as in: !git status")
+        if captures and len(talk.wishes.attach) >= MAX_ATTACHMENTS:
+            raise UsageError(f"at most {MAX_ATTACHMENTS} files can be attached")
+        self._last = command
+        directory = talk.directory or talk.wishes.directory
+        async with talk.view.screen.handed_over():
+            process = _start(command, directory, captures)
+            with _ignored(signal.SIGINT), _ignored(signal.SIGQUIT):  # Ctrl-C ends the command, and not the turn
+                output = await in_thread(lambda: _copy_output(process))
+                status = await in_thread(process.wait)
+        ending = f"exit status {status}" if status >= 0 else f"ended by signal {-status}"
+        if status:
+            talk.view.tell(ending, "yellow")
+        if captures:
+            await self._offer(command, output, ending, directory)
+        elif status > 0:
+            talk.view.tell("!! runs it again, and offers its output to the agent")
+        if talk.conversation.id is not None and not talk.follower.runs:
+            await talk.follower.look_at_changes()  # the command may have been `git restore`
+
+    def close(self) -> None:
+        """Delete the attached outputs."""
+        self._outputs.close()
+
+    async def _offer(self, command: str, output: bytes, ending: str, directory: Path) -> None:
+        user = ChatUser(self._talk.view, self._talk.conversation)
+        attachment = await in_thread(lambda: attachment_of(command, output, ending, directory))
+        what = "the end of this output" if attachment.is_cut else "this output"
+        if attachment.masked:
+            what += f", with {counted(attachment.masked, 'secret')} masked,"
+        question = f"Send {what} with your next words? The lender can read it then"
+        if await user.choose(question, ["Yes"], careful=True) is None:
+            user.tell("The output stays here")
+            return
+        self._talk.wishes.attach.append(self._saved(attachment.text))
+        user.tell("The output goes with your next words. /attach drops it")
+
+    def _saved(self, text: str) -> Path:
+        file = Path(self._outputs.enter_context(tempfile.TemporaryDirectory(prefix="zenmesh-")), "output.txt")
+        file.write_text(text, encoding="utf-8")
+        return file
 
 
-def _start(command: str, directory: Path) -> subprocess.Popen[bytes]:
+def _start(command: str, directory: Path, captures: bool) -> subprocess.Popen[bytes]:
+    arguments = [os.environ.get("SHELL") or "/bin/sh", "-c", command]
     try:
-        return subprocess.Popen([os.environ.get("SHELL") or "/bin/sh", "-c", command], cwd=directory)
+        if captures:
+            return subprocess.Popen(arguments, cwd=directory, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        return subprocess.Popen(arguments, cwd=directory)
     except (OSError, ValueError) as error:
         raise UsageError(f"your shell cannot run that: {error}") from None
+
+
+def _copy_output(process: subprocess.Popen[bytes]) -> bytes:
+    """Show what a process writes to its pipe until it ends, and return the end of that."""
+    kept = bytearray()
+    for data in _written_by(process):
+        kept += data
+        del kept[:-KEPT]
+        with suppress(OSError):  # the terminal is gone
+            sys.stdout.buffer.write(data)
+            sys.stdout.buffer.flush()
+    return bytes(kept)
+
+
+def _written_by(process: subprocess.Popen[bytes]) -> Iterator[bytes]:
+    if process.stdout is None:
+        return
+    with process.stdout as pipe:
+        has_ended = False
+        while not has_ended:
+            has_ended = process.poll() is not None  # one more read takes all that the pipe holds
+            if select.select([pipe], [], [], _QUIET_S)[0]:
+                if not (data := os.read(pipe.fileno(), KEPT)):
+                    return
+                yield data
 
 
 @contextmanager

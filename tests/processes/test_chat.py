@@ -247,6 +247,26 @@ def test_the_shell_and_the_facts_leave_the_turn_alone(bob: Home, shop: Path) -> 
         chat.shows("This agent has no command /comit")
 
 
+def test_the_output_of_a_command_leaves_only_with_her_yes(bob: Home, shop: Path) -> None:
+    with Terminal(bob, shop, "chat") as chat:
+        chat.shows("zenmesh chat")
+        chat.enter("!echo unasked-$((6*7))")
+        chat.shows("unasked-42")
+        chat.enter("!!echo declined-$((6*7))")
+        chat.shows("Send this output with your next words?")
+        chat.press(ENTER)
+        chat.shows("The output stays here")
+        chat.enter("!echo failed-$((6*7)) token=abcd1234efgh >&2; exit 3")
+        chat.shows("!! runs it again")
+        chat.enter("!!")
+        chat.shows("secrets masked")
+        chat.enter("2")
+        chat.shows("1 file attached")
+        heard = turn(chat, bob, "fix this")["result"]
+        assert "failed-42 [masked: a key or password]\n[exit status 3]" in heard
+        assert not any(word in heard for word in ("unasked", "declined", "abcd1234"))
+
+
 def test_a_plan_is_rejected_then_approved_and_choices_hold(bob: Home, shop: Path) -> None:
     (shop.parent / "my note.txt").write_text("an attached note")
     with Terminal(bob, shop, "chat", "--plan", "--model", "large") as chat:
