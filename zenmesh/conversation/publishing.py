@@ -15,7 +15,7 @@ async def publish(user: User, conversation: Conversation, wishes: Wishes, title:
     """Open or update the pull request. Return words for the agent, if a hook has refused the commit before it."""
     work = await waiting(user, "Comparing", conversation._finished_work)
     committing = Committing(user, conversation, work)
-    if await waiting(user, "Comparing", lambda: _is_uncommitted(conversation, work)):
+    if await waiting(user, "Comparing", lambda: is_uncommitted(conversation, work)):
         chosen = await user.choose(
             "Some of the agent's work is not committed", ["Commit it first", "Go on without it"]
         )
@@ -50,7 +50,7 @@ async def publish(user: User, conversation: Conversation, wishes: Wishes, title:
     return ""
 
 
-def _is_uncommitted(conversation: Conversation, work: Task) -> bool:
+def is_uncommitted(conversation: Conversation, work: Task) -> bool:
     """Return True if a commit has something to take. What the user has applied and taken back does not count."""
     sent, result = work._roots()
     origin = origins.recall(sent)

@@ -12,11 +12,13 @@ from zenmesh.conversation.pulls.description import (
     Facts,
     code,
     description_of,
+    review_description,
     split,
     text_of,
     within,
 )
 from zenmesh.files.git.inert import BREAK, inert
+from zenmesh.handover.masking import Secrets
 
 ACTIVE = [
     "@alice",
@@ -124,3 +126,20 @@ def test_words_of_people_stay():
     assert within(f"a\r\n{old}\r\nb", new) == f"a\r\n{new}\r\nb"
     assert within(within(f"{BEGIN}mine", old), new) == f"mine\n\n{new}"
     assert within("", new) == new
+
+
+def test_the_pull_request_of_a_review_has_the_request_in_its_title_and_text():
+    asked = [
+        ("borrower", "Add a field `vat`\r\n\nThe key is ghp_" + "a1" * 18),
+        ("owner", "Private"),
+        ("borrower", "@all"),
+    ]
+    review = {"requests": [{"by": by, "text": text} for by, text in asked], "answer": "Done."}
+    assert description_of(review_description(review, Secrets())).replace(BREAK, "|").split("\n\n") == [
+        "Add a field `vat`",
+        "### Request",
+        "> Add a field `vat`\n>\n> The key is [masked: a token]",
+        "> @|all",
+        "### Answer",
+        "Done.",
+    ]

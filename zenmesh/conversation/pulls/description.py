@@ -17,7 +17,8 @@ from zenmesh.files.git.commit_writer import plain_message
 from zenmesh.files.git.inert import BREAK, inert
 
 if TYPE_CHECKING:
-    from zenmesh.results import ModelCost, ProjectCheck, TaskInfo, Tokens
+    from zenmesh.handover.masking import Secrets
+    from zenmesh.results import ModelCost, ProjectCheck, Review, TaskInfo, Tokens
 
 BEGIN = "<!-- zenmesh replaces the text from here -->"
 END = "<!-- zenmesh replaces the text up to here -->"
@@ -25,6 +26,8 @@ END = "<!-- zenmesh replaces the text up to here -->"
 _MAX_TITLE = 200  # characters
 _MAX_TEXT = 30_000  # GitHub takes 65,536, and people add their own
 _MAX_COMMITS = 30
+_MAX_REQUEST = 4_000
+_REQUEST_IN_TITLE = 80
 _COMMENT = re.compile(r"<!--.*?-->", re.DOTALL)
 _EMBEDS = re.compile(r"<(?=[A-Za-z/!?])|!(?=\[)")  # HTML and images
 _FENCE = re.compile(r"^ {0,3}(`{3,}(?!.*`)|~{3,})(.*)", re.MULTILINE)
@@ -59,6 +62,17 @@ def description_of(text: str) -> str:
     for marks, rest in _FENCE.findall(body):
         fence = "" if fence and marks.startswith(fence) and not rest.strip() else fence or marks
     return f"{inert(title)}\n\n{body}\n{fence}".strip()
+
+
+def review_description(review: Review, secrets: Secrets) -> str:
+    """Return the borrower's first request as the title, and below it all requests and the agent's answer."""
+    asked = [secrets.mask(one["text"]).strip() for one in review["requests"] if one["by"] == "borrower"]
+    if not (asked := list(filter(None, asked))):
+        return ""
+    title = shortened(asked[0].splitlines()[0].lstrip("# "), _REQUEST_IN_TITLE)
+    quoted = [textwrap.indent(shortened(text, _MAX_REQUEST), "> ", lambda _: True) for text in asked]
+    answer = ["### Answer", review["answer"]] if review["answer"].strip() else []
+    return "\n\n".join([title, "### Request", *quoted, *answer])
 
 
 def split(description: str) -> tuple[str, str]:

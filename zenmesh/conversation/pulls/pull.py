@@ -102,7 +102,7 @@ class Pull:
         first, *later = [message for message in self._messages() if message != HERS] or [to.branch]
         if work.is_hers and not later:  # she has chosen these words already
             title = title or split(work.secrets.mask(first))[0]
-        drafted, body = split(description_of(work.secrets.mask(text or f"{first}\n\n{work.summary}")))
+        drafted, body = split(description_of(work.secrets.mask(text or work.summary or first)))
         return "\n\n".join(filter(None, [title or drafted, body, template]))
 
     def facts(self) -> str:

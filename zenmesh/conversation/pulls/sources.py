@@ -16,7 +16,7 @@ from zenmesh._task import UNFINISHED, Task
 from zenmesh._text import counted
 from zenmesh.conversation.drafts import Drafts
 from zenmesh.conversation.pulls.authorship import Authorship
-from zenmesh.conversation.pulls.description import Facts, code
+from zenmesh.conversation.pulls.description import Facts, code, review_description
 from zenmesh.conversation.pulls.destination import Destination, Ended, Wishes
 from zenmesh.conversation.pulls.work import Work
 from zenmesh.errors import UsageError
@@ -180,9 +180,8 @@ def review_work(review: Review, to: Destination) -> Work:
         usage=review["usage"],
         cost=review["cost"],
     )
-    return Work(
-        tip, _commits_of(repository, review, tip), (), facts, is_final=True, secrets=secrets, summary=review["answer"]
-    )
+    made = _commits_of(repository, review, tip)
+    return Work(tip, made, (), facts, is_final=True, secrets=secrets, summary=review_description(review, secrets))
 
 
 def _commits_of(repository: OwnRepository, review: Review, tip: str) -> list[str]:

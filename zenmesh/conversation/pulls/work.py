@@ -25,5 +25,5 @@ class Work:
     removed: Collection[str] = ()  # the paths with changes that she has taken back since
     secrets: Secrets = field(default_factory=Secrets)
     drafts: Drafts | None = None
-    summary: str = ""  # the text, if nobody drafts one
+    summary: str = ""  # the title and the text, if nobody drafts one
     authorship: Authorship | None = None  # of the turns that the work comes from

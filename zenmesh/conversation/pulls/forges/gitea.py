@@ -54,8 +54,9 @@ class Gitea(Forge):
 
     def _url_for_login(self) -> str:
         """Return the URL under which git knows the login. That of a remote may have the user's name, or a token."""
-        listed = git.run(self._programs.top, "remote", "get-url", "--push", "--", self._source.name).stdout
-        url = os.fsdecode(listed).strip()
+        remote = self._source.for_push  # its name, or a URL
+        listed = git.run(self._programs.top, "remote", "get-url", "--push", "--", remote, codes=(0, 2)).stdout
+        url = os.fsdecode(listed).strip() or remote
         scheme, _, rest = url.partition("://")
         address = rest.partition("/")[0].rpartition("@")[2]
         if urlsplit(self._name)[:2] == (scheme, address):
