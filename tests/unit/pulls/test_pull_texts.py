@@ -138,7 +138,7 @@ def test_the_pull_request_of_a_review_has_the_request_in_its_title_and_text():
     assert description_of(review_description(review, Secrets())).replace(BREAK, "|").split("\n\n") == [
         "Add a field `vat`",
         "### Request",
-        "> Add a field `vat`\n>\n> The key is [masked: a token]",
+        "> Add a field `vat`\n> \n> The key is [masked: a token]",
         "> @|all",
         "### Answer",
         "Done.",
