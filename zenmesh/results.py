@@ -1181,6 +1181,7 @@ class Joining(TypedDict):
 
     state: Literal["asking", "pending", "rejected"]
     reason: str
+    code: NotRequired[Annotated[str, _doc("for `zenmesh federation admit --code` on the member's node")]]
 
 
 class Admitted(TypedDict):
@@ -1473,6 +1474,7 @@ class Status(Swarm):
     addresses: Annotated[list[str], _doc("multiaddrs that end with /p2p/PEER_ID")]
     lifecycle: Literal["INIT", "DISCOVERING", "CONNECTING", "SYNCING", "OPERATIONAL", "RECOVERING"]
     lifecycle_reason: str
+    waiting_for: NotRequired[Annotated[list[str], _doc("members or addresses, while the node is not OPERATIONAL")]]
     federation_id: Hash | None
     federation_name: str | None
     role: Annotated[Literal["queen", "backup", "observer", "applicant"], _doc("applicant: in no federation yet")]

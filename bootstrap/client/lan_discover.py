@@ -7,11 +7,17 @@ does not import libp2p, so that the command starts quickly.
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
 
 import trio
 
+from bootstrap.home.format import home_option
+from bootstrap.home.multiaddrs import parse_typed
+from consensus.fields import is_name
 from mesh.protocol.events import PeerFound
+from mesh.protocol.peers.reach import Reach, reach_of
 from mesh.runtime.mdns.service import open_mdns
 from wire.errors import Unavailable
 from wire.ids import PeerId
@@ -31,8 +37,34 @@ class Found:
     project: str
     pairs: bool = False  # it answers PAIR_REQUEST
 
+    @property
+    def is_member(self) -> bool:
+        """True if it names a federation, and its names are valid. They are still unproven."""
+        return bool(self.federation) and is_name(self.swarm) and is_name(self.federation_name)
 
-def _found(event: PeerFound) -> Found:
+
+def way_to(member: Found, home: Path) -> str:
+    """Say that a member of another federation is on the LAN, and how a swarm that is alone joins it."""
+    seen = f"{member.swarm} is on this LAN, in another federation, {member.federation_name}. To join that one instead"
+    address = _address_of(member)
+    if not (member.pairs and address):
+        return f"{seen}, get a ticket, and run `zenmesh join --switch -{home_option(home)}`."
+    return (
+        f"{seen}, check that `zenmesh status -v` on {member.swarm}'s machine shows this address, and run"
+        f" `zenmesh join --switch {address}{home_option(home)}`."
+    )
+
+
+def _address_of(member: Found) -> str:
+    """Return the member's first valid address, with loopback and IPv6 last. Anybody can announce any text."""
+    valid = []
+    for address in member.addresses:
+        with suppress(ValueError):
+            valid.append(str(parse_typed(f"{address}/p2p/{member.peer}")))
+    return min(valid, key=lambda one: (reach_of(one) is Reach.MACHINE, one.startswith("/ip6/")), default="")
+
+
+def found_of(event: PeerFound) -> Found:
     attributes = event.attributes
     return Found(
         peer=event.peer,
@@ -54,7 +86,7 @@ async def discover(timeout_s: float) -> list[Found]:
     found: dict[PeerId, Found] = {}
 
     def note(event: PeerFound) -> None:
-        found[event.peer] = _found(event)
+        found[event.peer] = found_of(event)
 
     async with open_mdns(lambda: None, note, Rng(os.urandom(32))) as mdns:
         await trio.sleep(timeout_s)

@@ -55,6 +55,10 @@ class PairingVisit:
 
     def until(self, done: Callable[[Newcomer], object]) -> None:
         """Repeat the request until `done` holds. Raises Rejected, or Unavailable if the member is silent."""
+        trio.run(self.repeat_until, done)
+
+    async def repeat_until(self, done: Callable[[Newcomer], object]) -> None:
+        """Do what `until` does, within a running node."""
         newcomer = self.newcomer
 
         def request() -> bytes | None:
@@ -63,14 +67,15 @@ class PairingVisit:
         def hear(payload: bytes) -> None:
             newcomer.hear(cbor.decode_as(payload, PairResponse))
 
+        talk = partial(_ask, self._peer, self._addresses, request, MessageType.PAIR_RESPONSE, hear)
         try:
-            _visit(self._key, partial(_ask, self._peer, self._addresses, request, MessageType.PAIR_RESPONSE, hear))
+            await _visit(self._key, talk)
         except RemoteError as error:
             raise Rejected(f"that machine broke the rules of a pairing, so do not trust it: {error.detail}") from None
 
 
 def federation_of(peer: PeerId, addresses: Sequence[str]) -> Genesis:
-    """Ask a member for the genesis of its federation. Raises Rejected, or Unavailable if the member is silent."""
+    """Ask a member for the genesis of its federation. Raises Rejected, or Unavailable if one dial fails."""
     told: list[Genesis] = []
 
     def request() -> bytes | None:
@@ -79,8 +84,9 @@ def federation_of(peer: PeerId, addresses: Sequence[str]) -> Genesis:
     def hear(payload: bytes) -> None:
         told.append(parse_genesis(cbor.decode_as(payload, JoinResponse).genesis or b""))
 
+    talk = partial(_ask, peer, addresses, request, MessageType.JOIN_RESPONSE, hear, redials=False)
     try:
-        _visit(SigningKey(os.urandom(32)), partial(_ask, peer, addresses, request, MessageType.JOIN_RESPONSE, hear))
+        trio.run(_visit, SigningKey(os.urandom(32)), talk)
     except RemoteError as error:
         raise Rejected(f"that machine names no valid federation: {error.detail}") from None
     return told[0]
@@ -93,6 +99,8 @@ async def _ask(
     answer: MessageType,
     hear: Callable[[bytes], None],
     network: Libp2pNetwork,
+    *,
+    redials: bool = True,
 ) -> None:
     """Repeat the next request until there is none. `hear` gets the body of each answer."""
     linked, dialing, trouble = False, False, _SILENT
@@ -118,6 +126,8 @@ async def _ask(
                     case DialFailed(address=address, cause=cause, final=final):
                         dialing = dialing and not final
                         trouble = f"{address} cannot be reached ({cause}). Is its port open to this machine?"
+                        if final and not redials:
+                            raise Unavailable(trouble)
                     case MessageReceived(peer=other, channel=Channel.JOIN, message=message) if other == peer:
                         code, payload = unpack_message(message)
                         if code == answer:
@@ -150,7 +160,7 @@ def get_admitted(node: SigningKey, applicant: Applicant, ticket: Ticket, tell: C
                 effects = joiner.handle(await network.receive(), clock.now())
             effects += joiner.tick(clock.now())
 
-    _visit(node, join)
+    trio.run(_visit, node, join)
 
 
 def _carry_out(effects: list[Effect], network: Libp2pNetwork) -> bool:
@@ -170,17 +180,14 @@ def _carry_out(effects: list[Effect], network: Libp2pNetwork) -> bool:
     return False
 
 
-def _visit(key: SigningKey, talk: Callable[[Libp2pNetwork], Awaitable[None]]) -> None:
+async def _visit(key: SigningKey, talk: Callable[[Libp2pNetwork], Awaitable[None]]) -> None:
     """Run `talk` on a network without a port."""
     import_libp2p_lean()
     from mesh.runtime.network import NetworkConfig, open_network
 
-    async def main() -> None:
+    try:
         async with open_network(NetworkConfig(listen=()), key.seed, lambda *gossip: False) as network:
             await talk(network)
-
-    try:
-        trio.run(main)
     except BaseExceptionGroup as group:
         error: BaseException | None = group.subgroup((ZenmeshError, KeyboardInterrupt))
         if error is None:

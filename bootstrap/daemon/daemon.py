@@ -25,7 +25,9 @@ from bootstrap.daemon import counters as counted
 from bootstrap.daemon.bootstrap_peers import feed_bootstrap
 from bootstrap.daemon.gauges import cpu_load, free_memory, gauges_of
 from bootstrap.daemon.hooks import hook_of
+from bootstrap.daemon.namesakes import Namesakes
 from bootstrap.daemon.open_files import allow_open_files
+from bootstrap.daemon.pairing_worker import PairingWorker
 from bootstrap.daemon.pools import Pools
 from bootstrap.daemon.renewal import renew_ended
 from bootstrap.daemon.review_worker import ReviewWorker
@@ -58,10 +60,11 @@ from mesh.protocol.commands import (
 from mesh.protocol.config import PROFILES, NodeConfig
 from mesh.protocol.core.context import WallReading
 from mesh.protocol.effects import Effect, Joined
-from mesh.protocol.events import CpuLoad, DamageFound, FreeMemory, Notice
+from mesh.protocol.events import CpuLoad, DamageFound, FreeMemory, Notice, PeerFound
 from mesh.protocol.machine import Machine
 from mesh.protocol.members.intent import parse_intent
 from mesh.protocol.members.joiner import Joiner
+from mesh.protocol.members.pairing.orders import Pair
 from mesh.protocol.node.assembly import assemble, recovered_of
 from mesh.protocol.node.node import Node
 from mesh.protocol.peers.relay_io import RelaysConfigured, UseRelays
@@ -185,6 +188,8 @@ class Daemon:
         self._task_worker = TaskWorker(self._archive, self.execute, self._notice, self._chunks)
         self._pools = Pools(home, config, self._notice, self._chunks)
         self._agents = self._pools.agents
+        self._namesakes = Namesakes(home.path)
+        self._pairing = PairingWorker(self.execute, self._notice)
         self._reviews = ReviewWorker(
             home.path, lambda: self._agents.pools, self._chunks, self._notice, lambda: self._pools.notify
         )
@@ -206,11 +211,11 @@ class Daemon:
                 self._hook,
                 {**self._agents.workers, **self._chunk_worker.workers, **self._task_worker.workers}
                 | {**self._reviews.workers, **self._pools.workers}
-                | {UseRelays: network.relays.use},
+                | {UseRelays: network.relays.use, Pair: self._pairing.take},
             )
             if self._config.mdns:
                 rng = self._rng.split("mdns")
-                mdns = open_mdns(self._advertisement, loop.post, rng, interfaces=self._mdns_interfaces)
+                mdns = open_mdns(self._advertisement, self._found_on_lan, rng, interfaces=self._mdns_interfaces)
                 self._mdns = await stack.enter_async_context(mdns)
             signals = stack.enter_context(trio.open_signal_receiver(*_ending()))
             async with trio.open_nursery() as nursery:
@@ -232,6 +237,7 @@ class Daemon:
                 nursery.start_soon(self._chunk_worker.run)
                 nursery.start_soon(self._task_worker.run)
                 nursery.start_soon(self._reviews.run)
+                nursery.start_soon(self._pairing.run)
                 if self._hook is not None:
                     nursery.start_soon(self._hook.run)
                 for address in network.addresses:
@@ -379,6 +385,12 @@ class Daemon:
         addresses = self._network.interfaces.addresses()
         return addresses if self._on_lan else tuple(one for one in addresses if one.scope is Scope.LOOPBACK)
 
+    def _found_on_lan(self, event: PeerFound) -> None:
+        assert self._loop is not None, "mDNS runs while the loop stands"
+        self._loop.post(event)
+        if isinstance(self._loop.machine, Node):
+            self._namesakes.hear(event, self._loop.machine.context.chain, clock.now())
+
     def _advertisement(self) -> Advertisement | None:
         if self._loop is None or self._network is None or not self._network.addresses:
             return None
@@ -411,6 +423,7 @@ class Daemon:
         outcome = await self._loop.execute(operation)
         if isinstance(outcome, Success):
             if isinstance(operation, Join):
+                self._pairing.cancel()
                 self._home.write_pending_join(intent_fields(parse_intent(operation)))
                 self._on_lan |= operation.lan
             if isinstance(operation, GetAgents):
@@ -457,6 +470,8 @@ class Daemon:
         assert isinstance(warnings, list), "as the schema of `status` says"
         warnings = [*warnings, *self._warnings, *self._pools.warnings(), *self._reviews.warnings()]
         warnings += self._mapper.warnings if self._mapper else []
+        if self._loop is not None and isinstance(self._loop.machine, Node):
+            warnings += self._namesakes.warnings(self._loop.machine.context.chain, clock.now())
         if self._hook is not None and self._hook.last_failure:
             count = self._hook.stats["failures"]
             warnings.append(f"voting.hook failed {count} time(s), last: {self._hook.last_failure}")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pwd
 import re
+import shlex
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -22,6 +23,13 @@ RESTORE = "restore a backup with `zenmesh home restore`"
 # File systems and Kubernetes put these into a volume. They are no part of a home, and zenmesh never touches them.
 OF_THE_VOLUME = re.compile(r"lost\+found|\.snapshots?|\.zfs|\.\.data|\.\.\d[\d_.]*")
 _BEGUN = re.compile(rf"{LOCK}|\.{FILE}\..*\.tmp")  # the files of a new home before it has a format
+
+
+def home_option(home: Path) -> str:
+    """Return the end of an advised command for this home: " --home PATH", or nothing where a command finds it."""
+    if home.resolve() == Path(os.path.expanduser(DEFAULT_HOME)).resolve() and not os.environ.get("ZENMESH_HOME"):
+        return ""
+    return f" --home {shlex.quote(str(home.absolute()))}"
 
 
 def locate(option: str | None) -> Path:

@@ -131,6 +131,7 @@ def load_intent(home: Home) -> JoinIntent | None:
         peer=fields.get("peer"),
         lan=fields.get("lan") == "yes",
         federation=fields.get("federation"),
+        ask=tuple(fields.get("ask", "").split()),
     )
     return parse_intent(operation)
 
@@ -141,6 +142,7 @@ def intent_fields(intent: JoinIntent) -> dict[str, str]:
         "ticket": intent.ticket and intent.ticket.text,
         "peer": intent.peer,
         "federation": intent.federation and intent.federation.hex(),
+        "ask": " ".join(intent.ask),
     }
     return {name: text for name, text in kept.items() if text} | ({"lan": "yes"} if intent.lan else {})
 

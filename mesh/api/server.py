@@ -266,7 +266,10 @@ class Api:
         match await self._execute(GetStatus()):
             case Success(result=result):
                 state = result.get("lifecycle")
-                return _encoded(200 if state == READY else 503, {"ok": state == READY, "lifecycle": state})
+                if state == READY:
+                    return _encoded(200, {"ok": True, "lifecycle": state})
+                why = {"reason": result.get("lifecycle_reason"), "waiting_for": result.get("waiting_for", [])}
+                return _encoded(503, {"ok": False, "lifecycle": state, **why})
             case Failure() as failure:
                 return _encoded(*routes.answer(failure))
 

@@ -170,12 +170,16 @@ class Invite(ServiceOperation):
 @operation("join")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Join(ServiceOperation):
-    """Ask to be admitted: by ticket, through one member's multiaddr (`peer`), or through any member on the LAN."""
+    """Ask to be admitted: by ticket, through one member's multiaddr (`peer`), or through any member on the LAN.
+
+    With `ask`, the first of these members that answers is asked, and gives a ticket for a code if one is needed.
+    """
 
     ticket: str | None = None
     peer: Annotated[str, _PEER] | None = None
     lan: bool = False
     federation: Annotated[str, _FEDERATION] | None = None
+    ask: tuple[Annotated[str, _PEER], ...] = ()
 
 
 @operation("admit")

@@ -45,7 +45,7 @@ def test_a_third_node_cannot_stand_between_the_two(tmp_path: Path) -> None:
         alice = up(federation.home("alice", partial(forked, netns=lan.names[0])), "alice")
         false_alice = up(federation.home("false-alice", partial(forked, netns=lan.names[2])), "alice")
         assert "alice is on this LAN, in another federation, shop." in false_alice.log()
-        assert "run `zenmesh join --ask alice`" in false_alice.log()
+        assert f"run `zenmesh join --switch /ip4/{lan.ipv4(0)}/" in false_alice.log()
         false_bob = federation.home("false-bob", false_alice.launch)
         false_bob.cli("init", "--swarm", "bob", "--project", "shop")
         bob = federation.home("bob")

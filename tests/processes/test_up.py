@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import tempfile
 from pathlib import Path
+from subprocess import DEVNULL
 
 import pytest
 
@@ -11,6 +12,7 @@ from frontends.cli.first_steps.up import name_from
 from tests.support.commands import command, conforms
 from tests.support.pairings import code_at
 from tests.support.processes import LOOPBACK, ZENMESH, Federation, Home
+from tests.support.terminal import ENTER, Terminal
 
 
 def start_up(home: Home, *arguments: str, typed: str = "") -> Home:
@@ -71,6 +73,52 @@ def test_an_address_and_the_yes_of_its_member_are_enough(tmp_path: Path) -> None
         bob.stop()
         assert len(up(bob, *line).status()["members"]) == 2
         assert f"zenmesh up --bootstrap {line[-1]}\n" in alice.log()
+
+
+@pytest.mark.processes
+def test_a_first_start_waits_for_its_member_and_outlives_a_restart_of_either(tmp_path: Path) -> None:
+    with Federation(tmp_path) as federation:
+        alice = up(federation.home("alice"), "--swarm", "alice")
+        address = alice.addresses()[0]
+        listen = "--listen", address.rpartition("/p2p/")[0]
+        alice.stop()
+        bob = start_up(federation.home("bob"), "--swarm", "bob", "--bootstrap", address)
+        waiting = bob.wait_until(lambda status: "keeps trying" in status["lifecycle_reason"], "a failed dial")
+        assert waiting["waiting_for"] == [address]
+
+        alice.run(*listen)
+        first = code_at(alice)
+        bob.kill()
+        asked = start_up(bob).wait_until(lambda status: "code" in status["pending_join"], "a new code")
+        code = asked["pending_join"]["code"]
+        assert [row["code"] for row in alice.status()["pairings"]] == [first, code]
+        alice.cli("federation", "admit", "bob", "--code", code)
+        assert bob.wait_ready(60)["federation_id"] == alice.status()["federation_id"]
+
+
+@pytest.mark.processes
+def test_a_swarm_that_is_alone_switches_by_address_without_a_terminal(tmp_path: Path) -> None:
+    with Federation(tmp_path) as federation:
+        alice, bob = (up(federation.home(name), "--swarm", name) for name in ("alice", "bob"))
+        line = [*ZENMESH, "join", "--switch", alice.addresses()[0], "--home", str(bob.directory)]
+        with bob.log_path.open("ab") as log, bob.launch(line, stdin=DEVNULL, stdout=log, stderr=log) as join:
+            alice.cli("federation", "admit", "bob", "--code", code_at(alice))
+            assert join.wait(120) == 0, bob.log()
+        assert bob.status()["federation_id"] == alice.status()["federation_id"]
+
+
+@pytest.mark.processes
+def test_up_with_a_ticket_offers_the_switch_to_a_swarm_that_is_alone(tmp_path: Path) -> None:
+    with Federation(tmp_path) as federation:
+        alice = up(federation.home("alice"), "--swarm", "alice", "--federation", "team")
+        bob = up(federation.home("bob"), "--swarm", "bob", "--federation", "own")
+        ticket = alice.invite()
+        for answer, code, name in (("n", 6, "own"), ("y", 0, "team")):
+            with Terminal(bob, tmp_path, "up", "--join", ticket, columns=200) as terminal:
+                terminal.shows("Leave the federation own, and join team? [y/n]")
+                terminal.press(answer + ENTER)
+                assert terminal.exit_status() == code, terminal.text
+            assert bob.status()["federation_name"] == name
 
 
 @pytest.mark.processes

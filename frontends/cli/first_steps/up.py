@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from bootstrap.home.format import holder_of, home_option
 from bootstrap.system import git_variables
 from frontends.cli.asking import Result, client_of, typed_ticket, warn
 from frontends.cli.console import say
@@ -25,7 +26,8 @@ from frontends.cli.node.relay import keep_relays, typed_relays
 from frontends.cli.node.status_text import other_version
 from frontends.cli.options import HomeOption, JsonOption, MapPortOption
 from mesh.protocol.commands import Join
-from wire.errors import NotRunning, UsageError
+from wire.errors import NotRunning, Rejected, UsageError
+from wire.ids import peer_id_of
 from zenmesh._session import given
 
 if TYPE_CHECKING:
@@ -104,20 +106,18 @@ def up(
         keep_relays(found, relays)
         tell(f"Saved the relay {', '.join(one.name for one in relays)}. Once it is connected, new tickets name it.")
     if ticket is not None:
-        _join(found, ticket, next(iter(members), None))
+        _join(found, ticket, next(iter(members), None), as_json)
     elif members:
-        _join_at(found, members)
-    elif federation is not None:
-        _found_federation(found, federation, tell)
+        _join_at(found, members, as_json)
     else:
-        ticket = _pair_or_found(found, listen, mdns, as_json)
+        _pair_or_found(found, federation, listen, mdns, as_json)
     options = {"listen": listen or None, "mdns": mdns, "map_port": map_port, "bootstrap": members or None}
     if as_service:
         service.up_as_service(found, options, as_json)
         return
     with suppress(NotRunning):
         status: Result = client_of(found).call("status")
-        joining = bool(ticket or members) and status["role"] == "applicant"
+        joining = status["role"] == "applicant" and status["pending_join"] is not None
         if relays or joining:
             status = follow(lambda: client_of(found).call("status"), tell, until_ready=joining)
         show_running(found, status, f"{status['swarm']} is up already, as process {status['pid']}.", as_json)
@@ -138,21 +138,54 @@ def up_for_chat(home: str | None, listen: list[str] | None) -> None:
     """Do what `up --background` does, without the address for teammates."""
     found = _home(home, None, None, listen or [], None, say)
     git_variables.save(found.path, from_shell=True)
-    _pair_or_found(found, listen, None, as_json=False)
+    _pair_or_found(found, None, listen, None, as_json=False)
     up_in_background(found, {"listen": listen}, as_json=False)
 
 
-def _pair_or_found(home: Home, listen: list[str] | None, mdns: bool | None, as_json: bool) -> Ticket | None:
-    """Join a federation on this LAN if the user picks one, and return its ticket. Otherwise found one, if needed."""
+def _pair_or_found(home: Home, name: str | None, listen: list[str] | None, mdns: bool | None, as_json: bool) -> None:
+    """Find or found a federation for a home that needs one.
+
+    Without a `name`, the members in config.toml are asked, or else the one on this LAN that the user picks.
+    """
+    from bootstrap.identity.founding import found_federation, genesis_of
+
+    if (genesis := genesis_of(home)) is not None:
+        _check_same(home, "federation", name, genesis.name)
+        return
+    if home.backup_file.exists() or (name is None and home.pending_join() is not None):
+        return
+    if name is None and (members := _configured_members(home)):
+        _join_at(home, members, as_json)
+        return
     nearby = _look(home, listen, mdns)
     able = [member for member in nearby if member.pairs]
-    if able and not as_json and pairing.can_ask_user() and (member := pairing.offer(able)) is not None:
-        _join(home, ticket := pairing.pair(home, member.peer, member.addresses), None)
-        return ticket
-    _found_federation(home, None, (lambda _: None) if as_json else say)
-    for line in pairing.other_federations(nearby):
-        warn(line) if as_json else say(line)
-    return None
+    if name is None and able and _can_ask(as_json) and (member := pairing.offer(able)) is not None:
+        _ask(home, Join(ticket=pairing.pair(home, member.peer, member.addresses).text))
+        return
+    config = home.config()
+    name = name or name_from(config.project, config.swarm)
+    found_federation(home, name, "ticket", _now_ms())
+    if not as_json:
+        say(f"Founded the federation {name}.")
+    tell_of_others = warn if as_json else say
+    for line in pairing.other_federations(home, nearby):
+        tell_of_others(line)
+
+
+def _configured_members(home: Home) -> list[str]:
+    """Return the members that `bootstrap` in config.toml names. A list that names this node too is the founder's."""
+    from bootstrap.home.keyfiles import NODE, read_key
+    from bootstrap.home.multiaddrs import parse_typed
+
+    typed = [parse_typed(text) for text in home.config().bootstrap]
+    members = [one for one in typed if one.peer and one.port]
+    if members and peer_id_of(read_key(home.keys, NODE).public) in [one.peer for one in members]:
+        return []
+    return [str(one) for one in members]
+
+
+def _can_ask(as_json: bool) -> bool:
+    return not as_json and pairing.can_ask_user()
 
 
 def _tell_how_to_join(status: Result, tell: Tell) -> None:
@@ -199,62 +232,68 @@ def _home(
 
 
 def _look(home: Home, listen: list[str] | None, mdns: bool | None) -> list[Found]:
-    """Return the members on the LAN, if this home is about to found a federation and its node will be on the LAN."""
+    """Return the members on the LAN, if this home's node will be on the LAN."""
     from bootstrap.home.config import override
 
-    if home.genesis_file.exists() or home.backup_file.exists() or home.pending_join() is not None:
-        return []
     config = override(home.config(), listen=tuple(listen) if listen else None, mdns=mdns)
     return pairing.members_nearby() if config.mdns and not config.only_loopback else []
 
 
-def _found_federation(home: Home, name: str | None, tell: Tell) -> None:
-    from bootstrap.identity.founding import found_federation, genesis_of
-
-    genesis = genesis_of(home)
-    if genesis is not None:
-        _check_same(home, "federation", name, genesis.name)
-    elif not home.backup_file.exists() and (name is not None or home.pending_join() is None):
-        config = home.config()
-        name = name or name_from(config.project, config.swarm)
-        found_federation(home, name, "ticket", _now_ms())
-        tell(f"Founded the federation {name}.")
-
-
-def _join(home: Home, ticket: Ticket, member: str | None) -> None:
+def _join(home: Home, ticket: Ticket, member: str | None, as_json: bool) -> None:
+    """Join with the ticket. A swarm that may leave its present federation does so if the user agrees."""
     from bootstrap.identity.founding import genesis_of
-    from frontends.cli.node.switching import standing_of, switch_refusal
+    from frontends.cli.node.switching import offer_switch, standing_of, switch_refusal
 
     genesis = genesis_of(home)
     if genesis is not None and genesis.federation_id == ticket.federation:
         return
-    if (leaving := standing_of(home)) is not None:
-        raise switch_refusal(leaving)
-    _ask(home, Join(ticket=ticket.text, peer=member))
+    leaving = standing_of(home)
+    if leaving is None:
+        _ask(home, Join(ticket=ticket.text, peer=member))
+    elif not (_can_ask(as_json) and offer_switch(home, leaving, ticket, say)):
+        raise switch_refusal(home, leaving)
 
 
-def _join_at(home: Home, members: list[str]) -> None:
-    """Ask one of these members to join, unless the home has a federation, or a valid ticket from one of them."""
+def _join_at(home: Home, members: list[str], as_json: bool) -> None:
+    """Ask these members to join, unless that is under way.
+
+    A person at the terminal compares the code first. Otherwise the node starts at once, and does the asking.
+    """
     from bootstrap.identity.founding import genesis_of
     from bootstrap.identity.identity import load_intent
 
     if (genesis := genesis_of(home)) is not None:
-        warn(
-            f"this home belongs to the federation {genesis.name!r}, so --bootstrap only dials. If you are alone"
-            " there, `zenmesh join --switch ADDRESS` takes you to another"
-        )
+        _switch_or_dial(home, genesis.name, members[0], as_json)
         return
     saved = load_intent(home)
     is_invited = saved and saved.peer in members and saved.ticket and saved.ticket.expires_ms > _now_ms()
-    if not (is_invited or home.backup_file.exists()):
-        _ask(home, pairing.join_at(home, members))
+    is_asking = saved and saved.ask == tuple(members) and holder_of(home.path) is not None
+    if not (is_invited or is_asking or home.backup_file.exists()):
+        _ask(home, pairing.join_at(home, members) if _can_ask(as_json) else Join(ask=tuple(members)))
+
+
+def _switch_or_dial(home: Home, federation: str, member: str, as_json: bool) -> None:
+    """Offer the switch to a swarm that may leave its federation."""
+    from frontends.cli.node.switching import offer_switch, standing_of
+
+    leaving = None
+    if _can_ask(as_json):
+        with suppress(Rejected):  # it has teammates
+            leaving = standing_of(home)
+    if leaving is not None and offer_switch(home, leaving, member, say):
+        return
+    warn(
+        f"this home belongs to the federation {federation!r}, so --bootstrap only dials. If you are alone there,"
+        f" `zenmesh join --switch {member}{home_option(home.path)}` takes you to another"
+    )
 
 
 def _ask(home: Home, join: Join) -> None:
     from bootstrap.identity.founding import keep_join
 
+    fields = given(ticket=join.ticket, peer=join.peer, federation=join.federation, ask=list(join.ask) or None)
     try:
-        client_of(home).call("join", given(ticket=join.ticket, peer=join.peer, federation=join.federation))
+        client_of(home).call("join", fields)
     except NotRunning:
         keep_join(home, join, _now_ms())
 

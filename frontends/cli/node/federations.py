@@ -15,7 +15,6 @@ from frontends.cli.maintenance.certificates import RootOption
 from frontends.cli.options import CredentialsOption, HomeOption, JsonOption, NodeOption, between
 from mesh.protocol.commands import Join
 from wire.errors import NotMember, NotRunning, Rejected, UsageError
-from wire.ids import PeerId
 from zenmesh._session import given
 
 if TYPE_CHECKING:
@@ -282,7 +281,7 @@ def join(
         if switches and address:
             member = address  # a switch needs a ticket under every policy
         if member is None and not (switches and operation.ticket):
-            raise switch_refusal(leaving)
+            raise switch_refusal(found, leaving)
         root = root_for_switch(found, leaving, root_key)
         announce_switch(found, leaving)
     else:
@@ -311,12 +310,11 @@ def _tell_who_pays(home: Home) -> None:
 
 def _pair(home: Home, member: str, root_key: Path | None) -> str:
     """Pair with a member that is given by name or by address, and return its ticket."""
-    from frontends.cli.node.pairing import find_member, pair
+    from frontends.cli.node.pairing import find_member, pair, pair_at
 
     if not member.startswith("/"):
         return pair(home, *find_member(home, member), root_key=root_key).text
-    address, _, peer = member_address("--ask", member).rpartition("/p2p/")
-    return pair(home, PeerId(peer), [address], root_key=root_key).text
+    return pair_at(home, member_address("--ask", member), root_key).text
 
 
 def _ask_to_join(home: Home, operation: Join) -> dict[str, Any]:
@@ -374,7 +372,7 @@ def _hand_to_node(home: Home, operation: Join) -> dict[str, Any]:
     """Give the join to the running node, and wait briefly for the federation's answer. Raises NotRunning."""
     fields = given(ticket=operation.ticket, peer=operation.peer, federation=operation.federation, lan=operation.lan)
     client = client_of(home)
-    asked = client.call("join", fields)
+    asked = client.call("join", fields | given(ask=list(operation.ask) or None))
     return _await_join(client) or {"state": asked["state"], "reason": asked["reason"]}
 
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from bootstrap.home.format import home_option
 from bootstrap.run_options import LogFormat, RunOptions
 from bootstrap.system import git_variables
 from frontends.cli.asking import Result, hand_over, home_of, node_of, warn
@@ -87,7 +88,8 @@ def _join_by_address(home: Home, addresses: list[str]) -> None:
         except ZenmeshError as error:  # a list that all machines share has this node's own address too
             warn(f"this node does not ask {member} to join: {error}")
             continue
-        warn(f"this node asks to join. If it needs a ticket, run this in another terminal: zenmesh join {member}")
+        command = f"zenmesh join {member}{home_option(home.path)}"
+        warn(f"this node asks to join. If it needs a ticket, run this in another terminal: {command}")
         return
 
 

@@ -43,13 +43,12 @@ def members_nearby() -> list[Found]:
     import trio
 
     from bootstrap.client.lan_discover import discover
-    from consensus.fields import is_name
 
     try:
         found = trio.run(discover, LOOK_S)
     except Unavailable:
         return []
-    return [one for one in found if one.federation and is_name(one.swarm) and is_name(one.federation_name)]
+    return [one for one in found if one.is_member]
 
 
 def offer(members: Sequence[Found]) -> Found | None:
@@ -63,14 +62,20 @@ def offer(members: Sequence[Found]) -> Found | None:
     return only if _agrees(question, OFFER_S) else None
 
 
-def other_federations(members: Sequence[Found]) -> list[str]:
-    """Return one line for each federation of these members, with the way to join it."""
+def other_federations(home: Home, members: Sequence[Found]) -> list[str]:
+    """Return one line for each federation of these members, with the command that takes this home there."""
+    from bootstrap.client.lan_discover import way_to
+
     by_federation = {one.federation: one for one in sorted(members, key=lambda one: one.pairs)}
-    return [
-        f"{one.swarm} is on this LAN, in another federation, {one.federation_name}. To join that one instead, "
-        + (f"run `zenmesh join --ask {one.swarm}`." if one.pairs else "get a ticket, and run `zenmesh join -`.")
-        for one in list(by_federation.values())[:MAX_LISTED]
-    ]
+    lines = [way_to(one, home.path) for one in by_federation.values()]
+    if len(lines) > MAX_LISTED:
+        return [*lines[:MAX_LISTED], f"`zenmesh discover` lists {len(lines) - MAX_LISTED} more."]
+    return lines
+
+
+def agrees_to_switch(own: str, other: str) -> bool:
+    """Ask the user whether the swarm shall leave its federation. Without an answer, it stays."""
+    return _agrees(f"Leave the federation {own}, and join {clean(other)}?", OFFER_S)
 
 
 def find_member(home: Home, whom: str) -> tuple[PeerId, tuple[str, ...]]:
@@ -98,24 +103,33 @@ def find_member(home: Home, whom: str) -> tuple[PeerId, tuple[str, ...]]:
 def join_at(home: Home, members: Sequence[str]) -> Join:
     """Return the join through the first of these addresses that answers. Pair first, if its policy needs a ticket.
 
-    An address names the member's key, so no other machine can answer, and a script need not confirm the code.
+    If none answers, the join leaves all that to the node, which tries for ever.
     """
     from bootstrap.client.visits import federation_of
 
-    member, *others = members
+    for member in members:
+        address, _, peer = member.rpartition("/p2p/")
+        _say(f"Asking the member at {address}.")
+        try:
+            genesis = federation_of(PeerId(peer), [address])
+        except Unavailable as error:
+            _say(clean(str(error)))
+            continue
+        if genesis.params.admission != "ticket":
+            return Join(peer=member, federation=genesis.federation_id.hex())
+        # Behind a router, a member may not know this address of its own.
+        return Join(ticket=pair_at(home, member).text, peer=member)
+    _say("Your node keeps trying. Only the member then confirms the code, so use no address from a stranger.")
+    return Join(ask=tuple(members))
+
+
+def pair_at(home: Home, member: str, root_key: Path | None = None) -> Ticket:
+    """Pair with the member at this address.
+
+    An address names the member's key, so no other machine can answer, and a script need not confirm the code.
+    """
     address, _, peer = member.rpartition("/p2p/")
-    _say(f"Asking the member at {address}.")
-    try:
-        genesis = federation_of(PeerId(peer), [address])
-    except Unavailable as error:
-        if not others:
-            raise
-        _say(clean(str(error)))
-        return join_at(home, others)
-    if genesis.params.admission != "ticket":
-        return Join(peer=member, federation=genesis.federation_id.hex())
-    ticket = pair(home, PeerId(peer), [address], confirms=can_ask_user())
-    return Join(ticket=ticket.text, peer=member)  # behind a router, a member may not know this address of its own
+    return pair(home, PeerId(peer), [address], confirms=can_ask_user(), root_key=root_key)
 
 
 def pair(
@@ -181,7 +195,10 @@ def _answer(question: str, choices: Sequence[str], patience_s: float | None) -> 
         if not line or not sys.stdin.isatty():
             _say("")
         if not line:
-            raise UsageError("no answer came on standard input, so nothing was joined: run this in a terminal")
+            raise UsageError(
+                "no answer came on standard input, so nothing was joined. Run this in a terminal, or name the member"
+                " by an address from `zenmesh status -v` on its machine"
+            )
         if (answer := line.decode(errors="replace").strip().lower()) in choices:
             return answer
 

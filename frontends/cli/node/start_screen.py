@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
 from bootstrap.home.socket_path import find_socket
-from frontends.cli.asking import Result, print_json
+from frontends.cli.asking import Result, print_json, warn
 from frontends.cli.console import clean, on_terminal, rich_console
 from frontends.cli.node.status_text import pairing_text
 from mesh.protocol.peers.reach import Reach, reach_of
@@ -133,7 +133,8 @@ class Story:
 
 def join_command(status: Result) -> str:
     """Return the command with which a newcomer asks this node to join, or nothing if the node admits nobody."""
-    best = min(status["addresses"], key=lambda one: _BEST_FIRST.index(reach_of(one)), default="")
+    ipv4_first = sorted(status["addresses"], key=lambda one: one.startswith("/ip6/"))
+    best = min(ipv4_first, key=lambda one: _BEST_FIRST.index(reach_of(one)), default="")
     return f"zenmesh up --bootstrap {best}" if best and status.get("role") == "queen" else ""
 
 
@@ -151,13 +152,20 @@ def refusal(status: Result) -> str | None:
 def follow(look: Callable[[], Result], tell: Callable[[str], None], *, until_ready: bool) -> Result:
     """Print the start-up of another process's node until it has tried its relays, and return its last status.
 
-    With `until_ready`, also wait until it is ready or its join is refused. The wait has a limit.
+    With `until_ready`, also wait until it is ready or its join is refused. The wait has a limit. A code that
+    a member must confirm goes to standard error, so that the user sees it whatever `tell` does.
     """
     story, deadline = Story(), time.monotonic() + _FOLLOW_S
+    told_code = None
     while True:
         status = look()
-        for line in story.news(status):
-            tell(line)
+        code = (status["pending_join"] or {}).get("code")
+        if code is None:
+            for line in story.news(status):
+                tell(line)
+        elif code != told_code:
+            warn(status["lifecycle_reason"])
+            told_code = code
         tried = all(row["connected"] or row["error"] for row in status.get("relays", ()))
         decided = not until_ready or status["lifecycle"] == READY or refusal(status) is not None
         if (tried and decided) or time.monotonic() > deadline:

@@ -1,4 +1,4 @@
-"""The steps of `join` and `federation create` for a swarm that has a federation already."""
+"""The steps of `up`, `join` and `federation create` for a swarm that has a federation already."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 
+from bootstrap.home.format import home_option
 from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import NODE, read_key
 from bootstrap.identity.founding import check_join, check_name, genesis_of
@@ -17,12 +18,14 @@ from bootstrap.identity.switching import (
     keep_switch,
     memory_file,
     next_certificate,
+    root_for_switch,
     stored_standing,
 )
 from consensus.certificates import year_from
 from consensus.genesis import Genesis, Params, make_genesis, parse_genesis
 from consensus.tickets import Ticket
 from frontends.cli.asking import client_of, warn
+from frontends.cli.node.pairing import agrees_to_switch, pair_at
 from mesh.protocol.commands import Join
 from mesh.protocol.members.applicant import Applicant
 from mesh.runtime import clock
@@ -74,12 +77,25 @@ def _running_standing(home: Home, genesis: Genesis, *, abandon: bool) -> Standin
     )
 
 
-def switch_refusal(leaving: Standing) -> Rejected:
+def switch_refusal(home: Home, leaving: Standing) -> Rejected:
     """Return the error for a join that would end a federation, although the user has not asked for that."""
     return Rejected(
         f"this home belongs to the federation {leaving.genesis.name!r} already. To leave it for another, run"
-        " `zenmesh join --switch -` and paste a ticket, or run `zenmesh join --ask MEMBER`"
+        f" `zenmesh join --switch -{home_option(home.path)}` and paste a ticket, or give it a member's address"
+        " in place of the -"
     )
+
+
+def offer_switch(home: Home, leaving: Standing, to: Ticket | str, tell: Callable[[str], None]) -> bool:
+    """Ask the user whether to switch, with a ticket or through a member's address. Return True if it is done."""
+    root = root_for_switch(home, leaving, None)
+    announce_switch(home, leaving)
+    other = to.federation_name if isinstance(to, Ticket) else "that of this address"
+    if not agrees_to_switch(leaving.genesis.name, other):
+        return False
+    ticket = to if isinstance(to, Ticket) else pair_at(home, to)
+    switch(home, leaving, ticket, root, tell)
+    return True
 
 
 def announce_switch(home: Home, leaving: Standing) -> None:

@@ -50,6 +50,7 @@ class Target:
     linked: bool = False
     dialing: bool = False
     next_try: Instant = 0
+    failures: int = 0  # dials that failed since it was last linked
     error: str = ""
     told: Chain | None = None  # the chain that it sent after accepting us
     plain: bool = False  # fetch block by block, because its state sync was invalid
@@ -71,6 +72,7 @@ class Progress:
 
     state: str = "none"
     reason: str = "no federation yet: create one (`zenmesh federation create`) or join one (`zenmesh join`)"
+    code: str = ""  # of the pairing that waits for a member's operator
     counters: Counter[str] = field(default_factory=Counter)
 
 
@@ -87,12 +89,14 @@ def status(
 ) -> dict[str, object]:
     """Return the `status` of a node without a federation, with the same fields as a member's."""
     reason = progress.reason or "asking to be admitted"
-    if progress.state == "asking":
+    if progress.state != "rejected" and not progress.code:
         reason = unreached(targets, relays) or reason
     state = Lifecycle.INIT
     if wants_in and progress.state != "rejected":
         state = Lifecycle.CONNECTING if targets else Lifecycle.DISCOVERING
     pending = None if not wants_in else {"state": progress.state, "reason": reason}
+    if pending and progress.code:
+        pending["code"] = progress.code
     return {
         "swarm": applicant.name,
         "swarm_id": applicant.swarm.hex(),
@@ -101,6 +105,7 @@ def status(
         "addresses": [f"{address}{P2P}{applicant.peer}" for address in addresses],
         "lifecycle": state.value,
         "lifecycle_reason": reason,
+        "waiting_for": [] if progress.state == "rejected" else _named(targets),
         "federation_id": federation.hex() if federation else None,
         "federation_name": None,
         "role": "applicant",
@@ -125,6 +130,10 @@ def status(
     }
 
 
+def _named(targets: dict[PeerId, Target]) -> list[str]:
+    return [f"{address}{P2P}{peer}" for peer, one in targets.items() if one.named for address in one.addresses]
+
+
 def unreached(targets: dict[PeerId, Target], relays: tuple[RelayState, ...]) -> str:
     """Return a message that lists the failed addresses and a remedy; empty until every address has failed."""
     named = [target for target in targets.values() if target.named]
@@ -143,7 +152,8 @@ def unreached(targets: dict[PeerId, Target], relays: tuple[RelayState, ...]) -> 
     if not relays and widest(addresses) is Reach.MACHINE:
         advice = "These addresses work on the member's own machine alone. Is its node running there?"
     elif not relays and widest(addresses) is Reach.PRIVATE:
-        advice = f"These addresses work in the member's own network or VPN alone. From elsewhere, {REMEDIES}"
+        private = "These addresses work in the member's own network or VPN alone"
+        advice = f"Is the member's node running? {private}. From elsewhere, {REMEDIES}"
     attempts = "; ".join(f"{place} ({cause})" for place, cause in tried.items())
     return f"no member can be reached; the node keeps trying. Tried: {attempts}. {advice}"
 

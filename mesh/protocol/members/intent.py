@@ -26,19 +26,31 @@ class JoinIntent:
     federation: FederationId | None = None
     peer: str | None = None  # a member's multiaddr with its /p2p/ part
     lan: bool = False
+    ask: tuple[str, ...] = ()  # addresses like `peer`. The node pairs with one of them, if it needs a ticket
+
+    @property
+    def addresses(self) -> list[str]:
+        """The members' addresses that the ticket or the user names."""
+        return [*(self.ticket.addresses if self.ticket else ()), *([self.peer] if self.peer else ()), *self.ask]
 
 
 def parse_intent(operation: Join) -> JoinIntent:
     """Parse a `Join` command. Raises UsageError if it names nothing to join, or an invalid ticket or address."""
-    if not (operation.ticket or operation.peer or operation.lan):
+    if not (operation.ticket or operation.peer or operation.lan or operation.ask):
         raise UsageError("give a ticket, --peer MULTIADDR, or --lan")
-    if operation.peer and not (all(operation.peer.rpartition(P2P)) and _ADDRESS.fullmatch(operation.peer)):
-        rule = "an address ends with /p2p/PEER_ID: take one from `zenmesh status`"
-        raise UsageError(f"{operation.peer!r}: {rule}")
-    host, _, peer = (operation.peer or "").rpartition(P2P)
+    if operation.ask and (operation.ticket or operation.peer or operation.lan or operation.federation):
+        raise UsageError("`ask` gets a ticket from a member: leave out `ticket`, `peer`, `lan` and `federation`")
     return JoinIntent(
         ticket=parse_ticket(operation.ticket) if operation.ticket else None,
         federation=FederationId(bytes.fromhex(operation.federation)) if operation.federation else None,
-        peer=f"{host}{P2P}{read_peer_id(peer)}" if operation.peer else None,
+        peer=_address(operation.peer) if operation.peer else None,
         lan=operation.lan,
+        ask=tuple(map(_address, operation.ask)),
     )
+
+
+def _address(text: str) -> str:
+    host, _, peer = text.rpartition(P2P)
+    if not (host and peer and _ADDRESS.fullmatch(text)):
+        raise UsageError(f"{text!r}: an address ends with /p2p/PEER_ID: take one from `zenmesh status`")
+    return f"{host}{P2P}{read_peer_id(peer)}"

@@ -1,7 +1,9 @@
 """The joiner: the state machine of a node that is not a member yet, and asks to be admitted.
 
 The joiner dials the peers that the ticket or the user names, also through the ticket's relays, or the peers that mDNS
-finds. It sends JOIN_REQUEST, and again after each PENDING, until it is accepted or rejected.
+finds. It sends JOIN_REQUEST, and again after each PENDING, until it is accepted or rejected. A peer that cannot be
+reached is dialled for ever, with backoff. If the user has named members to `ask` and their federation needs a ticket,
+the joiner orders a pairing, and a new one after each that fails.
 
 A peer that answers ACCEPTED must show the chain from the genesis, whose hash must be the federation's id. Only a
 certified block that admits this swarm ends the join. Then the joiner emits `Joined`, and the interpreter replaces it
@@ -40,6 +42,7 @@ from mesh.protocol.events import (
 )
 from mesh.protocol.members.applicant import Applicant, Progress, Target, peers, status, unreached
 from mesh.protocol.members.intent import EXPIRED, P2P, JoinIntent, parse_intent
+from mesh.protocol.members.pairing.orders import CodeKnown, Pair, PairingFailed
 from mesh.protocol.messages import ChainBlocks, StateSyncMode
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.addresses import KnownAddresses, Trust
@@ -78,6 +81,7 @@ class Joiner:
         self._founded_ms = 0  # set when the federation was not known in advance
         self._links: dict[PeerId, None] = {}
         self._named: set[PeerId] = set()  # by the ticket or the user: their refusal is final
+        self._pairing: PeerId | None = None  # the member that is asked for a ticket now
         self._configured = config.relays
         self._used: tuple[tuple[RelayAddress, ...], Ticket | None] = (), None
         self._relays: tuple[RelayState, ...] = ()
@@ -109,7 +113,7 @@ class Joiner:
         """Send the dials and join requests that are due."""
         out = Outbox()
         self._use_relays(out)
-        if self._intent is None or self._progress.state == "rejected":
+        if not self._is_asking():
             return out.effects
         for peer, target in self._targets.items():
             if target.dialing or now < target.next_try:
@@ -126,11 +130,14 @@ class Joiner:
         return out.effects
 
     def next_deadline(self) -> Instant | None:
-        if self._intent is None or self._progress.state == "rejected":
+        if not self._is_asking():
             return None
         routes = self._relay_routes()
         due = [t.next_try for t in self._targets.values() if not t.dialing and (t.linked or t.addresses or routes)]
         return min(due, default=None)
+
+    def _is_asking(self) -> bool:
+        return self._intent is not None and self._progress.state != "rejected" and self._pairing is None
 
     def check_gossip(self, forwarder: PeerId, topic: str, message: bytes) -> bool:
         return False
@@ -150,6 +157,7 @@ class Joiner:
                 target = self._targets.get(peer)
                 if target is not None:
                     target.linked, target.dialing, target.next_try = True, False, now
+                    target.failures = 0
                     target.tried.clear()
                 elif inbound:
                     out.disconnect(peer, "this node belongs to no federation yet")
@@ -186,6 +194,10 @@ class Joiner:
             case Notice(body=RelaysConfigured(texts=texts)):
                 self._configured = texts
                 self._use_relays(out)
+            case Notice(body=CodeKnown(member=member, code=code)) if self._pairing:
+                self._await_admission(member, code)
+            case Notice(body=PairingFailed(reason=reason)) if self._pairing:
+                self._pair_later(self._targets[self._pairing], reason, now)
             case GossipReceived() | StreamOffence() | DamageFound() | Notice():
                 self._progress.counters["ignored"] += 1
             case _:
@@ -230,6 +242,8 @@ class Joiner:
             self._add_target(peer, list(addresses), now)
 
     def _add_target(self, peer: PeerId, addresses: list[str], now: Instant, *, named: bool = False) -> None:
+        if self._intent is not None and self._intent.ask and not named:
+            return  # only the keys that the user has named are trusted
         target = self._targets.get(peer)
         if target is None:
             if len(self._targets) >= _MAX_TARGETS and not self._make_room():
@@ -251,13 +265,19 @@ class Joiner:
     def _unreachable(self, peer: PeerId) -> None:
         if target := self._targets.get(peer):
             target.places.fail(target.dialled)
+            target.failures += 1
 
     def _retry(self, peer: PeerId, cause: str, now: Instant) -> None:
         target = self._targets.get(peer)
         if target is not None and (target.linked or target.dialing):
             target.linked = target.dialing = False
             target.error = cause
-            target.next_try = now + self._config.join_retry
+            target.next_try = now + self._backoff(target.failures)
+
+    def _backoff(self, failures: int) -> int:
+        """Return the pause before the next dial. It doubles with each failure after the first."""
+        doublings = min(max(failures - 1, 0), 16)
+        return min(self._config.join_retry << doublings, self._config.refused_cap)
 
     def _mistrust(self, peer: PeerId) -> None:
         """Discard a target's invalid chain, and fetch it again block by block."""
@@ -273,6 +293,9 @@ class Joiner:
         response = cbor.decode_as(payload, JoinResponse)
         target.next_try = now + min(max(response.retry_after_ms, 200), 30_000) * 1000
         out.trace(TraceKind.JOIN, outcome=JoinStatus(response.status).name, reason=response.reason, peer=peer)
+        if self._needs_ticket(response):
+            self._pair(peer, target, out)
+            return
         introduced = False
         if self._federation is None and response.genesis is not None:
             self._federation, introduced = FederationId(sha256(response.genesis)), True
@@ -351,13 +374,44 @@ class Joiner:
         ticket = self._intent.ticket if self._intent else None
         return ticket.anchor if ticket else None
 
+    # pairing
+
+    def _needs_ticket(self, response: JoinResponse) -> bool:
+        if self._intent is None or not self._intent.ask or response.genesis is None:
+            return False
+        return parse_genesis(response.genesis).params.admission == "ticket"
+
+    def _pair(self, peer: PeerId, target: Target, out: Outbox) -> None:
+        """Order a pairing, unless one runs. The link is closed, because a member has few places for strangers."""
+        target.linked = False
+        out.disconnect(peer, "this node needs a ticket first")
+        if self._pairing is None:
+            self._pairing = peer
+            me = self._applicant
+            out.add(Instruct(order=Pair(swarm=me.swarm, name=me.name, peer=peer, addresses=tuple(target.addresses))))
+
+    def _await_admission(self, member: str, code: str) -> None:
+        command = f"zenmesh federation admit {self._applicant.name} --code {code}"
+        self._progress.state = "pending"
+        self._progress.reason = f"waiting until {member} has compared the code {code}, and has run `{command}`"
+        self._progress.code = code
+
+    def _pair_later(self, target: Target, reason: str, now: Instant) -> None:
+        self._pairing = None
+        self._progress.state = "asking"
+        self._progress.reason = f"no ticket yet, and the node keeps asking: {reason}"
+        self._progress.code = ""
+        target.next_try = now + self._config.refused_cap
+
     # asking
 
     def _begin(self, intent: JoinIntent) -> None:
         self._intent = intent
         self._federation = intent.federation or (intent.ticket.federation if intent.ticket else None)
         self._progress.state, self._progress.reason = "asking", "asking to be admitted"
-        known = [*(intent.ticket.addresses if intent.ticket else ()), *([intent.peer] if intent.peer else ())]
+        self._progress.code = ""
+        self._pairing = None
+        known = intent.addresses
         self._named = {PeerId(address.rpartition(P2P)[2]) for address in known}
         for address in known:
             host, _, peer = address.rpartition(P2P)

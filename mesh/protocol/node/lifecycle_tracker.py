@@ -38,7 +38,16 @@ class LifecycleTracker(Service):
             out.trace(TraceKind.LIFECYCLE, state=state.value, reason=self.reason())
 
     def status(self, now: Instant) -> Mapping[str, object]:
-        return {"lifecycle": self._context.lifecycle.value, "lifecycle_reason": self.reason()}
+        state = self._context.lifecycle
+        return {"lifecycle": state.value, "lifecycle_reason": self.reason(), "waiting_for": self._waiting_for()}
+
+    def _waiting_for(self) -> list[str]:
+        """Return the members with a vote that have no link, while the node is not operational."""
+        context = self._context
+        if context.lifecycle in (Lifecycle.INIT, Lifecycle.OPERATIONAL):
+            return []
+        others = [one for one in context.chain.members() if one.swarm != context.me.swarm and not one.no_vote]
+        return sorted(one.name for one in others if context.links.of_swarm(one.swarm) is None)
 
     def reason(self) -> str:
         """Why the node is in its present state."""

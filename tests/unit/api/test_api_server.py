@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import shutil
 import signal
@@ -157,9 +158,10 @@ async def test_an_operation_that_fails_ends_nothing(control: FakeControl, path: 
 
 
 async def test_health_follows_the_lifecycle(control: FakeControl, path: Path) -> None:
-    control.outcomes[GetStatus] = Success(result={"lifecycle": "SYNCING"})
+    control.outcomes[GetStatus] = Success(result={"lifecycle": "CONNECTING", "waiting_for": ["alice"]})
     async with serving(control, path):
-        assert (await request(path, "GET", "/healthz"))[0] == 503
+        code, body = await request(path, "GET", "/healthz")
+        assert (code, json.loads(body)["waiting_for"]) == (503, ["alice"])
         control.outcomes[GetStatus] = Success(result={"lifecycle": "OPERATIONAL"})
         assert (await request(path, "GET", "/healthz"))[0] == 200
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+import shlex
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -137,7 +138,9 @@ def test_ask_takes_one_whole_member(beta: Machine) -> None:
 def test_a_lone_member_leaves_only_when_told_to(beta: Machine, ticket: str) -> None:
     beta.json("federation", "create", "--name", "acme")
     for line in (["join", ticket], ["up", "--join", ticket], ["join", "--lan"], ["join", "--lan", "--switch"]):
-        assert "'acme' already. To leave it for another, run `zenmesh join --switch -`" in beta(*line).error(6)
+        said = beta(*line).error(6)
+        assert "'acme' already. To leave it for another" in said
+        assert shlex.split(said.split("`")[1]) == ["zenmesh", "join", "--switch", "-", "--home", str(beta.home.path)]
     assert beta.home.pending_join() is None
 
 

@@ -1,0 +1,77 @@
+"""Pairs with a member for a node that has only its address, and joins with the ticket that it gets.
+
+Nobody confirms the code at this end. The address names the member's key, so no other machine can answer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+import msgspec
+import trio
+
+from mesh.protocol.commands import Failure, Join, Operation, Outcome
+from mesh.protocol.members.intent import P2P
+from mesh.protocol.members.pairing.orders import CodeKnown, Pair, PairingFailed
+from mesh.runtime.reporting import LOGGER
+from wire.errors import ZenmeshError
+
+
+class PairingWorker:
+    """Carries out the joiner's `Pair` orders, one at a time."""
+
+    def __init__(
+        self, execute: Callable[[Operation], Awaitable[Outcome]], notice: Callable[[msgspec.Struct], None]
+    ) -> None:
+        self._execute = execute
+        self._notice = notice
+        self._order: Pair | None = None
+        self._ordered = trio.Event()
+        self._attempt = trio.CancelScope()
+
+    def take(self, order: Pair) -> None:
+        self._attempt.cancel()
+        self._order = order
+        self._ordered.set()
+
+    def cancel(self) -> None:
+        """End the present pairing, because another join has replaced it."""
+        self._attempt.cancel()
+        self._order = None
+
+    async def run(self) -> None:
+        while True:
+            await self._ordered.wait()
+            self._ordered = trio.Event()
+            if self._order is not None:
+                await self._join(self._order)
+
+    async def _join(self, order: Pair) -> None:
+        with trio.CancelScope() as self._attempt:
+            try:
+                ticket = await self._pair(order)
+            except ZenmeshError as error:
+                self._fail(str(error))
+                return
+        if self._attempt.cancel_called:
+            return
+        outcome = await self._execute(Join(ticket=ticket, peer=f"{order.addresses[0]}{P2P}{order.peer}"))
+        if isinstance(outcome, Failure):
+            self._fail(outcome.message)
+
+    async def _pair(self, order: Pair) -> str:
+        from bootstrap.client.visits import PairingVisit  # few nodes ever need it
+
+        visit = PairingVisit(order.swarm, order.name, order.peer, order.addresses)
+        newcomer = visit.newcomer
+        await visit.repeat_until(lambda one: one.code)
+        assert newcomer.parties is not None, "a code belongs to its parties"
+        self._notice(CodeKnown(member=newcomer.parties.member, code=newcomer.code))
+        LOGGER.info("asking %s to let this swarm in, with the code %s", newcomer.parties.member, newcomer.code)
+        await visit.repeat_until(lambda one: one.ticket)
+        assert newcomer.ticket is not None, "the visit has waited for it"
+        return newcomer.ticket.text
+
+    def _fail(self, reason: str) -> None:
+        LOGGER.info("no ticket yet: %r", reason)
+        self._notice(PairingFailed(reason=reason))
