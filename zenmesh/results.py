@@ -1132,6 +1132,30 @@ class Invitation(TypedDict):
     reach: NotRequired[Annotated[Literal["machine", "private", "ipv6", "public", "relay"], _doc("how far it works")]]
     reach_note: NotRequired[Annotated[str | None, _doc("what to do if that is not far enough")]]
     wait_note: NotRequired[Annotated[str | None, _doc("for whom a newcomer would have to wait now")]]
+    id: NotRequired[Annotated[Id, _doc("for `ticket/revoke`; it is no secret")]]
+
+
+class UnusedTicket(TypedDict):
+    """A ticket that can still admit a swarm."""
+
+    id: Id
+    made_ms: int
+    expires_ms: int
+    no_vote: Annotated[bool, _doc("the new member is meant to have no vote")]
+
+
+class UnusedTickets(TypedDict):
+    """The unused tickets of this node, the oldest first."""
+
+    tickets: list[UnusedTicket]
+
+
+class TicketRevoked(Written):
+    """The confirmation that this swarm's log revokes a ticket."""
+
+    id: Id
+    offline: Annotated[list[str], _doc("voters that accept the ticket until they hear of this")]
+    older: Annotated[list[str], _doc("voters that accept it until their zenmesh is upgraded")]
 
 
 class RelayStatus(TypedDict):
@@ -1584,6 +1608,8 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "peers": (Peers,),
     "members": (Members,),
     "invite": (Invitation,),
+    "ticket/list": (UnusedTickets,),
+    "ticket/revoke": (TicketRevoked,),
     "reach": (Reachability,),
     "relays/drop": (RelayDropped,),
     "relays/reload": (RelaysReloaded,),

@@ -19,6 +19,8 @@ blocks. A message that cannot be validated yet waits in a bounded buffer.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import msgspec
 
 from consensus.bft.effects import Blame, Effect, Submit
@@ -152,6 +154,12 @@ class Replica:
             raise Stale("a suspension of this swarm, which is back")
         self._state.pool.add(tx, now, self._state.chain.clock(now, wall_ms))
         return self._finish_event(now, wall_ms)
+
+    def discard(self, is_unwanted: Callable[[bytes], bool]) -> None:
+        """Drop these pending transactions, so that this replica neither proposes them nor waits for them."""
+        pool = self._state.pool
+        for tx in filter(is_unwanted, pool.all()):
+            pool.remove(tx)
 
     def receive(self, sender: SwarmId, message: MessageType, body: bytes, now: Instant, wall_ms: int) -> list[Effect]:
         """Handle a message from `sender`. A message that no honest replica sends yields a `Blame` effect."""

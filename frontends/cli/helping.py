@@ -26,7 +26,7 @@ SECTIONS = {
     "Lend agents": (*FIRST_SCREEN["Lend agents"], "reload", "drain", "migrate", "migration"),
     "Use other programs": (*FIRST_SCREEN["Use other programs"], "hive", "access"),
     "Decide together": ("members", "propose", "proposals", "vote", "decisions", "verify", "expel", "reinstate"),
-    "Run a node step by step": ("init", "federation", "join", "run", "relay", "discover", "peers", "leave"),
+    "Run a node step by step": ("init", "federation", "ticket", "join", "run", "relay", "discover", "peers", "leave"),
     "Maintain and repair": ("service", "home", "backup", "renew", "recover", "takeover"),
 }
 _MORE = "`zenmesh help --all` lists all commands, and `zenmesh help COMMAND` explains one."

@@ -167,6 +167,20 @@ class Invite(ServiceOperation):
     no_vote: bool = False
 
 
+@operation("ticket/list")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListTickets(ServiceOperation):
+    """List the tickets of this node that can still admit a swarm."""
+
+
+@operation("ticket/revoke")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RevokeTicket(ServiceOperation):
+    """Make an unused ticket of this swarm invalid. `ticket` is its text, or the first digits of its id."""
+
+    ticket: str
+
+
 @operation("join")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Join(ServiceOperation):

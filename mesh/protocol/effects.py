@@ -64,6 +64,7 @@ class RecordKind(IntEnum):
     BLOCKED = 55
     RESTORED = 56
     BASES = 60
+    TICKET = 70
     FOUNDER = 61
     MOST_VOTERS = 62
 

@@ -219,6 +219,8 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     "peers": (results.Peers,),
     "members": (results.Members,),
     "invite": (results.Invitation,),
+    "ticket list": (results.UnusedTickets,),
+    "ticket revoke": (results.TicketRevoked,),
     "federation admit": (results.Admitted, results.PairingAdmitted),
     "federation drop-relay": (results.RelayDropped,),
     "federation upgrade": (Opened, results.ProvenDecision, NewestRules),

@@ -222,6 +222,8 @@ def invite(
     hand_over(result, as_json, lambda result: print(result["ticket"]))
     if not as_json and sys.stdout.isatty():
         print(f"(good for one swarm, for {expires}: paste this line into `zenmesh up --join -`)", file=sys.stderr)
+        if "id" in result:  # an older node lists no tickets
+            print(f"(to take it back: `zenmesh ticket revoke {result['id'][:8]}`)", file=sys.stderr)
     if vote is None and not as_json and sys.stderr.isatty() and result["votes"]:  # a person pipes the ticket
         print("(the new swarm gets a vote: for a laptop, add --no-vote)", file=sys.stderr)
     for note in () if as_json else _notes(result):

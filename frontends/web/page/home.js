@@ -154,10 +154,11 @@ function voteItem({ action, details, proposer, left_s }) {
 /** A newcomer's request. The page cannot admit it, because only the node's own socket makes tickets. */
 export function joinRequest({ swarm, code }) {
     const command = h("code", {}, `zenmesh federation admit ${swarm}`, code && ` --code ${code}`);
-    if (!code) return [`${swarm} asks to join.`, command];
+    const advice = [command, " For a laptop, add ", h("code", {}, "--no-vote")];
+    if (!code) return [`${swarm} asks to join.`, advice];
     return [
         `${swarm} asks to join, with the code ${code.slice(0, 3)} ${code.slice(3)}.`,
-        [`Talk to ${swarm}, and admit only if you both see this code: `, command],
+        [`Talk to ${swarm}, and admit only if you both see this code: `, ...advice],
     ];
 }
 

@@ -34,9 +34,13 @@ export async function overview({ status, memo }) {
     ];
 }
 
-export const alarms = ({ quorum, warnings }) => [
+export const alarms = ({ swarm, quorum, warnings, without_vote = [] }) => [
     quorum.state !== "QUORATE" &&
-        notice("warn", "No quorum.", [quorum.reason, quorum.remedy].filter(Boolean).join("; ")),
+        notice(
+            "warn",
+            without_vote.some((one) => one.swarm === swarm) ? "Nobody can join or leave." : "No quorum.",
+            [quorum.reason, quorum.remedy].filter(Boolean).join("; "),
+        ),
     warnings.map((warning) => notice("warn", "Warning.", warning)),
 ];
 

@@ -27,6 +27,7 @@ from consensus.blocks import MAX_BLOCK, Block, QuarantineTx, TermBumpTx, decode_
 from mesh.protocol.core.claims import ahead, height_of_many
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import ClockSet, VotingChanged
+from mesh.protocol.core.revocations import REVOKED, is_revoked_join
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.core.versions import outdated
 from mesh.protocol.discovery.handshake import Handshake
@@ -236,6 +237,8 @@ class ReplicaDriver(Service):
         return True
 
     def _add_to_pool(self, tx: bytes, now: Instant, out: Outbox) -> None:
+        if is_revoked_join(self._context, tx):
+            raise Stale(REVOKED)
         if self.voting:
             self._stepped(self.replica.submit(tx, now, self._context.wall_ms(now)), now, out)
 
@@ -289,7 +292,8 @@ class ReplicaDriver(Service):
             self._carry_out(self.replica.met(link.swarm), now, out)
         if link.swarm in self._voters():
             for submitted in self._submitted.values():
-                out.send(link.peer, Channel.MESH, MessageType.TX_SUBMIT, submitted.tx)
+                if not is_revoked_join(self._context, submitted.tx):
+                    out.send(link.peer, Channel.MESH, MessageType.TX_SUBMIT, submitted.tx)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         """Handle new blocks, and drop the transactions that are ordered or obsolete. Halt if this node is too old."""
@@ -313,6 +317,8 @@ class ReplicaDriver(Service):
 
     def _is_finished(self, tx: bytes, now: Instant) -> bool:
         """Return True if `tx` is ordered, or is invalid both now and after the pending transactions."""
+        if is_revoked_join(self._context, tx):
+            return True
         time_ms = self._context.chain_ms(now)
         try:
             self._context.chain.check_transaction(tx, time_ms)
@@ -322,6 +328,7 @@ class ReplicaDriver(Service):
 
     def _tick(self, now: Instant, out: Outbox) -> None:
         if self.voting:
+            self.replica.discard(partial(is_revoked_join, self._context))  # no leader that knows would order these
             self._stepped(self.replica.tick(now, self._context.wall_ms(now)), now, out)
 
     # effects

@@ -21,6 +21,7 @@ from mesh.protocol.discovery.relays import Relays
 from mesh.protocol.governance.voting import Secrets
 from mesh.protocol.members.authority import Authority
 from mesh.protocol.members.join_responses import respond, without_decision
+from mesh.protocol.members.tickets import Issued, Tickets
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.peers.reach import ticket_note, widest
@@ -37,13 +38,20 @@ class Admission(Service):
     """Issues tickets, and answers join requests."""
 
     def __init__(
-        self, context: Context, signing: Signing, authority: Authority, secrets: Secrets, relays: Relays | None = None
+        self,
+        context: Context,
+        signing: Signing,
+        authority: Authority,
+        secrets: Secrets,
+        tickets: Tickets,
+        relays: Relays | None = None,
     ) -> None:
         self._relays = relays or Relays(context)
         self._context = context
         self._signing = signing
         self._authority = authority
         self._secrets = secrets
+        self._tickets = tickets
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         return {
@@ -98,22 +106,31 @@ class Admission(Service):
         expires_ms = context.chain_ms(now) + command.expires_s * 1000
         chain, name = context.chain, context.chain.genesis.name
         relays, addresses = self._relays.for_ticket(expires_ms // 1000 + 1), self._direct_members() + addresses
+        seed = self._secrets(32)
+        ticket_id = self._secrets(16)
         ticket = make_ticket(
             federation=context.federation,
             federation_name=name,
             inviter=context.me.swarm,
             inviter_term=context.me.term,
             inviter_key=context.me.queen_key,
-            seed=self._secrets(32),
-            ticket_id=self._secrets(16),
+            seed=seed,
+            ticket_id=ticket_id,
             expires_ms=expires_ms,
             addresses=addresses + (self._relayed_members() if relays else []),
             anchor=Anchor(chain.epoch, chain.height, chain.head_hash),
             relays=tuple(relay.text for relay in relays),
             no_vote=no_vote,
         )
+        self._tickets.add(Issued(ticket_id, context.me.term, context.chain_ms(now), expires_ms, no_vote), out)
         bound = self._guest_note(no_vote)
-        result = {"ticket": ticket, "federation": name, "expires_ms": expires_ms, "votes": not bound}
+        result = {
+            "ticket": ticket,
+            "id": ticket_id.hex(),
+            "federation": name,
+            "expires_ms": expires_ms,
+            "votes": not bound,
+        }
         notes = {"note": bound or None, "wait_note": self._wait_note(now)}
         return Success(result={**result, **notes, **self._reach(addresses, bool(relays))})
 

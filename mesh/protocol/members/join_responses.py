@@ -5,6 +5,7 @@ from __future__ import annotations
 from consensus.admission import JoinRequest, JoinResponse, JoinStatus
 from consensus.certificates import MemberCert, parse_member_cert
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.revocations import REVOKED, is_revoked
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
 from wire.types import Channel, MessageType
@@ -18,7 +19,9 @@ def without_decision(context: Context, request: JoinRequest) -> tuple[JoinStatus
         return JoinStatus.PENDING, "the join request needs a certificate"
     certificate = parse_member_cert(request.certificate, context.federation, context.verify)
     member = context.chain.member(certificate.swarm)
-    return (JoinStatus.ACCEPTED, "") if member is not None and member.term >= certificate.term else None
+    if member is not None and member.term >= certificate.term:
+        return JoinStatus.ACCEPTED, ""
+    return (JoinStatus.REJECTED, REVOKED) if is_revoked(context, request.grant) else None
 
 
 def too_heavy(context: Context, certificate: MemberCert) -> str:

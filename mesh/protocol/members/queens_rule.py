@@ -170,10 +170,13 @@ class QueensRule(Service):
             respond(self._context, peer, JoinStatus.PENDING, wait, out)
             return
         transaction = join_tx(request.grant, request.certificate, request.join)
+        # A proposed block cannot be taken back. So a ticket waits for a quorum, and can be revoked until then.
+        waits = request.grant is not None and bool(reach(context, now).refusal)
         try:
-            if context.chain.against_vote(context.me.swarm):  # it has no pool that would check this
+            if waits or context.chain.against_vote(context.me.swarm):  # no pool checks it
                 context.chain.check_transaction(transaction, context.chain_ms(now))
-            self._driver.submit(transaction, now, out)
+            if not waits:
+                self._driver.submit(transaction, now, out)
         except NeedsVote as reason:
             self._ask_for_votes(peer, request, certificate, reason.detail, now, out)
             return

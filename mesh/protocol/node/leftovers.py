@@ -16,6 +16,7 @@ from mesh.protocol.members.absences import Absences
 from mesh.protocol.members.earlier_members import EarlierMember
 from mesh.protocol.members.fleet.votes import FleetVotes
 from mesh.protocol.members.former_members import FormerMembers
+from mesh.protocol.members.tickets import Tickets
 from mesh.protocol.node.compaction import CHAIN_FILE, CHECKPOINT_FILE
 from mesh.protocol.peers.dialer import BOOK_FILE
 from mesh.protocol.replication.carried_entries import CarriedEntry
@@ -38,11 +39,12 @@ _RECORDS = frozenset(
         RecordKind.DEPARTED,
         RecordKind.ABSENCE,
         RecordKind.BLOCKED,
+        RecordKind.TICKET,
         RecordKind.FOUNDER,
         RecordKind.MOST_VOTERS,
     )
 )
-_SERVICES = ReplicaDriver, Voting, Detector, Relays, FormerMembers, Absences, Blocks, FleetVotes
+_SERVICES = ReplicaDriver, Voting, Detector, Relays, FormerMembers, Absences, Blocks, Tickets, FleetVotes
 _FILES = frozenset((CHAIN_FILE, CHECKPOINT_FILE, BOOK_FILE, FORGOTTEN_FILE, *(one.name for one in _SERVICES)))
 
 

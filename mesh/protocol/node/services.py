@@ -42,6 +42,7 @@ from mesh.protocol.members.pairing.requests import PairingRequests
 from mesh.protocol.members.queens_rule import QueensRule
 from mesh.protocol.members.relay_drops import RelayDrops
 from mesh.protocol.members.terms import Terms
+from mesh.protocol.members.tickets import Tickets
 from mesh.protocol.node.compaction import Compaction
 from mesh.protocol.node.directory import Directory
 from mesh.protocol.node.federation_status import FederationStatus
@@ -83,7 +84,8 @@ def make_services(
     shared = SharedMemory(context, writer)
     probes, relays = Probes(context), Relays(context)
     detector = Detector(context, driver, probes)
-    admission = Admission(context, signing, authority, secrets, relays)
+    tickets = Tickets(context, signing, writer)
+    admission = Admission(context, signing, authority, secrets, tickets, relays)
     services = [
         Penalties(context),
         own_log,
@@ -97,6 +99,7 @@ def make_services(
         relays,
         sync,
         admission,
+        tickets,
         PairingRequests(context, signing, admission.invite, secrets),
         FleetAdmission(context, fleet, admission.invite),
         FleetVotes(context, fleet, voting),

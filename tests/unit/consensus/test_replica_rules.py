@@ -212,3 +212,12 @@ def test_a_replaced_queen_stops_voting_with_the_block_that_replaces_her(at: int)
     assert not harness.of(Say)
     assert not harness.replica.voting
     assert not any(isinstance(effect, Say) for effect in harness.tick(60))
+
+
+def test_a_replica_waits_only_for_what_it_has_not_discarded() -> None:
+    harness = ReplicaHarness()
+    unwanted, wanted = harness.proposal_tx(1), harness.proposal_tx(2)
+    harness.submit(unwanted)
+    harness.submit(wanted)
+    harness.replica.discard(lambda tx: tx == unwanted)
+    assert [harness.replica.waits_for(tx, 0) for tx in (unwanted, wanted)] == [False, True]

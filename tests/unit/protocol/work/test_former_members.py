@@ -50,6 +50,7 @@ KEEP_THEIR_ROWS = {
     "removals": "a lender that is reinstated must still be asked",
     "shared": "it belongs to the federation",
     "tasks": "they are this node's; `AskedReviews` ends their reviews",
+    "tickets": "they are this node's",
     "usage": "it is the record of costs",
     "votes": "they are this node's votes",
 }

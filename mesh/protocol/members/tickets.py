@@ -1,0 +1,151 @@
+"""Lists the tickets that this node has made, and revokes one.
+
+The list has no secrets, and stays on this node. `mesh.protocol.core.revocations` tells the others of a revocation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
+
+from msgspec import Struct
+
+from consensus.tickets import PREFIX, Grant, parse_ticket, peek_grant
+from mesh.protocol.commands import Failure, FailureKind, ListTickets, Outcome, RevokeTicket, Success, not_now
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.revocations import has_revoked, revocation
+from mesh.protocol.core.service import OnCommand, Service, at_once
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.features import Feature
+from mesh.protocol.messages import Bytes16, Natural
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.replication.signing import Signing
+from mesh.protocol.replication.writer import Write, Writer
+from wire import cbor
+from wire.errors import UsageError
+from wire.ids import SwarmId
+from wire.time import Instant
+
+MAX_LISTED = 1024  # beyond that, the ticket that ends first is forgotten; its text still revokes it
+_NOT_REVOKED = "no ticket was revoked"
+
+
+class Issued(Struct, frozen=True, array_like=True):
+    """The body of a TICKET record."""
+
+    id: Bytes16
+    term: Natural
+    made_ms: Natural
+    expires_ms: Natural
+    no_vote: bool
+
+
+class Tickets(Service):
+    """Answers `ticket/list` and `ticket/revoke`."""
+
+    name = "tickets"
+    only_kind = RecordKind.TICKET
+
+    def __init__(self, context: Context, signing: Signing, writer: Writer) -> None:
+        self._context = context
+        self._signing = signing
+        self._writer = writer
+        self._issued: dict[bytes, Issued] = {}  # the oldest first
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {ListTickets: at_once(self._list), RevokeTicket: self._revoke}
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        if kind is RecordKind.TICKET:
+            self._keep(cbor.decode_as(body, Issued))
+        return kind is RecordKind.TICKET
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        return [(RecordKind.TICKET, cbor.encode_struct(one)) for one in self._issued.values()]
+
+    def warnings(self, now: Instant) -> Iterator[str]:
+        for one in self._valid(now):
+            if self._is_used(one.id) and self._is_revoked(one.id):
+                yield (
+                    f"the revoked ticket {one.id.hex()[:8]} was used at a voter that did not know of it: look for a"
+                    " stranger in `zenmesh members`, and expel it"
+                )
+
+    def add(self, issued: Issued, out: Outbox) -> None:
+        """Put a new ticket on the list."""
+        self._keep(issued)
+        out.persist(RecordKind.TICKET, cbor.encode_struct(issued))
+
+    def _keep(self, issued: Issued) -> None:
+        self._issued = {id_: one for id_, one in self._issued.items() if one.expires_ms > issued.made_ms}
+        if len(self._issued) >= MAX_LISTED:
+            del self._issued[min(self._issued.values(), key=lambda one: one.expires_ms).id]
+        self._issued[issued.id] = issued
+
+    def _valid(self, now: Instant) -> list[Issued]:
+        """Return the tickets that neither time nor a new term has ended."""
+        context = self._context
+        member, time_ms = context.chain.member(context.me.swarm), context.chain_ms(now)
+        if member is None:
+            return []
+        return [one for one in self._issued.values() if one.term == member.term and one.expires_ms > time_ms]
+
+    def _is_used(self, ticket_id: bytes) -> bool:
+        return ticket_id in self._context.chain.state.membership.consumed
+
+    def _is_revoked(self, ticket_id: bytes) -> bool:
+        return has_revoked(self._context, self._context.me.swarm, ticket_id)
+
+    def _list(self, command: ListTickets, now: Instant, out: Outbox) -> Outcome:
+        rows = [
+            {"id": one.id.hex(), "made_ms": one.made_ms, "expires_ms": one.expires_ms, "no_vote": one.no_vote}
+            for one in self._valid(now)
+            if not self._is_used(one.id) and not self._is_revoked(one.id)
+        ]
+        return Success(result={"tickets": rows})
+
+    def _revoke(self, request_id: int, command: RevokeTicket, now: Instant, out: Outbox) -> None:
+        if reason := self._signing.read_only_reason(now):
+            out.reply(request_id, not_now(_NOT_REVOKED, reason))
+            return
+        try:
+            ticket_id = self._find(command.ticket, now)
+        except UsageError as error:
+            out.reply(request_id, Failure(kind=FailureKind.USAGE, message=f"{_NOT_REVOKED}: {error}"))
+            return
+        if self._is_used(ticket_id):
+            why = (
+                "it was used already. `zenmesh members` shows whom you invited, and `zenmesh expel` removes a member"
+            )
+            out.reply(request_id, Failure(kind=FailureKind.REJECTED, message=f"{_NOT_REVOKED}: {why}"))
+            return
+        told = partial(self._revoked, ticket_id)
+        self._writer.submit(Write(op=revocation(ticket_id), request_id=request_id, replicated=False, told=told), out)
+
+    def _find(self, text: str, now: Instant) -> bytes:
+        """Return the id of this swarm's ticket, from its text or the first digits of its id. Raises UsageError."""
+        if text.startswith(PREFIX):
+            return self._own(peek_grant(parse_ticket(text).grant))
+        found = [one.id for one in self._valid(now) if text and one.id.hex().startswith(text)]
+        if not found:
+            raise UsageError(f"no valid ticket of this node begins with {text[:32]!r}: see `zenmesh ticket list`")
+        if len(found) > 1:
+            raise UsageError(f"{len(found)} tickets begin with {text!r}: give more of the id")
+        return found[0]
+
+    def _own(self, grant: Grant) -> bytes:
+        context = self._context
+        if grant.federation != context.federation:
+            raise UsageError("this ticket is for another federation")
+        if grant.inviter != context.me.swarm:
+            raise UsageError(f"only {context.name_of(SwarmId(grant.inviter))} can revoke it, who has made it")
+        return grant.ticket_id
+
+    def _revoked(self, ticket_id: bytes) -> dict[str, object]:
+        """Return the reply, with the other voters that could still accept the ticket."""
+        context = self._context
+        voters = [member for member in context.chain.members() if member.weight and member.swarm != context.me.swarm]
+        links = {member.name: context.links.of_swarm(member.swarm) for member in voters}
+        offline = [name for name, link in links.items() if link is None]
+        older = [name for name, link in links.items() if link and Feature.REVOCATIONS not in link.features]
+        return {"id": ticket_id.hex(), "offline": sorted(offline), "older": sorted(older)}

@@ -1,0 +1,136 @@
+"""Unused tickets on simulated nodes: a revoked one admits nobody, wherever it is shown."""
+
+from __future__ import annotations
+
+import io
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from consensus.tickets import parse_ticket
+from mesh.protocol.commands import Invite, ListTickets, RevokeTicket
+from mesh.protocol.core.revocations import has_revoked
+from mesh.protocol.features import FEATURES
+from mesh.protocol.members.intent import JoinIntent
+from tests.support.commands import serving_sim
+from tests.support.governed import result, status
+from tests.support.small_swarms import SimFederation
+from wire.time import SECOND
+
+pytestmark = pytest.mark.long
+
+
+def federation(*voters: str, laptop: bool = False) -> SimFederation:
+    sim = SimFederation(*voters, "ana", "eve", "fay")
+    sim.form(voters)
+    if laptop:
+        sim.join("ana", result(sim.world.ask(sim[voters[0]], Invite(no_vote=True)))["ticket"])
+        sim.settle()
+    return sim
+
+
+def show(sim: SimFederation, ticket: str, member: str) -> None:
+    """Let eve show the ticket to this member alone."""
+    address = f"{sim[member].address}/p2p/{sim[member].peer}"
+    sim.swarms["eve"].intent = JoinIntent(ticket=replace(parse_ticket(ticket), addresses=(address,)))
+    sim.world.start(sim["eve"])
+
+
+def revoke(sim: SimFederation, name: str, ticket: str) -> dict[str, object]:
+    return dict(result(sim.world.ask(sim[name], RevokeTicket(ticket=ticket))))
+
+
+def has_eve(sim: SimFederation) -> bool:
+    sim.world.run(60 * SECOND)
+    return any(node.context.chain.member_by_name("eve") for node in sim.nodes())
+
+
+def as_older(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    """Let this node ignore revocations, as an older one does."""
+    monkeypatch.setattr(
+        "mesh.protocol.core.revocations.has_revoked",
+        lambda context, *ticket: context.me.name != name and has_revoked(context, *ticket),
+    )
+
+
+def test_the_list_has_what_can_still_admit_also_after_a_crash(tmp_path: Path) -> None:
+    sim = federation("server", "second")
+    with serving_sim(sim, tmp_path, "server") as (server,):
+        used, revoked, kept = (server.json("invite") for _ in range(3))
+        server.json("invite", "--expires", "5s")
+        assert server.json("ticket", "revoke", revoked["id"][:8])["id"] == revoked["id"]
+        sim.join("fay", used["ticket"])
+        sim.settle()
+        sim.restart("server", 10 * SECOND)
+        sim.settle()
+        assert [row["id"] for row in server.json("ticket", "list")["tickets"]] == [kept["id"]]
+        assert kept["id"] in server("ticket", "list").out
+        assert "used already" in server("ticket", "revoke", used["id"]).error(6)
+        assert "no valid ticket" in server("ticket", "revoke", "").error(2)
+        assert "cut or mistyped" in server("ticket", "revoke", kept["ticket"][:-9]).error(2)
+    sim.begin_term("server")
+    sim.world.run_until(lambda: sim.node("server").context.chain.member_by_name("server").term == 2)
+    assert result(sim.world.ask(sim["server"], ListTickets()))["tickets"] == []
+
+
+def test_only_the_inviter_revokes_a_pasted_ticket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    sim = federation("server", laptop=True)
+    ticket = sim.ticket("server")
+    with serving_sim(sim, tmp_path, "server", "ana") as (server, ana):
+        assert "only server can revoke it" in ana("ticket", "revoke", ticket).error(2)
+        monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(f"> {ticket}\r\n".encode())))
+        assert "is revoked" in server("ticket", "revoke", "-").out
+
+
+@pytest.mark.parametrize("shown_to", ["alpha", "beta"])
+def test_a_revoked_ticket_is_refused_and_another_still_admits(shown_to: str) -> None:
+    sim = federation("alpha", "beta", "gamma")
+    revoked, kept = sim.ticket("alpha"), sim.ticket("alpha")
+    told = revoke(sim, "alpha", revoked)
+    assert (told["offline"], told["older"]) == ([], [])
+    sim.world.run(SECOND)
+    if shown_to != "alpha":
+        sim.world.stop(sim["alpha"])
+    show(sim, revoked, shown_to)
+    assert not has_eve(sim)
+    assert "the ticket was revoked" in status(sim, "eve")["pending_join"]["reason"]
+    if shown_to != "alpha":
+        sim.world.start(sim["alpha"])
+    sim.join("fay", kept)
+    sim.world.run_until(lambda: sim.node("beta").context.chain.member_by_name("fay") is not None)
+
+
+def test_the_voter_refuses_what_an_older_laptop_passes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+    sim = federation("server", laptop=True)
+    as_older(monkeypatch, "ana")
+    revoke(sim, "server", ticket := sim.ticket("server"))
+    show(sim, ticket, "ana")
+    assert not has_eve(sim)
+
+
+@pytest.mark.parametrize(("inviter", "off"), [("alpha", "beta"), ("beta", "alpha")])
+def test_a_ticket_that_waits_for_a_quorum_can_be_revoked(inviter: str, off: str) -> None:
+    sim = federation("alpha", "beta")
+    ticket = sim.ticket(inviter)
+    sim.world.stop(sim[off])
+    sim.world.run(10 * SECOND)
+    show(sim, ticket, inviter)
+    sim.world.run(10 * SECOND)
+    assert revoke(sim, inviter, ticket)["offline"] == [off]
+    sim.world.start(sim[off])
+    assert not has_eve(sim)
+
+
+def test_older_voters_are_named_and_status_warns_if_they_admit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mesh.protocol.discovery.handshake.FEATURES", tuple(set(FEATURES) - {"revocations"}))
+    sim = SimFederation("alpha", "beta", "eve")
+    sim.world.start(sim["alpha"])
+    sim.join("beta", sim.ticket("alpha"))
+    sim.settle()
+    as_older(monkeypatch, "beta")
+    ticket = sim.ticket("alpha")
+    assert revoke(sim, "alpha", ticket)["older"] == ["beta"]
+    show(sim, ticket, "beta")
+    assert has_eve(sim)
+    assert any("the revoked ticket" in warning for warning in status(sim, "alpha")["warnings"])
