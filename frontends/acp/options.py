@@ -32,7 +32,7 @@ class Options:
         self.defaults: Mapping[str, Any] = {}  # from the user's settings file
         self.offers: Sequence[Offer] = ()
         self._allowed: Sequence[str] | None = None  # the types that the policy allows, if nothing is on offer
-        self._refusal = "no coding agent is on offer"  # with the teammates to ask, after `look`
+        self._refusal = "nobody offers you a coding agent"  # after `look`, it names the teammates to ask
         self.fixed_type: str | None = None  # the type of the conversation, once it has begun
 
     @property

@@ -33,7 +33,8 @@ class Turns:
     async def replay(self, turn: Task) -> None:
         """Show what has happened so far."""
         view = self._view(turn)
-        while events := await in_thread(lambda: list(turn.typed_events(after=view.after, follow=False))):
+        read = partial(turn.typed_events, follow=False, attached=turn.info["state"] in ENDED)  # so it counts as read
+        while events := await in_thread(lambda: list(read(after=view.after))):
             for event in events:
                 view.take(event, replay=True)
             await self._editor.flush()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
@@ -19,6 +20,8 @@ LINE_COST = 32  # added to the length of each line, so that MAX_CHARACTERS also 
 MAX_STREAMS = 64
 MAX_ASKED = 64  # questions of one task that are remembered
 NOTICE = "notice"  # the kind of a line that this node wrote
+# The words of bash and of dash. The exit status 127 is no sure sign, since a pipeline hides it.
+_NOT_FOUND = re.compile(r": (?:([\w.+-]{1,40}): command|\d{1,9}: ([\w.+-]{1,40}):) not found$", re.MULTILINE)
 
 
 class SavedOutput(Struct, frozen=True, array_like=True):
@@ -148,3 +151,16 @@ def event_rows(lines: Iterable[Line]) -> Iterator[dict[str, object]]:
 def next_line(output: TaskOutput) -> int:
     """Return the number of the line that follows `output`, capped at the largest number of the wire format."""
     return min((1 << 63) - 1, output.first + len(output.lines))
+
+
+def missing_commands(lines: Iterable[Line]) -> list[str]:
+    """Return the commands that a task's shell did not find."""
+    return list(dict.fromkeys(bash or dash for text in _printed(lines) for bash, dash in _NOT_FOUND.findall(text)))
+
+
+def _printed(lines: Iterable[Line]) -> Iterator[str]:
+    for line in lines:
+        if line.kind == "stderr":
+            yield line.text
+        elif line.kind == "tool_end" and isinstance(event := decode(line.kind, line.text), task_events.ToolEnd):
+            yield event.output

@@ -34,7 +34,7 @@ from mesh.protocol.spending import NO_USAGE, Allowance, Limits, Usage
 from mesh.protocol.task_events import Reviewed
 from mesh.protocol.work.borrower.borrowing import Borrowing
 from mesh.protocol.work.borrower.lease import BorrowedLease
-from mesh.protocol.work.borrower.missing_commands import missing_commands_warning
+from mesh.protocol.work.borrower.live import missing_commands
 from mesh.protocol.work.borrower.negotiation.wording import yield_text
 from mesh.protocol.work.borrower.notices import (
     AgentsMayBeFree,
@@ -96,6 +96,8 @@ NODE_LOST = 1  # the node restarted, or was cut off: mostly for reasons of its o
 AGENT_LOST = 4  # the agent ended while it worked
 # The log cannot be erased with a task. So it gets no words of an agent, which may quote the user's text or files.
 REPORTED = "its lender reports an error"
+NAMED_COMMANDS = 3  # in one warning
+NO_SETTINGS = "the sandbox has no {}, and this project has no settings: `zenmesh project init` proposes them"
 RESTORED = "it comes from an archive of the home, and may have run since: submit it again if you still need it"
 
 
@@ -694,8 +696,9 @@ class Tasks(Service):
             task.finished_ms = result.ended_ms
         if not result.error:
             task.decided_alone = tuple(text for id_, text in live.asked.items() if task.remark(id_) is None)
-        if task.repo and task.project is None and not task.works_on:
-            task.warning = "; ".join(filter(None, (task.warning, missing_commands_warning(live.lines()))))
+        if task.repo and task.project is None and not task.works_on and (names := missing_commands(live.lines())):
+            advice = NO_SETTINGS.format(", ".join(names[:NAMED_COMMANDS]))
+            task.warning = "; ".join(filter(None, (task.warning, advice)))
 
     def _overtake(self, task: Task, winner: Attempt, now: Instant, out: Outbox) -> None:
         """Cancel the current attempt, because an earlier attempt has delivered its result first."""
