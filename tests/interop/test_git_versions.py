@@ -9,7 +9,7 @@ import pytest
 from tests.code.sources import ROOT
 from tests.support import npm
 
-TESTS = ["tests/unit/files/test_git_command.py"]
+TESTS = ["tests/unit/files/test_git_command.py", "tests/unit/files/test_commit_shapes.py"]
 
 
 @pytest.mark.parametrize("name", ["oldest-git", "newest-git"])

@@ -81,9 +81,10 @@ class Committer(Talk):
         self.turns = []
 
     def work(self, script, prompt="the prompt", **options):
-        self.turn(script, **options)
+        said = self.turn(script, **options)
         self.turns.append(committing.Turn(self.sent, self.result, prompt))
         self.apply()
+        return said
 
     def commit(self, message="", own=None, **options):
         before = as_git_sees(self.home)

@@ -45,12 +45,17 @@ class Committing:
             if chosen:
                 commits.whole.update(planned.edited)
                 planned = await waiting(user, "Comparing", commits.planned)
-        if not (planned.messages or planned.rest):
+        if not (planned.messages or planned.rest or planned.rewrite):
             user.tell("There is nothing of the agent's to commit")
             return True
+        if planned.rewrite and planned.rewrite.pushed:
+            if not await self._may_rewrite(planned.rewrite.pushed):
+                user.tell("Nothing was committed. /undo takes the work back, and you can ask for a merge instead")
+                return False
+            commits.rewrites_pushed = True
         if (accepted := message or await self._message(planned)) is None or not await self._decide(known):
             return self._declined()
-        if made := await self._make(commits, accepted, bool(known.allowed)):
+        if (made := await self._make(commits, accepted, bool(known.allowed))) and made.commits:
             user.done(f"Made {counted(len(made.commits), 'commit')} on {made.name}", commits=made.commits)
         return made is not None
 
@@ -61,6 +66,10 @@ class Committing:
         Programs(top, prompts=False, guarded=SIGNING)
         return commits, Hooks(top)
 
+    async def _may_rewrite(self, pushed: int) -> bool:
+        question = f"The agent has rewritten {counted(pushed, 'commit')} that you have pushed. Take its history?"
+        return await self._user.choose(question, ["Yes, the next push replaces them"], careful=True) == 0
+
     async def _message(self, planned: Planned) -> str | None:
         """Show all messages. Return the one for what the agent left uncommitted, or None if the user declines."""
         user = self._user
@@ -68,6 +77,8 @@ class Committing:
             user.tell(f"The agent has made {counted(len(planned.messages), 'commit')}:")
         for message in planned.messages:
             user.quote(message)
+        if planned.merge:
+            return await approved(user, "message", planned.merge, "Conclude your merge with this message?") or None
         if planned.rest is None:
             return None if await user.choose("Commit that in your name?", ["Yes"]) is None else ""
         if draft := await waiting(user, "The agent drafts a message", partial(self.drafts.commit, *planned.rest)):

@@ -213,17 +213,20 @@ class Conversation:
             raise UsageError("nothing of this conversation is applied")
         return self._undo(place, applies[0], conflicts)
 
-    def commit(self, message: str = "", *, hooks: bool = False) -> Branch:
+    def commit(self, message: str = "", *, hooks: bool = False, rewrite: bool = False) -> Branch:
         """Apply the agent's new work, and commit all its work on the current branch. Your changes stay uncommitted.
 
         Its commits keep their messages. `message` is for what it left uncommitted. Your own git makes the commits,
         and signs them if it can. Your hooks run only with `hooks`: they may run the agent's code.
+        Its merge or rebase stays one, and your own merge is concluded. A rebase of pushed commits needs `rewrite`.
         """
         from zenmesh.files.git.own_commit import OwnGit
 
         work = self._finished_work()
         self._apply_for_commit(work)
-        return self._commits(work).make(message, OwnGit(hooks=hooks, must_sign=hooks))
+        commits = self._commits(work)
+        commits.rewrites_pushed = rewrite
+        return commits.make(message, OwnGit(hooks=hooks, must_sign=hooks))
 
     def _finished_work(self) -> Task:
         from zenmesh.files.borrower import origins
@@ -241,7 +244,7 @@ class Conversation:
         from zenmesh.files.borrower import committing, origins
 
         sent, result = work._roots()
-        committing.check_commit(self._place(sent.hex()))
+        committing.check_commit(self._place(sent.hex()), concludes_merge=True)
         work._warn_of_outcome()
         origin = origins.recall(sent)
         if origin is None or result.hex() not in origin.applied:

@@ -252,6 +252,8 @@ def _read_work(index: Path) -> Record:
         name, tip, peeled = row.split(" ") if row else ("", "", "")
         if name and (name == head or sent.get(name) != tip):
             refs[name] = peeled or tip
+    if head in refs and (merge := _unfinished_merge(index)):
+        refs[head] = merge
     rows = _git("log", "-g", "--format=%H %gs", "refs/stash", "--", check=False).split("\n")
     stashes = [(row[:40], row[41:][:1000]) for row in reversed(rows) if row]
     trees = list(_worktrees(index))
@@ -282,6 +284,19 @@ def _read_work(index: Path) -> Record:
         if added
         else [],
     }
+
+
+def _unfinished_merge(index: Path) -> str:
+    """Return a commit that concludes the agent's merge with its tracked files. The repository does not keep it."""
+    heads, message = Path(".git/MERGE_HEAD"), Path(".git/MERGE_MSG")
+    if not (heads.is_file() and message.is_file()):
+        return ""
+    shutil.copy2(".git/index", index)
+    _git("add", "--update", GIT_INDEX_FILE=str(index))
+    tree = _git("write-tree", GIT_INDEX_FILE=str(index))
+    parents = [word for one in ("HEAD", *heads.read_text("latin-1").split()) for word in ("-p", one)]
+    text = _git("stripspace", "--strip-comments", stdin=message.read_text("latin-1"))
+    return _git("commit-tree", *parents, tree, stdin=f"{text}\n")
 
 
 def _worktrees(index: Path) -> Iterator[Record]:

@@ -89,7 +89,9 @@ def test_her_edit_of_the_agents_lines_is_committed_with_them_and_named(talk):
     talk.work("echo theirs >> a; git commit -qam one")
     talk.at_home("sed -i s/theirs/better/ a")
     assert (talk.commit(), talk.changed("show --format=")) == (["one"], ["+better"])
-    assert talk.told == ["a is committed with your edits, since they touch the agent's"]
+    assert talk.told == [
+        "a is committed with your edits, since they touch the agent's. These lines are not the agent's: `+better`"
+    ]
 
 
 @pytest.mark.long
@@ -276,3 +278,30 @@ def test_her_own_message_is_not_rewritten_by_the_masker(talk):
     subjects = talk.commit("Upgrade postgres", mask=lambda text: text.replace("postgres", "[masked]"))
     assert subjects == ["Use [masked]", "Upgrade postgres"]
     assert talk.heard("your message seems to have a secret")
+
+
+@pytest.mark.long
+def test_her_lines_that_a_hook_stages_are_named(talk):
+    talk.at_home("sed -i -e '1i debug' -e 3d a; echo mine >> b")
+    gone = LINES.splitlines()[2]
+    talk.work("echo theirs >> a; echo new > n")
+    talk.commit(own=hook(talk, "git add a b; git rm -q --cached n"))
+    hooks = "is committed as a hook has staged it. These lines are not the agent's:"
+    assert talk.told == [
+        f"a {hooks} `+debug`, `-{gone}`",
+        f"b {hooks} `+mine`",
+        "n was taken out by a hook: not committed",
+        "n still has uncommitted changes",
+    ]
+
+
+@pytest.mark.long
+def test_her_lines_are_named_after_a_second_try_and_so_is_a_file_that_she_has_restored(talk):
+    talk.at_home("sed -i '1i debug' a")
+    talk.work("echo theirs | tee -a a >> b")
+    talk.at_home("git restore b")
+    talk.commit(whole={b"a"})
+    assert talk.told == [
+        "b lacks the agent's change in your files, or git ignores it: not committed",
+        "a is committed as your files have it. These lines are not the agent's: `+debug`",
+    ]

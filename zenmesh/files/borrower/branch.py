@@ -8,13 +8,13 @@ Each commit is built anew from its message and its files, in her name. Her index
 from __future__ import annotations
 
 import os
-import re
 import tempfile
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from zenmesh._manifest import ManifestError, shown
+from zenmesh._manifest import shown
+from zenmesh.files.borrower.agent_history import AgentHistory, read_work
 from zenmesh.files.borrower.branch_files import BranchFiles, Changes
 from zenmesh.files.borrower.conversation import Conversation
 from zenmesh.files.borrower.git_files import GitFiles
@@ -33,7 +33,7 @@ from zenmesh.files.git.inert import inert as made_inert
 from zenmesh.files.git.inert import quoted
 from zenmesh.files.git.returned import edits_of
 from zenmesh.files.git.versions import changed_between, versions_in, with_lost_lines
-from zenmesh.files.trees.blobs import Blob, Edit, Edits
+from zenmesh.files.trees.blobs import Edit, Edits
 from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, some
 from zenmesh.files.trees.store import Chunks
 
@@ -104,14 +104,14 @@ def make_branch(
             raise DirectoryError("--branch needs a task that was submitted with --repo")
         old = check_branch(opened.place, name, conversation)
         writer = CommitWriter(git.top_of(opened.place), opened.sent.prefix, Path(scratch))
-        builder = _Builder(opened, result, store, writer, old, inert, describe, masker(opened.place), tell)
+        builder = _Builder(opened, store, writer, old, inert, describe, masker(opened.place), tell)
         unchecked: list[str] = []
 
         def tell_of_check(warning: str) -> None:
             unchecked.append(warning)
             tell(warning)
 
-        data, work = builder.read_work(tell)
+        data, work = read_work(BaseTree(sent, store), result, opened.place, tell)
         others = other_work(work)
         if source is None and len(others) == 1 and not _has_changes(opened, result, store, work):
             tell(f"the agent worked on {shown((source := next(iter(others))).encode())}: the branch has that work")
@@ -183,7 +183,6 @@ class _Builder:
     def __init__(
         self,
         conversation: Conversation,
-        result: bytes,
         store: Chunks,
         writer: CommitWriter,
         old: str,
@@ -192,7 +191,7 @@ class _Builder:
         mask: Mask,
         tell: Tell,
     ) -> None:
-        self._conversation, self._result, self._writer = conversation, result, writer
+        self._conversation, self._writer = conversation, writer
         self._inert, self._describe, self._mask, self._tell = inert, describe, mask, tell
         self.removed: list[bytes] = []
         self.hers: Changes = {}  # the user's uncommitted changes
@@ -209,17 +208,6 @@ class _Builder:
         made = [(head.split(), message.strip()) for head, _, message in (row.partition("\n") for row in rows if row)]
         return [_Made(ids[0], ids[1], tuple(ids[2:]), message) for ids, message in made]
 
-    def read_work(self, tell: Tell) -> tuple[GitData, Work]:
-        """Return the agent's commits. If they are invalid, warn and return none: their changes become one commit."""
-        try:
-            data = self._tree.latest(self._result)
-            work = data.work() or Work()
-            self._check(work)
-        except ManifestError as error:
-            tell(f"the agent's commits are left out, and their changes become one: {error}")
-            return self._tree.git, Work()
-        return data, work
-
     def build(
         self, data: GitData, work: Work, patch: Patch, subject: str, report: Report, aside: Collection[bytes]
     ) -> tuple[str | None, Changes, list[bytes]]:
@@ -232,10 +220,13 @@ class _Builder:
         files, last = self._files(report, {*patch.left_out, *merged}, aside), work.commit_of(work.head)
         files.hers = {path: blob for path, blob in files.hers.items() if path not in merged}
         final = Overlay(SentFiles(self._tree.tree), {path: edit.result for path, edit in patch.tree.items()})
-        first, tip = self._commit_all(files, data, work, last, final)
-        committed = {one.path for commit in work.leading_to(last) for one in commit.changes} - patch.left_out.keys()
+        history = AgentHistory(self._tree.record, self._place, data, work, last)
+        first, tip = self._commit_all(files, data, history, final)
+        committed = {one.path for commit in history.commits for one in commit.changes} - patch.left_out.keys()
         rest = files.of_working_tree(patch.tree, committed, self._differing(tip))
         rest |= {path: blob for path, blob in merged.items() if path in rest}
+        theirs = history.theirs_among({path: edit.result for path, edit in patch.left_out.items()})
+        rest = {path: blob for path, blob in rest.items() if path not in theirs}
         self.removed = self._removed({path: rest[path] for path in rest.keys() - merged.keys()}, patch.applied)
         made = self._unless_empty(first, self._commit_rest(tip, rest, subject))
         return made, files.kept() | rest, files.changed_submodules()
@@ -248,7 +239,8 @@ class _Builder:
                 changes, at = files.of_commit(data, commit) | changes, next(iter(commit.parents), BASE)
         self.removed = self._removed(files.hers | changes, ())
         final = Overlay(SentFiles(self._tree.tree), self._tree.older | changes)
-        return self._unless_empty(*self._commit_all(files, data, work, last, final))
+        history = AgentHistory(self._tree.record, self._place, data, work, last)
+        return self._unless_empty(*self._commit_all(files, data, history, final))
 
     def _merged_with_start(self, patch: Patch) -> Changes:
         """Merge the files that the agent has from before a pull or a switch. Raises DirectoryError for a conflict."""
@@ -286,25 +278,25 @@ class _Builder:
         return None if tip == first and not self._old else tip or None
 
     def _commit_all(
-        self, files: BranchFiles, data: GitData, work: Work, last: str, final: Overlay
+        self, files: BranchFiles, data: GitData, history: AgentHistory, final: Overlay
     ) -> tuple[str, str]:
-        """Commit the user's changes, then the agent's commits up to `last`. Return the commit after each."""
+        """Commit the user's changes, then the agent's commits. Return the commit after each."""
         self.hers, withdrawn = files.hers, self._withdrawn(files.hers, final)
         first = Overlay(SentFiles(self._tree.tree), self._tree.older | withdrawn)
-        gate = Gate(first.get, final.get, strict=self._inert, is_public=self._is_in_history)
+        gate = Gate(first.get, final.get, strict=self._inert, is_public=history.is_public)
         gate.folded.update(withdrawn)
         steps = [
-            Step(one.id, one.parents, self._message(one), gate.passed(files.of_commit(data, one)), not one.changes)
-            for one in work.leading_to(last)
+            history.step(one, self._message(one), gate.passed(files.of_commit(data, history.own_part(one))))
+            for one in history.commits
         ]
         gate.tell(self._tell)
         hers = {path: blob for path, blob in files.hers.items() if path not in withdrawn}
         base = self._commit_hers(hers, [dict(step.changes) for step in steps])
 
         def commit(step: Step, tree: str, parents: Sequence[str]) -> str:
-            return self._commit(tree, parents, step.message or self._described(parents[0], tree))
+            return self._commit(tree, parents, step.message or self._described(parents[0], tree), step.author)
 
-        return base, build(self._writer, base, steps, commit).get(last, last)
+        return base, build(self._writer, base, steps, commit).get(history.last, history.last)
 
     def _withdrawn(self, hers: Changes, final: Overlay) -> Changes:
         """Return her commit's version of each file with uncommitted lines that neither she nor the agent has kept."""
@@ -317,13 +309,6 @@ class _Builder:
                 if lines_of(hers[path]) - lines_of(start.get(path), final.get(path), disk.get(path))
             }
 
-    def _is_in_history(self, path: bytes, blob: Blob) -> bool:
-        """Return True for a version from the sent history, as a rebase repeats it."""
-        if not ((record := self._tree.record) and record.history):
-            return False
-        options = "-1", "-s", "--format=%H", "--ignore-missing", f"--find-object={git.id_of(blob).decode()}"
-        return bool(self._writer.ask("log", *options, record.head, "--", f":(literal){os.fsdecode(path)}"))
-
     def _message(self, commit: Commit) -> str:
         if self._inert and commit.author == OF_A_STEP:  # its message is a prompt
             return "Merge parallel steps" if commit.parents[1:] else ""
@@ -332,30 +317,6 @@ class _Builder:
     def _described(self, parent: str, tree: str) -> str:
         trees = self._writer.tree_of(parent), tree
         return (self._describe and self._describe(*trees)) or summary_of(changed_between(self._place, *trees))
-
-    def _check(self, work: Work) -> None:
-        """Raise ManifestError unless each commit follows the base, a commit before it, or one of the sent history."""
-        record, known = self._tree.record, {BASE}
-        sent = [record.head, *record.history.refs.values()] if record and record.history else []
-        without = "".join(f"^{tip}\n" for tip in sent).encode()
-
-        def was_sent(one: str) -> bool:
-            exists = re.fullmatch("[0-9a-f]{40}", one) and git.commit_of(self._place, one) == one
-            return bool(exists) and not self._writer.ask(
-                "rev-list", "-1", "--ignore-missing", one, "--stdin", stdin=without
-            )
-
-        def check(one: str) -> None:
-            if one not in known and not was_sent(one):
-                raise ManifestError("they start from a commit that was not sent")
-            known.add(one)
-
-        for commit in work.commits:
-            for parent in commit.parents:
-                check(parent)
-            known.add(commit.id)
-        for tip in (work.commit_of(work.head), *other_work(work).values()):
-            check(tip)
 
     def _commit_hers(self, all_hers: Changes, commits: list[Changes]) -> str:
         """Commit the user's uncommitted changes, except those that the agent was asked to commit."""
@@ -389,12 +350,13 @@ class _Builder:
             return git.commit_of(self._place, f"{unpushed[-1]}^")
         return old
 
-    def _commit(self, tree: str, above: Iterable[str], message: str) -> str:
-        message = self._mask(message)
-        message = made_inert(quoted(message)) if self._inert else message
+    def _commit(self, tree: str, above: Iterable[str], message: str, author: str = "") -> str:
+        if not author:  # else the message is one of her own
+            message = self._mask(message)
+            message = made_inert(quoted(message)) if self._inert else message
         ids = tuple(dict.fromkeys(filter(None, above)))
         same = (one.id for one in self._old if (one.tree, one.parents, one.message) == (tree, ids, message))
-        return next(same, None) or self._writer.commit(tree, ids, message)
+        return next(same, None) or self._writer.commit(tree, ids, message, author)
 
     def _differing(self, tip: str) -> list[bytes]:
         return changed_between(self._place, *map(self._writer.tree_of, (self._start, tip)))

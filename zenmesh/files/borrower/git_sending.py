@@ -14,7 +14,7 @@ from zenmesh._manifest import Entry, Listing, ManifestError, encode, hashes_of, 
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.comparison import comparison_of_packed
 from zenmesh.files.borrower.conversation import Conversation, place_of
-from zenmesh.files.borrower.history import check_history, hidden_files, pack_history, paths_in_history
+from zenmesh.files.borrower.history import check_history, hidden_files, pack_history, paths_in_history, was_sent
 from zenmesh.files.borrower.removals import Removals
 from zenmesh.files.borrower.spellings import respelled
 from zenmesh.files.git import git
@@ -160,17 +160,20 @@ class _NextTurn:
                 base.append(Version(path.decode("latin-1"), MODES[blob.kind], name))
         try:
             with explained("the agent's commits"):
-                files |= self._work(before, record, committed)
+                files |= self._work(before, record, committed, tell)
         except DirectoryError as error:
             tell(f"{error}. The agent finds their changes uncommitted")
         return replace(record, base=tuple(base), dirty=frozenset(dirty))
 
-    def _work(self, before: Sent, record: Sent, committed: Container[bytes]) -> Files:
+    def _work(self, before: Sent, record: Sent, committed: Container[bytes], tell: Tell) -> Files:
         data = self._old.latest(self._result)
         if (work := data.work()) is None:
             return {}
         blobs: dict[str, Blob] = {}
-        work = self._rebased(data, work, blobs, committed, moved=before.head != record.head)
+        moved = before.head != record.head
+        if moved:
+            work = self._without_repeats(work, before, record, tell)
+        work = self._rebased(data, work, blobs, committed, record if moved else None)
         if work.head == before.branch != record.branch:  # the user changed branches, and the agent follows
             tip = work.commit_of(work.head)
             refs = {name: one for name, one in work.refs.items() if name != work.head}
@@ -181,8 +184,24 @@ class _NextTurn:
         files = {name: blob.pieces() for name, blob in blobs.items() if name.startswith("blob-") and blob.digest}
         return files | {WORK: [msgspec.json.encode(work)]}
 
+    def _without_repeats(self, work: Work, before: Sent, record: Sent, tell: Tell) -> Work:
+        """Drop the commits that would repeat hers on a branch that has moved: a rebase, or a merge that she has."""
+        place, last = self._place, work.commit_of(work.head)
+        foundations = [one for one in work.foundations_of(last) if was_sent(one, before, place)]
+        if not foundations or work.head != before.branch:
+            return work
+        if not all(git.reaches(place, [record.head], one) for one in foundations):
+            if work.line_to(last)[1] == BASE:
+                return work
+            tell("your branch has moved since the agent's rebase, so it finds the changes of that rebase uncommitted")
+        work = replace(work, refs=work.refs | {work.head: BASE})
+        tips = [*work.refs.values(), *(one for one, _ in work.stashes)]
+        tips += [tree.uncommitted or tree.head for tree in work.worktrees]
+        needed = {commit.id for tip in tips for commit in work.leading_to(tip)}
+        return replace(work, commits=tuple(commit for commit in work.commits if commit.id in needed))
+
     def _rebased(
-        self, data: GitData, work: Work, blobs: dict[str, Blob], committed: Container[bytes], *, moved: bool
+        self, data: GitData, work: Work, blobs: dict[str, Blob], committed: Container[bytes], moved_to: Sent | None
     ) -> Work:
         """Take what the user has committed, removed or ruled out from the agent's commits, and fill `blobs`.
 
@@ -192,14 +211,21 @@ class _NextTurn:
         known, dropped, commits = {commit.id for commit in work.commits}, dict[str, str](), list[Commit]()
 
         def now(one: str) -> str:
-            return dropped.get(one, one if one in known or not moved else BASE)
+            return dropped.get(one, one if one in known or moved_to is None else BASE)
+
+        def merged(one: str) -> str:
+            """Keep a sent commit that the agent has merged, until her branch has it too."""
+            place = self._place
+            if moved_to and one not in known and was_sent(one, moved_to, place):
+                return BASE if git.reaches(place, [moved_to.head], one) else one
+            return now(one)
 
         for commit in work.commits:
             carried = (self._carried(one, data.blob(one), committed, commit.id in current) for one in commit.changes)
             versions = dict(filter(None, carried))
             blobs |= {one.file: blob for one, blob in versions.items() if blob}
             changes = tuple(versions)
-            parents = tuple(map(now, commit.parents))
+            parents = (*map(now, commit.parents[:1]), *map(merged, commit.parents[1:]))
             if commit.id in current and commit.changes and not changes and len(set(parents)) <= 1:
                 dropped[commit.id] = parents[0] if parents else BASE
             else:

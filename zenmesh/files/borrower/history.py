@@ -7,6 +7,7 @@ those that its history still contains, and packs only the commits beyond them.
 from __future__ import annotations
 
 import os
+import re
 import tempfile
 from collections import defaultdict
 from collections.abc import Iterable
@@ -19,7 +20,7 @@ from zenmesh._manifest import CHUNK, Listing, ManifestError, chunks_of_page, has
 from zenmesh._structs import prepare
 from zenmesh.files.borrower import origins
 from zenmesh.files.git import git
-from zenmesh.files.git.commits import History, write_files
+from zenmesh.files.git.commits import History, Sent, write_files
 from zenmesh.files.trees.errors import DirectoryError
 from zenmesh.files.trees.node import NodeChunks
 from zenmesh.files.trees.store import Chunks
@@ -92,6 +93,15 @@ def pack_history(top: Path, head: str, store: Chunks) -> tuple[History, list[Lis
     if tags:
         sections.append(_pack(top, _commits(tags.values(), tips), store))
     return History(branches | tags, default, shallow), sections
+
+
+def was_sent(commit: str, record: Sent | None, place: Path) -> bool:
+    """Return True if `commit` is part of the history that the agent has got."""
+    if not (record and record.history and re.fullmatch("[0-9a-f]{40}", commit)):
+        return False
+    return git.commit_of(place, commit) == commit and git.reaches(
+        place, [record.head, *record.history.refs.values()], commit
+    )
 
 
 def hidden_files(top: Path) -> list[bytes]:

@@ -68,12 +68,12 @@ def unfinished_command(place: Path) -> str:
     return next((command for name, command in _UNFINISHED.items() if (own / name).exists()), "")
 
 
-def uncommitted(place: Path, known: git.Known) -> set[bytes]:
-    """Return the paths whose files differ from the user's commit. Ignored files do not count."""
+def uncommitted(place: Path, known: git.Known, tree: str = "") -> set[bytes]:
+    """Return the paths whose files differ from `tree`, or the user's commit. Ignored files do not count."""
     if not git.commit_of(place, "HEAD"):
         return known.tracked | known.untracked
     options = "-z", "--name-only", "--no-renames", "--relative", "--ignore-submodules"
-    return known.untracked.union(git.names(git.run(place, "diff", *options, "HEAD", "--").stdout))
+    return known.untracked.union(git.names(git.run(place, "diff", *options, tree or "HEAD", "--").stdout))
 
 
 def once_committed(place: Path, since: str, versions: Mapping[bytes, Blob]) -> set[bytes]:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from zenmesh._manifest import MIB, shown
 from zenmesh._text import counted
-from zenmesh.files.git.commit_writer import CommitWriter, subject_of
+from zenmesh.files.git.commit_writer import CommitWriter, Entries, subject_of
 from zenmesh.files.git.commits import BASE
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.errors import Tell, some
@@ -29,6 +29,8 @@ class Step(NamedTuple):
     message: str
     changes: Mapping[bytes, Blob | None]
     may_be_empty: bool = False
+    entries: Entries | None = None  # what it takes from the user's history, beside `changes`
+    author: str = ""  # with the date, if it repeats a commit of her history
 
 
 class Gate:
@@ -81,7 +83,7 @@ def build(
     made = {BASE: base}
     for step in steps:
         parents = list(dict.fromkeys(made.get(parent, parent) for parent in step.parents or (BASE,)))
-        tree = writer.tree(parents[0], step.changes)
+        tree = writer.tree(parents[0], step.changes, step.entries)
         is_needed = step.may_be_empty or len(parents) > 1 or tree != writer.tree_of(parents[0])
         made[step.id] = commit(step, tree, parents) if is_needed else parents[0]
     return made

@@ -30,6 +30,9 @@ _CHECKED_BY_GIT = re.compile(
     r"\.(gitmodules|gitattributes|gitignore|mailmap)|(?=.{8}\Z).{0,6}~[1-9]\d*"
 )  # the second alternative matches the short names of NTFS
 _MAX_ATTRIBUTE_LINE = 2047
+_AUTHOR = re.compile(r"(?P<NAME>.*) <(?P<EMAIL>.*)> (?P<DATE>.*)")
+
+Entries = dict[bytes, bytes]  # for each path from the top, the mode and the id of an object. Mode 000000 deletes
 
 
 class CommitWriter:
@@ -49,10 +52,7 @@ class CommitWriter:
     ) -> None:
         self._top, self._prefix, self._scratch, self._exact = top, prefix, scratch, exact
         self._variables = {"GIT_INDEX_FILE": str(scratch / "index"), **(variables or {})}
-        self.identity: dict[str, str] = {}  # the variables that name an author, if git knows none
-        for role in ("AUTHOR", "COMMITTER"):
-            if git.run(top, "var", f"GIT_{role}_IDENT", codes=(0, 128), variables=variables).returncode:
-                self.identity |= {f"GIT_{role}_{part}": value for part, value in _NOBODY.items()}
+        self.identity = missing_identity(top, variables)
         self._variables |= self.identity
         self._has_modes = exact or self.ask("config", "--type=bool", "--default=true", "core.fileMode") == "true"
         self._trees = {"": self.ask("hash-object", "-t", "tree", "--stdin")}  # by commit
@@ -74,9 +74,9 @@ class CommitWriter:
             self._trees[commit] = self.ask("rev-parse", f"{commit}^{{tree}}")
         return self._trees[commit]
 
-    def tree(self, parent: str, changes: Mapping[bytes, Blob | None]) -> str:
-        """Return the tree of the commit `parent` with these files written as `git add` would, or deleted."""
-        if not changes:
+    def tree(self, parent: str, changes: Mapping[bytes, Blob | None], entries: Entries | None = None) -> str:
+        """Return the tree of `parent` with `entries`, and with these files written as `git add` would, or deleted."""
+        if not (changes or entries):
             return self.tree_of(parent)
         self._converted = {path: one for path, one in self._converted.items() if path not in changes}
         self._run("read-tree", self.tree_of(parent))
@@ -89,13 +89,15 @@ class CommitWriter:
                 mode = b"100755" if kept.get(path) == b"100755" else b"100644"
             rows.append((mode, name, path))
         lines = b"".join(b"%s %s\t%s\0" % (mode, name.encode(), self._prefix + path) for mode, name, path in rows)
+        lines += b"".join(b"%s\t%s\0" % (entry, path) for path, entry in sorted((entries or {}).items()))
         self._run("update-index", "-z", "--add", "--replace", "--index-info", stdin=lines)
         return self.ask("write-tree", "--missing-ok")
 
-    def commit(self, tree: str, parents: Iterable[str], message: str) -> str:
-        """Make a commit in the user's name."""
+    def commit(self, tree: str, parents: Iterable[str], message: str, author: str = "") -> str:
+        """Make a commit in the user's name. `author` is as for `variables_of`."""
         options = [word for parent in parents for word in ("-p", parent)]
-        commit = self.ask("commit-tree", *options, tree, stdin=message.encode() + b"\n")
+        text = message.encode() + b"\n"
+        commit = self._run("commit-tree", *options, tree, stdin=text, **variables_of(author)).decode().strip()
         self._trees[commit] = tree
         return commit
 
@@ -148,9 +150,24 @@ class CommitWriter:
             found.update(row.partition(b"\t")[2] for row in rows if row.startswith((b"i/crlf", b"i/mixed")))
         return found
 
-    def _run(self, *arguments: str, stdin: bytes = b"") -> bytes:
+    def _run(self, *arguments: str, stdin: bytes = b"", **variables: str) -> bytes:
         settings = [word for setting in _SETTINGS for word in ("-c", setting)]
-        return git.run(self._top, *settings, *arguments, stdin=stdin, variables=self._variables).stdout
+        return git.run(self._top, *settings, *arguments, stdin=stdin, variables=self._variables | variables).stdout
+
+
+def missing_identity(top: Path, variables: Mapping[str, str] | None = None) -> dict[str, str]:
+    """Return the variables that name an author and a committer, as far as git knows none."""
+    identity = {}
+    for role in ("AUTHOR", "COMMITTER"):
+        if git.run(top, "var", f"GIT_{role}_IDENT", codes=(0, 128), variables=variables).returncode:
+            identity |= {f"GIT_{role}_{part}": value for part, value in _NOBODY.items()}
+    return identity
+
+
+def variables_of(author: str) -> dict[str, str]:
+    """Return the variables that give a commit this author and date, as they stand in a commit. None for ""."""
+    match = _AUTHOR.fullmatch(author)
+    return {f"GIT_AUTHOR_{part}": value for part, value in match.groupdict().items()} if match else {}
 
 
 def plain_message(message: bytes) -> str:

@@ -106,6 +106,21 @@ class Work(msgspec.Struct, frozen=True):
         """Return the id that a ref or an id stands for. A branch without a commit gives the base."""
         return self.refs.get(head, BASE if head.startswith("refs/") else head)
 
+    def line_to(self, tip: str) -> tuple[list[Commit], str]:
+        """Return the agent's commits up to `tip` by their first parents, the oldest first, and where they start."""
+        by_id, line = {one.id: one for one in self.commits}, list[Commit]()
+        while one := by_id.pop(tip, None):
+            line.append(one)
+            tip = next(iter(one.parents), BASE)
+        return line[::-1], tip
+
+    def foundations_of(self, tip: str) -> list[str]:
+        """Return the commits of the sent history that `tip` builds on, beside the base."""
+        commits = self.leading_to(tip)
+        own = {BASE, *(commit.id for commit in commits)}
+        parents = tip, *(parent for commit in commits for parent in commit.parents)
+        return [one for one in dict.fromkeys(parents) if one not in own]
+
     def leading_to(self, tip: str) -> list[Commit]:
         """Return the agent's commits up to `tip`, parents first."""
         wanted, found = {tip}, []

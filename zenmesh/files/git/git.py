@@ -250,6 +250,12 @@ def commit_of(directory: Path, name: str) -> str:
     return run(directory, "rev-parse", "-q", "--verify", f"{name}^{{commit}}", codes=(0, 1)).stdout.decode().strip()
 
 
+def reaches(directory: Path, tips: Iterable[str], commit: str) -> bool:
+    """Return True if `commit` is one of `tips`, or an ancestor of one. A tip that is gone counts for nothing."""
+    without = "".join(f"^{tip}\n" for tip in tips).encode()
+    return not run(directory, "rev-list", "-1", "--ignore-missing", commit, "--stdin", stdin=without).stdout
+
+
 def id_of(blob: Blob | None) -> bytes:
     """Return the id under which git stores exactly these bytes, or nothing for no file."""
     if blob is None:

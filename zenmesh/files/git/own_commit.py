@@ -9,8 +9,8 @@ import os
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -19,6 +19,8 @@ from zenmesh.files.git.command import git_command
 from zenmesh.files.git.commit_writer import plain_message
 from zenmesh.files.trees.errors import DirectoryError, Tell
 
+_IN_UTF8 = "-c", "i18n.commitEncoding=UTF-8"
+_UNSIGNED = "the commit is not signed, since git could not use your key"
 _MAX_OUTPUT = 16_000  # bytes
 
 
@@ -39,23 +41,21 @@ class OwnGit:
     must_sign: bool = False
     has_terminal: bool = False  # a hook or a signing program may ask there
 
-    def commit(self, top: Path, tree: str, message: str, identity: Mapping[str, str], tell: Tell) -> str:
-        """Commit `tree` on the current branch, and return the commit. Raises DirectoryError and OSError."""
-        with tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
+    def commit(
+        self, top: Path, tree: str, message: str, identity: Mapping[str, str], tell: Tell, merged: Sequence[str] = ()
+    ) -> str:
+        """Commit `tree` on the current branch, and return the commit. Raises DirectoryError and OSError.
+
+        `merged` are its further parents. A merge that the user has begun is concluded without them.
+        """
+        with tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch, _merging(top, merged, message):
             index, text = Path(scratch, "index"), Path(scratch, "message")
             text.write_text(f"{message}\n", encoding="utf-8")
             with suppress(FileNotFoundError):  # her index knows which files are unchanged, or outside of a checkout
                 shutil.copy2(git.index_of(top), index)
             variables = {**identity, "GIT_INDEX_FILE": str(index)}
             git.run(top, "read-tree", "--reset", "-i", "--no-recurse-submodules", tree, variables=variables)
-            command = [
-                "-c",
-                "i18n.commitEncoding=UTF-8",
-                "commit",
-                "--quiet",
-                "--cleanup=whitespace",
-                f"--file={text}",
-            ]
+            command = [*_IN_UTF8, "commit", "--quiet", "--cleanup=whitespace", f"--file={text}"]
             before = git.commit_of(top, "HEAD")
             try:
                 self._run(top, command, variables)
@@ -66,10 +66,29 @@ class OwnGit:
                 if self.must_sign:
                     raise
                 self._run(top, [*command, "--no-gpg-sign"], variables)
-                tell("the commit is not signed, since git could not use your key")
+                tell(_UNSIGNED)
         return git.commit_of(top, "HEAD")
 
-    def _run(self, top: Path, command: list[str], variables: Mapping[str, str]) -> None:
+    def commit_aside(
+        self, top: Path, tree: str, parents: Sequence[str], message: str, identity: Mapping[str, str], tell: Tell
+    ) -> str:
+        """Make a commit on no branch, and return it. It is signed like her others, but git runs no hook for it."""
+        signs = git.run(top, "config", "--type=bool", "--default=false", "commit.gpgSign").stdout == b"true\n"
+        command = [*_IN_UTF8, "commit-tree", *(word for parent in parents for word in ("-p", parent)), tree]
+        with tempfile.NamedTemporaryFile() as text:
+            text.write(f"{message}\n".encode())
+            text.flush()
+            command += "-F", text.name
+            if signs:
+                try:
+                    return self._run(top, [*command, "-S"], identity).split()[-1]
+                except CommitFailed:
+                    if self.must_sign:
+                        raise
+                    tell(_UNSIGNED)
+            return self._run(top, command, identity).split()[-1]
+
+    def _run(self, top: Path, command: list[str], variables: Mapping[str, str]) -> str:
         environment = {**git.environment(), "NO_COLOR": "1", **variables}
         with tempfile.TemporaryFile() as output:  # a pipe would stay open while a hook's background job runs
             done = subprocess.run(
@@ -81,9 +100,25 @@ class OwnGit:
                 start_new_session=not self.has_terminal,
                 check=False,
             )
-            if done.returncode:
-                output.seek(max(0, output.seek(0, os.SEEK_END) - _MAX_OUTPUT))
-                raise CommitFailed(plain_message(output.read() + b"\ngit was interrupted" * (done.returncode < 0)))
+            output.seek(max(0, output.seek(0, os.SEEK_END) - _MAX_OUTPUT))
+            said = plain_message(output.read() + b"\ngit was interrupted" * (done.returncode < 0))
+        if done.returncode:
+            raise CommitFailed(said)
+        return said
+
+
+@contextmanager
+def _merging(top: Path, merged: Sequence[str], message: str) -> Iterator[None]:
+    """Name further parents as `git merge --no-commit` does. After a kill, she has a merge to conclude."""
+    texts = {"MERGE_MSG": message, "MERGE_MODE": "no-ff", "MERGE_HEAD": "\n".join([*merged, ""])} if merged else {}
+    files = {git.path_in_git(top, name): text for name, text in texts.items()}
+    try:
+        for file, text in files.items():
+            file.write_text(text, encoding="utf-8")
+        yield
+    finally:
+        for file in files:
+            file.unlink(missing_ok=True)
 
 
 def _was_made(top: Path, commit: str, variables: Mapping[str, str]) -> bool:

@@ -1,0 +1,166 @@
+"""A merge or a rebase stays one through a commit. Git says what the history and the files must be."""
+
+import pytest
+
+from tests.support.git_talk import Committer
+from tests.support.trees import LINES, repository, sh
+from zenmesh import files
+from zenmesh.files.borrower import committing
+from zenmesh.files.borrower.own_merge import start_merge
+from zenmesh.files.git.own_commit import CommitFailed, OwnGit
+
+pytestmark = pytest.mark.long
+
+GRAPH = "git log --graph --format='%s %T'"
+RESOLVE = "printf 'mine\\ntheirs\\n' > b"
+MERGE = f"git merge -q origin/main >&2; {RESOLVE}; git commit -qm 'Merge main' -i b"
+REBASE = f"git rebase -q origin/main >&2; {RESOLVE}; git add b; GIT_EDITOR=true git rebase --continue >&2"
+SUBMODULE = "git update-index --add --cacheinfo 160000,$(git rev-parse HEAD),sub; echo '# sub' > .gitmodules"
+
+
+@pytest.fixture
+def talk(tmp_path):
+    """Her branch conflicts with origin/main in b. Both have also changed a, and main has a new submodule."""
+    main = repository(tmp_path / "main", {"a": LINES, "b": "b\n", "c": "c\n"})
+    sh(
+        main,
+        "git branch -M main; git clone -q . ../home; sed -i '1i top' a; echo theirs > b; echo x > mate; git add -A",
+    )
+    sh(main, f"{SUBMODULE}; git add .gitmodules; git commit -qm teammate")
+    talk = Committer(tmp_path / "home")
+    talk.at_home("git fetch -q; git switch -qc topic; echo end >> a")
+    talk.at_home("git commit -qam 'first\n\nSigned-off-by: Ann <ann@example.org>' --author 'Ann <ann@example.org>'")
+    talk.at_home("echo mine > b; git commit -qam second")
+    return talk
+
+
+def work(talk, script):
+    """Apply a turn with the history, and return the agent's graph."""
+    return talk.work(f"set +e; {script}; {GRAPH}", history=True)
+
+
+def status(talk):
+    return talk.at_home("git status -s --ignore-submodules; ls .git | grep MERGE_ || true")
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        f"echo 1 >> c; git commit -qam before; {MERGE}; git rm -q mate; git commit -qm after",
+        f"{REBASE}; echo 1 >> c; git commit -qam after",
+        "git switch -qc side; echo 1 > n; git add n; git commit -qm side; git switch -q -; git merge -q --no-ff side",
+        "git reset -q --soft HEAD~2; git commit -qm squashed",
+        "git merge -q -s ours origin/main",
+    ],
+    ids=["merge", "rebase", "own branch", "squash", "ours"],
+)
+def test_a_commit_and_a_branch_have_the_agents_graph(talk, script):
+    graph = work(talk, script)
+    talk.branch()
+    assert talk.at_home(f"{GRAPH} fix") == graph
+    talk.commit(strict=True)
+    assert (talk.at_home(GRAPH), status(talk)) == (graph, "")
+    assert not talk.heard("not committed")
+    assert talk.commit() == []
+    assert work(talk, "true") == graph
+    assert talk.commit() == []
+
+
+def test_her_changes_stay_out_of_a_merge_that_the_agent_has_not_concluded(talk):
+    talk.at_home("echo draft >> c")
+    work(talk, f"git merge -q origin/main >&2; {RESOLVE}")
+    assert talk.commit() == ["Merge remote-tracking branch 'origin/main' into topic"]
+    assert talk.at_home("git rev-parse HEAD^2; git show HEAD:b") == talk.at_home("git rev-parse origin/main; cat b")
+    assert status(talk) == " M c\n"
+
+
+@pytest.mark.parametrize("next_turn", [False, True])
+def test_a_merge_follows_a_commit_of_hers(talk, next_turn):
+    work(talk, MERGE)
+    talk.at_home("echo later >> c; git commit -qm later c")
+    if next_turn:
+        work(talk, "true")
+    assert talk.commit() == ["Merge main"]
+    assert talk.at_home("git log --no-walk=unsorted --format=%s HEAD^1 HEAD^2") == "later\nteammate\n"
+    assert (status(talk), talk.at_home("git diff --name-only origin/main HEAD")) == ("", "a\nb\nc\n")
+
+
+@pytest.mark.parametrize("script", [MERGE, REBASE], ids=["merge", "rebase"])
+def test_nothing_is_committed_of_what_she_has_taken_back(talk, script):
+    before = talk.at_home(GRAPH)
+    work(talk, script)
+    talk.at_home("git restore .; git clean -fdq")
+    assert (talk.commit(), talk.at_home(GRAPH)) == ([], before)
+
+
+@pytest.mark.parametrize(
+    ("script", "then", "why"),
+    [
+        ("git merge -q origin/main >&2", "true", "resolve the conflict in b"),
+        ("git rebase -q origin/main >&2", "true", "finish its rebase"),
+        (REBASE, "git commit -qm later --allow-empty", "you have committed since"),
+    ],
+    ids=["markers", "unfinished", "moved"],
+)
+def test_a_history_that_cannot_be_kept_is_refused(talk, script, then, why):
+    work(talk, script)
+    before = talk.at_home(f"{then}; {GRAPH}")
+    with pytest.raises(files.DirectoryError, match=why):
+        talk.commit()
+    assert talk.at_home(GRAPH) == before
+
+
+def test_a_rebase_keeps_authors_and_needs_consent_for_pushed_commits(talk):
+    authors = "git log -2 --format='%an %ae %ad %B'"
+    before = talk.at_home(f"git push -q origin HEAD~:refs/heads/topic; {authors}")
+    work(talk, REBASE)
+    assert committing.Commits(talk.turns, talk.store, talk.told.append).planned().rewrite == (2, 1)
+    with pytest.raises(files.DirectoryError, match="1 commit that you have pushed"):
+        talk.commit()
+    assert talk.commit(rewrites_pushed=True) == ["first", "second"]
+    assert talk.at_home(authors) == before
+
+
+def test_a_branch_is_moved_forward_as_the_agents_was(talk):
+    talk.at_home("git reset -q --hard HEAD~2")
+    graph = work(talk, "git merge -q origin/main")
+    assert (talk.commit(), talk.at_home(GRAPH), status(talk)) == ([], graph, "")
+
+
+def test_a_merge_that_a_hook_refuses_leaves_no_trace_and_is_made_again(talk):
+    graph = work(talk, MERGE)
+    before = talk.at_home("mkdir -p .git/hooks; ln -s /bin/false .git/hooks/pre-commit") + status(talk)
+    with pytest.raises(CommitFailed):
+        talk.commit(own=OwnGit(hooks=True, must_sign=True))
+    assert status(talk) == before
+    assert (talk.commit(), talk.at_home(GRAPH)) == (["Merge main"], graph)
+
+
+def test_her_own_merge_is_concluded_with_the_agents_resolution(talk):
+    theirs = talk.at_home("echo draft >> c; git rev-parse origin/main").strip()
+    assert start_merge(talk.home, theirs, "origin/main") == start_merge(talk.home, theirs, "origin/main") == ["b"]
+    talk.work("echo new > n")
+    with pytest.raises(files.DirectoryError, match="conflict in b, and `git add` that"):
+        talk.commit()
+    talk.work("echo more >> b")
+    with pytest.raises(files.DirectoryError, match=r"resolve the conflict in b$"):
+        talk.commit()
+    talk.work(f"{RESOLVE}; echo y >> mate; git commit -qam resolved")
+    assert talk.commit() == ["Merge origin/main into topic"]
+    assert talk.at_home("git rev-parse HEAD^2; git diff --name-only HEAD^2 HEAD").split() == [
+        theirs,
+        "a",
+        "b",
+        "mate",
+        "n",
+    ]
+    assert (status(talk), talk.commit()) == (" M c\n", [])
+    talk.work("echo 2 >> n")
+    assert (talk.commit(), status(talk)) == (["the prompt"], " M c\n")
+
+
+def test_no_merge_begins_over_her_edits(talk):
+    talk.at_home("echo draft >> b")
+    with pytest.raises(files.DirectoryError, match=r"origin/main was not merged.*overwritten"):
+        start_merge(talk.home, talk.at_home("git rev-parse origin/main").strip(), "origin/main")
+    assert status(talk) == " M b\n"

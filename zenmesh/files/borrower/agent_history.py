@@ -1,0 +1,179 @@
+"""Keeps the shape of the agent's history, for a branch and for `/commit`: a merge or a rebase stays one.
+
+Such commits also have the work of other people. What they take unchanged from the history that was sent goes into the
+new commit as git has stored it. The rules for the agent's files do not apply to it: a merge without a teammate's new
+submodule would revert her work.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Container, Iterable, Mapping
+from functools import cache
+from pathlib import Path
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from zenmesh._manifest import ManifestError
+from zenmesh.files.borrower.branch_files import Changes
+from zenmesh.files.borrower.history import was_sent
+from zenmesh.files.borrower.other_work import other_work
+from zenmesh.files.git import git
+from zenmesh.files.git.base_tree import BaseTree
+from zenmesh.files.git.building import Step, lines_of
+from zenmesh.files.git.commit_writer import Entries, plain_message
+from zenmesh.files.git.commits import BASE, MODES, Commit, GitData, Sent, Work
+from zenmesh.files.git.versions import versions_in
+from zenmesh.files.trees.blobs import Blob
+from zenmesh.files.trees.errors import Tell
+
+_DELETED = b"000000 " + b"0" * 40
+
+
+class _Original(NamedTuple):
+    """A commit of the user's branch that a rebase has repeated."""
+
+    id: str
+    author: str
+    message: str
+
+
+def read_work(tree: BaseTree, result: bytes, place: Path, tell: Tell) -> tuple[GitData, Work]:
+    """Return the agent's commits. If they are invalid, warn and return none: their changes become one commit."""
+    try:
+        data = tree.latest(result)
+        work = data.work() or Work()
+        known = {BASE}
+        for commit in work.commits:
+            _check_sent(set(commit.parents) - known, tree.record, place)
+            known.update(commit.parents, [commit.id])
+        _check_sent({work.commit_of(work.head), *other_work(work).values()} - known, tree.record, place)
+    except ManifestError as error:
+        tell(f"the agent's commits are left out, and their changes become one: {error}")
+        return tree.git, Work()
+    return data, work
+
+
+def _check_sent(commits: Iterable[str], record: Sent | None, place: Path) -> None:
+    if not all(was_sent(commit, record, place) for commit in commits):
+        raise ManifestError("they start from a commit that was not sent")
+
+
+class AgentHistory:
+    """The agent's commits up to `last`, from `read_work`. All methods raise DirectoryError and ManifestError.
+
+    `foundations` are the sent commits that they build on, beside the user's own. `replaced` are the commits of her
+    branch that they no longer contain. `theirs` has what the foundations have changed since they parted from it.
+    """
+
+    def __init__(self, record: Sent | None, place: Path, data: GitData, work: Work, last: str) -> None:
+        self._place, self._data = place, data
+        self._head = record.head if record and record.history else ""
+        self._entries_between = cache(self._read_entries)
+        self.last = last
+        self.commits = work.leading_to(last)
+        self.foundations = work.foundations_of(last)
+        self.replaced: list[str] = []
+        if last != BASE and all(one.parents and BASE not in one.parents for one in self.commits):
+            self.replaced = self._git("rev-list", self._head, "--not", *self.foundations, "--").decode().split()
+        self._originals = self._repeated()
+        self._forks = {one: self._fork_of(one) for one in self.foundations}
+        self.theirs = [self._entries_between(fork, one) for one, fork in self._forks.items()]
+
+    def step(self, commit: Commit, message: str, changes: Changes, moved: Container[bytes] = ()) -> Step:
+        """Return the step that builds a commit anew with `changes`. The user has committed `moved` since.
+
+        A commit that repeats one of hers keeps its author and its message.
+        """
+        entries = {path: entry for path, entry in self.entries_of(commit).items() if path not in moved}
+        own = {path: blob for path, blob in changes.items() if path not in entries}
+        step = Step(commit.id, commit.parents, message, own, not commit.changes, entries)
+        if original := self._originals.get(commit.id):
+            return step._replace(message=original.message, author=original.author)
+        return step
+
+    def own_part(self, commit: Commit) -> Commit:
+        """Return a commit without what it takes from the sent history."""
+        entries = self.entries_of(commit)
+        changes = tuple(one for one in commit.changes if one.path not in entries)
+        submodules = tuple(one for one in commit.submodules if one[0].encode("latin-1") not in entries)
+        return replace(commit, changes=changes, submodules=submodules)
+
+    def entries_of(self, commit: Commit) -> Entries:
+        """Return what a commit takes unchanged from her branch, a merged one, or the commit that it repeats."""
+        sources = [self._entries_between(one, self._head) for one in self.foundations]
+        if commit.parents[1:]:
+            sources += self.theirs
+        if original := self._originals.get(commit.id):
+            sources.append(self._entries_between(original.id))
+        found = _among({one.path: self._data.blob(one) for one in commit.changes}, sources)
+        for name, tip in commit.submodules:
+            path, entry = name.encode("latin-1"), f"160000 {tip}".encode()
+            if any(source.get(path) == entry for source in sources):
+                found[path] = entry
+        return found
+
+    def theirs_among(self, changes: Changes) -> Entries:
+        """Return the changes that a foundation has made."""
+        return _among(changes, self.theirs)
+
+    def hers(self) -> Entries:
+        """Return what her branch has changed since it parted from the foundations."""
+        return {
+            path: entry
+            for fork in self._forks.values()
+            for path, entry in self._entries_between(fork, self._head).items()
+        }
+
+    def is_public(self, path: bytes, blob: Blob) -> bool:
+        """Return True for a version from the sent history, or one that a rebase has joined from such versions."""
+        if not self._head:
+            return False
+        options = "-1", "-s", "--format=%H", "--ignore-missing", f"--find-object={git.id_of(blob).decode()}"
+        if self._git("log", *options, self._head, *self.foundations, "--", f":(literal){os.fsdecode(path)}"):
+            return True
+        changers = [one.id for one in self._originals.values() if path in self._entries_between(one.id)]
+        versions = [versions_in(self._place, one, [path]).get(path) for one in (*changers, *self.foundations)]
+        has_its_kind = any(one and one.kind is blob.kind for one in versions)
+        return bool(changers) and has_its_kind and lines_of(blob) <= lines_of(*versions)
+
+    def _repeated(self) -> dict[str, _Original]:
+        """Return the original of each commit that has the author, the date and the message of a replaced one."""
+        if not self.replaced:
+            return {}
+        options = "-z", "--no-mailmap", "--encoding=UTF-8", "--date=raw", "--format=%H%n%an <%ae> %ad%n%B"
+        waiting = {}
+        for row in git.names(self._git("log", *options, self._head, "--not", *self.foundations, "--")):
+            id_, author, message = row.split(b"\n", 2)
+            waiting[author, message.strip()] = _Original(id_.decode(), os.fsdecode(author), plain_message(message))
+        found = {}
+        for commit in self.commits:
+            key = commit.author.encode("latin-1"), commit.message.encode("latin-1").strip()
+            if key in waiting:
+                found[commit.id] = waiting.pop(key)
+        return found
+
+    def _fork_of(self, foundation: str) -> str:
+        """Return the last commit that her branch shares with a foundation, or else the empty tree."""
+        shared = git.run(self._place, "merge-base", self._head, foundation, codes=(0, 1)).stdout
+        return (shared or self._git("hash-object", "-t", "tree", "--stdin")).decode().strip()
+
+    def _read_entries(self, *commits: str) -> Entries:
+        """Return the new entries from one commit to another, or those of one commit."""
+        options = "-r", "-z", "--root", "--no-commit-id", "--ignore-submodules=none"
+        rows = git.names(self._git("diff-tree", *options, *commits))
+        return {path: b" ".join(row.split()[1:4:2]) for row, path in zip(rows[::2], rows[1::2], strict=True)}
+
+    def _git(self, *arguments: str) -> bytes:
+        return git.run(self._place, *arguments).stdout
+
+
+def _among(changes: Mapping[bytes, Blob | None], sources: list[Entries]) -> Entries:
+    found = Entries()
+    for path, blob in changes.items():
+        if known := [source[path] for source in sources if path in source]:
+            entry = b"%s %s" % (MODES[blob.kind].encode(), git.id_of(blob)) if blob else _DELETED
+            if entry in known:
+                found[path] = entry
+    return found

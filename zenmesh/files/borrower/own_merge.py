@@ -1,0 +1,86 @@
+"""A merge in the user's own working tree. The agent resolves its conflicts as files, and a commit concludes it.
+
+So the agent needs no history, and the merge is git's own.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from collections.abc import Container
+from pathlib import Path
+
+from zenmesh.files.borrower.switching import unfinished_command
+from zenmesh.files.borrower.working_tree import WorkingTree
+from zenmesh.files.git import git
+from zenmesh.files.git.building import names_of
+from zenmesh.files.git.commit_writer import CommitWriter, missing_identity, plain_message
+from zenmesh.files.git.hooks import check_filters
+from zenmesh.files.trees.errors import DirectoryError
+
+_OPTIONS = "--quiet", "--no-ff", "--no-commit", "--no-squash", "--no-autostash", "--no-overwrite-ignore"
+
+
+def start_merge(top: Path, commit: str, name: str) -> list[str]:
+    """Begin to merge `commit`, which the message calls `name`. Return the files in conflict. Raises DirectoryError.
+
+    If that merge has begun already, it stays as it is. `git merge --abort` takes it back.
+    """
+    if merge_heads(top) != [commit]:
+        if command := unfinished_command(top):
+            raise DirectoryError(f"{name} was not merged: finish your {command} first, or abort it")
+        check_filters(top)
+        message = f"Merge {name} into {git.branch_of(top) or 'HEAD'}"
+        done = git.run(
+            top, "merge", *_OPTIONS, "-m", message, commit, codes=(0, 1, 2, 128), variables=missing_identity(top)
+        )
+        if done.returncode and not merge_heads(top):
+            why = " ".join(plain_message(done.stderr).split())
+            raise DirectoryError(f"{name} was not merged. git says: {why}")
+    return list(map(os.fsdecode, unmerged(top)))
+
+
+def merge_heads(place: Path) -> list[str]:
+    """Return the commits that the user is merging."""
+    file = git.path_in_git(place, "MERGE_HEAD")
+    return file.read_text().split() if file.exists() else []
+
+
+def unmerged(place: Path) -> list[bytes]:
+    """Return the paths of the whole repository that git lists as in conflict, relative to `place`."""
+    rows = git.names(git.run(place, "ls-files", "-z", "--unmerged", ":/").stdout)
+    return sorted({row.partition(b"\t")[2] for row in rows})
+
+
+class OwnMerge:
+    """The merge that waits in `disk`. `tree` has her index, with the `resolved` files as they are on the disk."""
+
+    def __init__(self, disk: WorkingTree, writer: CommitWriter) -> None:
+        place = disk.directory
+        self.heads = merge_heads(place)
+        self.resolved = unmerged(place)
+        if outside := [path for path in self.resolved if path.startswith(b"../")]:
+            raise _not_added(outside)
+        self.tree = writer.tree(_merged_cleanly(place, self.resolved), {one: disk.get(one) for one in self.resolved})
+        file = git.path_in_git(place, "MERGE_MSG")
+        text = file.read_bytes() if file.exists() else b"Merge"
+        self.message = plain_message(git.run(place, "stripspace", "--strip-comments", stdin=text).stdout)
+
+    def check_resolved_by(self, agents: Container[bytes]) -> None:
+        """Raise DirectoryError for a conflict that the agent has not touched. Some conflicts leave no markers."""
+        if others := [path for path in self.resolved if path not in agents]:
+            raise _not_added(others)
+
+
+def _not_added(paths: list[bytes]) -> DirectoryError:
+    return DirectoryError(f"nothing was committed: resolve the conflict in {names_of(paths)}, and `git add` that")
+
+
+def _merged_cleanly(place: Path, conflicts: list[bytes]) -> str:
+    """Return the tree of her index without these paths."""
+    with tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
+        variables = {"GIT_INDEX_FILE": str(shutil.copy2(git.index_of(place), scratch))}
+        names = b"".join(path + b"\0" for path in conflicts)
+        git.run(place, "update-index", "-z", "--force-remove", "--stdin", stdin=names, variables=variables)
+        return git.run(place, "write-tree", variables=variables).stdout.decode().strip()
