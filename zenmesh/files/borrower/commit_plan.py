@@ -81,7 +81,7 @@ class Plan:
         self._base = base = BaseTree(turns[-1].sent, store)
         self.changed = uncommitted(disk.directory, known, self.start)
         self._unreachable = _unreachable(known)
-        self._refused: dict[bytes, str] = {}  # the agent's changes that stay uncommitted, and why
+        self.refused: dict[bytes, str] = {}  # the agent's changes that stay uncommitted, and why
         self._offered: dict[bytes, Edit] = {}  # the agent's changes since her last commit
         turn_steps = [self._step_of(turn, store, is_last=turn is turns[-1]) for turn in turns]
         self.turn_edits = [step.edits for step in turn_steps]
@@ -113,7 +113,7 @@ class Plan:
         def leave_out(path: bytes, why: str) -> None:
             if path in self.final:
                 del self.final[path]
-                self._refused[path] = why.partition(", so only")[0].partition(": left out")[0]
+                self.refused[path] = why.partition(", so only")[0].partition(": left out")[0]
 
         for path, blob in list(self.final.items()):
             if blob and self._old[path] is None and looks_secret(path, blob.size, blob.read):
@@ -130,11 +130,11 @@ class Plan:
         marked = {path for path in self.mixed | self.whole if self._has_open_conflict(path)}
         if marked := marked.union(self._unresolved()):
             raise DirectoryError(f"nothing was committed: resolve the conflict in {names_of(marked)}")
-        for path in self.history.theirs_among({path: self._last_version(path) for path in self._refused}):
-            del self._refused[path]
-        for path in sorted(self._refused.keys() & self._merged_files()):  # one side's change would be lost
+        for path in self.history.theirs_among({path: self._last_version(path) for path in self.refused}):
+            del self.refused[path]
+        for path in sorted(self.refused.keys() & self._merged_files()):  # one side's change would be lost
             raise DirectoryError(
-                f"nothing was committed: both branches have changed {shown(path)}, which {self._refused[path]}. "
+                f"nothing was committed: both branches have changed {shown(path)}, which {self.refused[path]}. "
                 "Take the work back, and merge with git yourself"
             )
 
@@ -157,18 +157,17 @@ class Plan:
         gate.tell(tell)
         return _leading_to(self.history.last, steps), self._rest(message, done)
 
-    def left_out(self) -> dict[bytes, str]:
-        """Return the agent's files that no commit gets, each with the reason."""
+    def lacking(self) -> set[bytes]:
+        """Return the agent's files that no commit gets, although no rule refuses them."""
         others = self._offered.keys() - self.final.keys() - set(self.merge.resolved if self.merge else ())
         edits = {path: edit for path in others if (edit := self._offered[path]).sent != edit.result}
         there = versions_in(self.disk.directory, self.start, edits)
         missing = {path: edit.result for path, edit in edits.items() if edit.result != there.get(path)}
-        lacking = missing.keys() - self.history.theirs_among(missing).keys()
-        return dict.fromkeys(lacking, "lacks the agent's change in your files, or git ignores it") | self._refused
+        return missing.keys() - self.history.theirs_among(missing).keys() - self.refused.keys()
 
     def agents_files(self) -> set[bytes]:
         """Return the paths that the agent has changed, and that a commit may have."""
-        return self._old.keys() - self._refused.keys()
+        return self._old.keys() - self.refused.keys()
 
     def agents_version(self, path: bytes) -> Blob | None:
         return self._agents.get(path)
@@ -188,7 +187,7 @@ class Plan:
         found |= {path: OWN_VERSION if path in modes else None for path in others | absent}
         tell_unchecked(patch, "the commit", found | self.files.read(tip, others & checked), tell)
         dirty = self._base.record.dirty if self._base.record else frozenset()
-        edited = {one for one in submodules if digest_of(one) in dirty or under([one], self._refused)}
+        edited = {one for one in submodules if digest_of(one) in dirty or under([one], self.refused)}
         if names := some(sorted(map(shown, edited))):
             tell(f"warning: the check ran with changes in the submodule {names}, which the commit lacks")
 
@@ -306,7 +305,7 @@ class Plan:
                 self._offered[path] = Edit(sent, sent, edit.result)
         if is_last or (tree.record and tree.record.head == self.head):  # else she has heard of them before
             paths = (path for path in edits.keys() & self._unreachable if self.disk.get(path) != edits[path].base)
-            self._refused |= {path: self._unreachable[path] for path in paths}
+            self.refused |= {path: self._unreachable[path] for path in paths}
         edits = {path: edit for path, edit in edits.items() if path in self.changed and path not in self._unreachable}
         moved = edits and tree.record and committed_between(self.disk.directory, tree.record.head, self.start)
         return _Step(turn.prompt, edits, moved or ())

@@ -111,6 +111,8 @@ class Commits:
                     "have pushed. /commit in the chat asks about that, and `rewrite=True` allows it"
                 )
             top = git.top_of(conversation.place)
+            for path in sorted(plan.lacking()):
+                report(path, "lacks the agent's change in your files, or git ignores it: not committed")
             maker = _Maker(plan, own, self.mask, self.tell, report)
             tip = maker.make(*plan.steps(message, self.strict, self.tell), is_her_message=bool(message))
             made = maker.made
@@ -140,7 +142,7 @@ class Commits:
                 turns = [turn._replace(prompt=self.mask(turn.prompt)) for turn in self.turns]
                 plan = Plan(turns, self.store, disk, writer, survey.known, self.whole, self.tell)
                 plan.admit(conversation)
-                for path, why in sorted(plan.left_out().items()):
+                for path, why in sorted(plan.refused.items()):
                     report(path, f"{why}: not committed")
                 yield conversation, plan, report
 

@@ -141,7 +141,7 @@ def _read(
 
 
 def _command(directory: Path, settings: Mapping[str, str], arguments: Sequence[str]) -> list[str]:
-    options = []
+    options: list[str] = []
     for variable, value in settings.items():
         if "=" in variable:
             raise DirectoryError(f"git cannot switch {shown(os.fsencode(variable))} off: take the = out of its name")

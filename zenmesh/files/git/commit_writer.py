@@ -157,7 +157,7 @@ class CommitWriter:
 
 def missing_identity(top: Path, variables: Mapping[str, str] | None = None) -> dict[str, str]:
     """Return the variables that name an author and a committer, as far as git knows none."""
-    identity = {}
+    identity: dict[str, str] = {}
     for role in ("AUTHOR", "COMMITTER"):
         if git.run(top, "var", f"GIT_{role}_IDENT", codes=(0, 128), variables=variables).returncode:
             identity |= {f"GIT_{role}_{part}": value for part, value in _NOBODY.items()}
