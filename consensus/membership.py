@@ -191,7 +191,7 @@ class Membership:
         if self.member(cert.swarm) is not None:
             raise Stale(f"{cert.name} is a member already")
         if self.by_name(cert.name) is not None:
-            raise ProtocolViolation(f"the name {cert.name!r} is taken: choose another with `zenmesh init --swarm`")
+            raise ProtocolViolation(f"the name {cert.name!r} is taken")
         self._check_nodes(cert)
         self.check_returns(cert.swarm)
         past = self.everyone.get(cert.swarm)

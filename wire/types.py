@@ -51,6 +51,7 @@ class MessageType(IntEnum):
     REPORT = 18
     REPORT_CHANGED = 19
     RELAYS = 20
+    CLONED = 21
     SYNC_HELLO = 32
     SYNC_WANT = 33
     SYNC_BATCHES = 34
@@ -184,6 +185,7 @@ REGISTRY: dict[MessageType, Spec] = {
     MessageType.REPORT: Spec((Channel.MESH,), 128 * KIB, _LINK),
     MessageType.REPORT_CHANGED: Spec((Channel.MESH,), 128, _LINK),
     MessageType.RELAYS: Spec((Channel.MESH,), 16 * KIB, _LINK),
+    MessageType.CLONED: Spec((Channel.MESH,), 4 * KIB, _LINK),
     MessageType.SYNC_HELLO: Spec((Channel.SYNC,), 1 * MIB, _LINK),
     MessageType.SYNC_WANT: Spec((Channel.SYNC,), 1 * MIB, _LINK),
     MessageType.SYNC_BATCHES: Spec((Channel.SYNC,), 640 * KIB, "queen key of each (swarm, term)"),

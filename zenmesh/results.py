@@ -1383,6 +1383,13 @@ class Pairing(TypedDict):
     left_s: int
 
 
+class Clone(TypedDict):
+    """A swarm with two nodes that have the same keys, as after a machine was cloned."""
+
+    swarm: str
+    reason: str
+
+
 class WithoutVote(TypedDict):
     """A member that has no vote until the others run `zenmesh federation admit`."""
 
@@ -1528,6 +1535,8 @@ class Status(Swarm):
     cpu_s: Annotated[float, _doc("CPU time since the node started")]
     pid: int
     mdns_problems: list[str]
+    clones: NotRequired[Annotated[list[Clone], _doc("seen in the last three minutes")]]
+    slow_sync_s: NotRequired[Annotated[float | None, _doc("the longest recent write, while the disk is slow")]]
     features: NotRequired[Annotated[list[str], _doc("the optional parts of the protocol that it knows")]]
     work: NotRequired[Work]
     reviews: NotRequired[Annotated[int, _doc("changes that wait for this node's owner")]]

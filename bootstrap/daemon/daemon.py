@@ -59,6 +59,7 @@ from mesh.protocol.commands import (
 )
 from mesh.protocol.config import PROFILES, NodeConfig
 from mesh.protocol.core.context import WallReading
+from mesh.protocol.discovery.clones import CloneHeard
 from mesh.protocol.effects import Effect, Joined
 from mesh.protocol.events import CpuLoad, DamageFound, FreeMemory, Notice, PeerFound
 from mesh.protocol.machine import Machine
@@ -79,6 +80,8 @@ from mesh.runtime.mdns.codec import Advertisement
 from mesh.runtime.mdns.service import Mdns, open_mdns
 from mesh.runtime.reporting import LOGGER, Reporting, Show, configure_logging
 from mesh.storage.chunks import ChunkStore
+from mesh.storage.files import POSIX
+from mesh.storage.slow_syncs import slow_disk_warning
 from mesh.storage.store import Recovered, Store
 from mesh.storage.task_archive import SqliteArchive
 from wire.errors import Rejected, ZenmeshError
@@ -215,7 +218,13 @@ class Daemon:
             )
             if self._config.mdns:
                 rng = self._rng.split("mdns")
-                mdns = open_mdns(self._advertisement, self._found_on_lan, rng, interfaces=self._mdns_interfaces)
+                mdns = open_mdns(
+                    self._advertisement,
+                    self._found_on_lan,
+                    rng,
+                    interfaces=self._mdns_interfaces,
+                    cloned=self._clone_heard,
+                )
                 self._mdns = await stack.enter_async_context(mdns)
             signals = stack.enter_context(trio.open_signal_receiver(*_ending()))
             async with trio.open_nursery() as nursery:
@@ -379,6 +388,9 @@ class Daemon:
 
     # discovery
 
+    def _clone_heard(self, address: str) -> None:
+        self._notice(CloneHeard(address))
+
     def _mdns_interfaces(self) -> tuple[InterfaceAddress, ...]:
         """Return where mDNS is spoken. A node on loopback stays off the LAN, unless it must find a member there."""
         assert self._network is not None, "mDNS runs while the network stands"
@@ -475,7 +487,10 @@ class Daemon:
         if self._hook is not None and self._hook.last_failure:
             count = self._hook.stats["failures"]
             warnings.append(f"voting.hook failed {count} time(s), last: {self._hook.last_failure}")
+        if slow_s := POSIX.slow_sync_s():
+            warnings.append(slow_disk_warning(slow_s))
         return {
+            "slow_sync_s": slow_s,
             "rss_bytes": resident_bytes(),
             "pid": os.getpid(),
             "mdns_problems": problems,

@@ -44,9 +44,7 @@ def make_private(home: Path, keys: Path) -> None:
         if home.stat().st_mode & _OTHERS:
             _close((path for path in home.iterdir() if not OF_THE_VOLUME.fullmatch(path.name)), user)
         if _close(keys.glob("*.key"), user):
-            sys.stderr.write(
-                f"zenmesh: warning: other users had rights on the keys in {keys}. They are private now\n"
-            )
+            sys.stderr.write(f"zenmesh: other users had rights on the keys in {keys}. They are private now\n")
 
 
 def _close(paths: Iterable[Path], user: int) -> list[Path]:

@@ -60,11 +60,16 @@ class Claims:
 
 
 def certify(
-    home: Home, federation: FederationId, wall_ms: int, known_ms: int = 0, member: Member | None = None
+    home: Home,
+    federation: FederationId,
+    wall_ms: int,
+    known_ms: int = 0,
+    member: Member | None = None,
+    name: str = "",
 ) -> bytes:
     """Return this home's certificate for `federation`, or sign a new one with the root key. One that has expired by
-    `known_ms` is replaced if the root key is here. `member` is this swarm's entry in the chain. If it names another
-    queen, the certificate is for the next term.
+    `known_ms`, or has another name than `name`, is replaced if the root key is here.
+    `member` is this swarm's entry in the chain. If it names another queen, the certificate is for the next term.
 
     Raises:
         ConfigError: there is none, and the root key is not here to make one.
@@ -74,10 +79,14 @@ def certify(
     if member is not None and (held is None or _replaced(held, member)):
         root = root_of(home, rule=JOINING)
         return certify_term(home, federation, root, member.term + 1, Claims.of_member(member), ends_ms)
-    if held is not None and (held.body.not_after_ms > known_ms or not has_key(home.keys, ROOT)):
-        return held.raw
+    name = member.name if member else name  # an admitted swarm keeps its name
+    if held is not None:
+        fits = held.body.not_after_ms > known_ms and name in ("", held.name)
+        if fits or not has_key(home.keys, ROOT):
+            return held.raw
     root, term = root_of(home, rule=JOINING), max(queen_terms(home.keys))
-    return certify_term(home, federation, root, term, Claims.of(home.config()), ends_ms)
+    claims = Claims.of_member(member) if member else Claims.of(home.config())
+    return certify_term(home, federation, root, term, claims, ends_ms)
 
 
 def certify_term(

@@ -19,10 +19,12 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal
 
+from bootstrap.home.config import read_fields
+from bootstrap.home.defaults import read_defaults, write_defaults
 from bootstrap.home.home import Home
-from bootstrap.home.keyfiles import NODE, ROOT, new_key, queen, queen_terms, read_key, write_key
+from bootstrap.home.keyfiles import NODE, ROOT, new_key, queen, queen_terms, read_key, read_key_file, write_key
 from bootstrap.home.stored import chain_on_disk
-from bootstrap.identity.certificates import Claims, certificate_of, certify, certify_term, root_of
+from bootstrap.identity.certificates import JOINING, Claims, certificate_of, certify, certify_term, root_of
 from bootstrap.identity.identity import intent_fields
 from bootstrap.identity.new_term import note_restore, order_alone
 from consensus.certificates import MemberCert, parse_member_cert, year_from
@@ -32,6 +34,7 @@ from consensus.genesis import VERSION, Genesis, Params, make_genesis, parse_gene
 from consensus.membership import Member
 from mesh.protocol.commands import Join
 from mesh.protocol.members.intent import EXPIRED, JoinIntent, parse_intent
+from mesh.storage.files import POSIX, disk_errors
 from wire.errors import ConfigError, NotMember, Rejected, RemoteError, UsageError
 from wire.ids import peer_id_of, swarm_id_of
 
@@ -113,7 +116,7 @@ def check_join(home: Home, operation: Join, wall_ms: int) -> JoinIntent:
     me = str(peer_id_of(read_key(home.keys, NODE).public))
     addresses = (*(intent.ticket.addresses if intent.ticket else ()), intent.peer or "")
     if any(address.endswith(f"/p2p/{me}") for address in addresses):
-        rule = "each swarm has keys of its own: make its home with `zenmesh init`"
+        rule = "each swarm has keys of its own: run `zenmesh up --join - --home NEW_DIRECTORY`"
         raise UsageError(f"{home.path} is a copy of the home that it would join, or that home itself; {rule}")
     return intent
 
@@ -144,16 +147,18 @@ def begin_new_term(home: Home, root_file: Path | None, wall_ms: int, *, alone: b
 
     No acknowledged record is lost: the federation closes a term at the last record that its members hold. A second
     call changes nothing until the federation has ordered the first. With `alone`, the operator states that no other
-    member votes, and the root key orders the term at once.
+    member votes, and the root key orders the term at once. A new home takes `root_file` as its own root key.
 
     Raises:
-        NotMember: this home belongs to no federation, so that no term is over.
+        NotMember: this home belongs to no federation, so that no term is over, and there is no `root_file`.
         Rejected: `alone` is given, but this home knows other voters.
         ConfigError: the root key is missing or another swarm's.
         HomeInUse: its node runs.
     """
     with home.lock():
         genesis = genesis_of(home)
+        if genesis is None and root_file is not None and not home.restored:
+            return _adopt_root_key(home, root_file)
         if genesis is None:
             return _fresh_start(home)
         root = root_of(home, root_file)
@@ -189,6 +194,42 @@ def begin_new_term(home: Home, root_file: Path | None, wall_ms: int, *, alone: b
         return NewTerm(swarm=cert.name, term=cert.term, waiting=cert is held, ordered=alone, confirmable=not lone)
 
 
+def _adopt_root_key(home: Home, file: Path) -> NewTerm:
+    """Give a new home the root key of an earlier one, and set its own aside. Its join then begins the next term."""
+    if home.backup_file.exists():
+        raise NotMember("this backup has not joined yet, so there is no term to end and nothing to recover")
+    root, own = read_key_file(file, ROOT), home.keys / ROOT.file
+    with disk_errors(own):
+        home.certificate_file.unlink(missing_ok=True)
+        if own.exists() and (public := read_key(home.keys, ROOT).public) != root.public:
+            POSIX.rename(own, own.with_name(f"unused-{public.hex()[:8]}.key"))
+    if not own.exists():
+        write_key(home.keys, ROOT, root)
+    return NewTerm(swarm=home.config().swarm, term=0)
+
+
+def rename_swarm(home: Home, name: str) -> None:
+    """Give the swarm of a home without a federation another name.
+
+    Raises:
+        Rejected: this home belongs to a federation already.
+        ConfigError: the name is invalid, config.toml is read-only and has the old one, or the root key is missing.
+        HomeInUse: its node runs.
+    """
+    from bootstrap.home.config_edit import editing  # the node loads this module too, and needs no tomlkit
+
+    check_name("swarm", name)
+    with home.lock():
+        _refuse_member(home)
+        root_of(home, rule=JOINING)  # it signs the new name
+        if "swarm" in read_fields(home.config_file):
+            with editing(home.config_file) as file:
+                file.set_field("swarm", name)
+                file.save()
+        else:
+            write_defaults(home.path, read_defaults(home.path) | {"swarm": name})
+
+
 def _claims(home: Home, held: MemberCert | None, member: Member | None, chain: Chain) -> Claims:
     """Return the claims of the next certificate. Raises ConfigError if the history is unknown."""
     if member is not None and (held is not None or chain.height > 0):
@@ -212,7 +253,10 @@ def genesis_of(home: Home) -> Genesis | None:
 def _fresh_start(home: Home) -> NewTerm:
     """Start over in a home that was archived before it joined: a new key, and no certificate."""
     if not home.restored:
-        raise NotMember("this home belongs to no federation, so there is no term to end and nothing to recover")
+        raise NotMember(
+            "this home belongs to no federation, so there is no term to end and nothing to recover. To return as an"
+            " earlier member, add --root-key FILE with its root key"
+        )
     term = max(queen_terms(home.keys), default=0) + 1
     write_key(home.keys, queen(term), new_key())
     home.certificate_file.unlink(missing_ok=True)

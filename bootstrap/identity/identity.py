@@ -166,7 +166,9 @@ def _applicant(home: Home, peer: PeerId, wall_ms: Callable[[], int]) -> Applican
         name=config.swarm,
         project=config.project,
         peer=peer,
-        certify=lambda federation, known_ms, member: certify(home, federation, wall_ms(), known_ms, member),
+        certify=lambda federation, known_ms, member: certify(
+            home, federation, wall_ms(), known_ms, member, config.swarm
+        ),
     )
 
 

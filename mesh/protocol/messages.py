@@ -64,6 +64,12 @@ class Refusal(Struct, frozen=True, array_like=True):
     reason: Annotated[str, Meta(max_length=512)]
 
 
+class Cloned(Struct, frozen=True, array_like=True):
+    """Tells the receiver that a second node runs with its peer id, and from which addresses the two were linked."""
+
+    addresses: Annotated[tuple[Annotated[str, Meta(max_length=255)], ...], Meta(max_length=2)]
+
+
 class Ping(Struct, frozen=True, array_like=True):
     """A probe. PONG has the same shape and repeats the nonce. Height and root tell a peer whether it is behind."""
 

@@ -39,6 +39,7 @@ class TraceKind(StrEnum):
     FAILOVER = "failover"
     TAKING_OVER = "taking_over"
     FENCED = "fenced"
+    CLONED = "cloned"
     JOIN = "join"
     DAMAGE = "damage"
     FORGOT = "forgot"

@@ -54,6 +54,7 @@ LEVELS: dict[TraceKind, int] = {
     TraceKind.FAILOVER: logging.WARNING,
     TraceKind.TAKING_OVER: logging.WARNING,
     TraceKind.FENCED: logging.WARNING,
+    TraceKind.CLONED: logging.WARNING,
     TraceKind.JOIN: logging.INFO,
     TraceKind.DAMAGE: logging.ERROR,
     TraceKind.FORGOT: logging.ERROR,

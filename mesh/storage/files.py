@@ -33,14 +33,14 @@ from pathlib import Path
 from typing import Protocol
 from urllib.parse import quote, unquote
 
+from mesh.storage.slow_syncs import SLOW_S, SlowSyncs
 from wire.errors import DiskFull, StoreError
 
 FILE_MODE = 0o600
 DIRECTORY_MODE = 0o700
 MAX_FILE_NAME = 200  # bytes, escaped; file systems end at 255
 
-SLOW_S = 1.0  # an fsync that takes this long is warned about
-SILENCE_S = 60.0  # between two warnings
+SILENCE_S = 60.0  # between two warnings of a slow disk
 
 _LOGGER = logging.getLogger("zenmesh.storage")
 _MAGIC = b"zenmesh\n"
@@ -123,6 +123,11 @@ class PosixFileSystem:
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._silent_until = -math.inf
+        self._slow = SlowSyncs()
+
+    def slow_sync_s(self) -> float | None:
+        """Return the seconds of the longest recent sync if the disk is slow, else None."""
+        return self._slow.longest(self._clock())
 
     def salt(self, size: int) -> bytes:
         return os.urandom(size)
@@ -168,7 +173,10 @@ class PosixFileSystem:
         begun = self._clock()
         self._sync(handle)
         now = self._clock()
-        if now - begun >= SLOW_S and now >= self._silent_until:
+        if now - begun < SLOW_S:
+            return
+        self._slow.add(now, now - begun)
+        if now >= self._silent_until:
             self._silent_until = now + SILENCE_S
             _LOGGER.warning("the disk took %.1f s to write: other nodes wait for this one meanwhile", now - begun)
 

@@ -62,6 +62,7 @@ BODIES: dict[int, type[msgspec.Struct]] = {
     MessageType.JOIN_OUTCOME: messages.JoinOutcome,
     MessageType.HELD: messages.Held,
     MessageType.REFUSAL: messages.Refusal,
+    MessageType.CLONED: messages.Cloned,
     MessageType.SEEK: messages.Seek,
     MessageType.RELAYS: messages.RelayList,
     **dict.fromkeys((MessageType.REPORT_REQUEST, MessageType.REPORT_CHANGED), messages.ReportParts),

@@ -380,3 +380,19 @@ async def test_a_port_in_use_is_reported_and_tried_again() -> None:
         await trio.sleep(61)
         assert one.service.problems == ()
         assert ({*one.peers()}, {*other.peers()}) == ({other.peer}, {one.peer})
+
+
+@pytest.mark.parametrize(
+    ("announced", "clones"),
+    [("10.0.0.2", {"/ip4/10.0.0.2/tcp/1"}), ("10.0.0.1", set())],
+    ids=["a clone", "a gateway repeats an earlier start"],
+)
+async def test_another_process_with_our_peer_id_is_reported(announced: str, clones: set[str]) -> None:
+    lan, heard = FakeLan(), set[str]()
+    host = lan.host("original", "10.0.0.1")
+    async with node(lan.host("other", "10.0.0.2"), 1, f"/ip4/{announced}/tcp/1") as other:
+        says = Advertisement(peer=other.peer, addresses=("/ip4/10.0.0.1/tcp/1",))
+        sockets = {"interfaces": host.interfaces, "open_socket": host.open_socket}
+        async with open_mdns(lambda: says, lambda found: None, Rng(2), cloned=heard.add, **sockets):
+            await trio.sleep(5)
+    assert heard == clones

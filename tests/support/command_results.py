@@ -76,7 +76,7 @@ _Recovered = _object(
     "Recovered",
     home=str,
     swarm=str,
-    term=int,
+    term=(int, "0 in a new home that has taken an old root key: it learns the term when it joins"),
     waiting=(bool, "an earlier recover had prepared this term already"),
     ordered=(bool, "--alone: the term has begun"),
     confirmable=(bool, "this home knows another member that may confirm the term"),

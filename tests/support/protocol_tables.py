@@ -42,6 +42,7 @@ _LAYOUTS: dict[str, dict[MessageType, str]] = {  # grouped by the page that desc
         MessageType.REPORT_REQUEST: "ReportParts",
         MessageType.REPORT: "Report",
         MessageType.REPORT_CHANGED: "ReportParts",
+        MessageType.CLONED: "Cloned",
     },
     "[Logs](logs.md)": {
         MessageType.BATCH: "a batch",

@@ -214,7 +214,7 @@ def _home(
 ) -> Home:
     """Open the home, or make one. A new home saves `listen` and `mdns`, so a later start announces nothing more."""
     from bootstrap.home.home import Home
-    from bootstrap.identity.founding import found_home
+    from bootstrap.identity.founding import found_home, rename_swarm
 
     path = Home.locate(option)
     if Home(path).is_free():
@@ -226,8 +226,12 @@ def _home(
         return home
     home = Home.open(path)
     config = home.config()
-    _check_same(home, "swarm", swarm, config.swarm)
     _check_same(home, "project", project, config.project)
+    if home.genesis_file.exists() or home.backup_file.exists():
+        _check_same(home, "swarm", swarm, config.swarm)
+    elif swarm is not None and swarm != config.swarm:
+        rename_swarm(home, swarm)
+        tell(f"The swarm {config.swarm} is in no federation yet, and is called {swarm} now.")
     return home
 
 

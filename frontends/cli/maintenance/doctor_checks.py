@@ -11,6 +11,8 @@ import os
 import shlex
 import shutil
 import socket
+import tempfile
+import time
 from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass
 from datetime import timedelta
@@ -21,6 +23,7 @@ from typing import Any
 from bootstrap.daemon.hooks import find_program
 from bootstrap.daemon.pools import images_of, pools_of, sandbox_of, status_of
 from bootstrap.daemon.port_mapping.mapper import NOT_MAPPED
+from bootstrap.home.format import home_option
 from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import ROOT, has_key
 from bootstrap.home.ownership import make_private, out_of_reach
@@ -30,7 +33,8 @@ from frontends.cli.lending.model_trial import try_model
 from frontends.cli.maintenance.doctor_lending import lending_findings
 from frontends.cli.maintenance.doctor_machine import Finding, platform_findings, service_findings
 from frontends.cli.maintenance.doctor_reach import reach_finding, relay_findings
-from frontends.cli.node.status_text import other_version
+from frontends.cli.node.health_text import quorum_remedy
+from frontends.cli.node.status_text import MAX_NAMED, other_version
 from mesh.agents.gateway.control import key_problem
 from mesh.agents.gateway.private.tokens import token_problem
 from mesh.agents.pool import RETIRED
@@ -40,7 +44,9 @@ from mesh.agents.sandbox.images.store import DIRECTORY as IMAGES
 from mesh.agents.sandbox.images.store import stored_in
 from mesh.agents.sandbox.processes import obstacle
 from mesh.protocol.agent_io import WAITS, Engine, Pool
+from mesh.protocol.discovery.clones import CLONE_ADVICE
 from mesh.runtime.interfaces import Scope, interface_addresses
+from mesh.storage.slow_syncs import SLOW_DISK_ADVICE, SLOW_S
 from wire.errors import ConfigError, NotRunning, ZenmeshError
 from zenmesh.images.names import allows
 
@@ -177,6 +183,27 @@ def _disk(subject: _Subject) -> Iterator[Check]:
         found=f"{free // (1024 * 1024)} MiB are free",
         advice="" if enough else "free some space: a node stops when it cannot write",
     )
+    if enough:
+        yield from _disk_speed(subject)
+
+
+def _disk_speed(subject: _Subject) -> Iterator[Check]:
+    """Time a write now, since the node may be stopped or stuck. The node knows how slow the disk was before."""
+    advice = f"the node answers nobody during a write, which looks like a bad network: {SLOW_DISK_ADVICE}"
+    if _sync_s(subject.home) >= SLOW_S and (again := _sync_s(subject.home)) >= SLOW_S:
+        yield Check(name="disk", state=State.FAILED, found=f"it takes {again:.1f} s for one write", advice=advice)
+    elif lately := (subject.status or {}).get("slow_sync_s"):
+        found = f"it took up to {lately} s for one write in the last minutes"
+        yield Check(name="disk", state=State.WARNING, found=found, advice=advice)
+
+
+def _sync_s(home: Home) -> float:
+    """Return the seconds that the home's disk takes to make one block durable."""
+    with tempfile.TemporaryFile(dir=home.path, prefix=".", suffix=".tmp", buffering=0) as file:
+        file.write(bytes(4096))
+        began = time.monotonic()
+        os.fsync(file.fileno())
+        return time.monotonic() - began
 
 
 def _node(subject: _Subject) -> Iterator[Check]:
@@ -195,25 +222,43 @@ def _node(subject: _Subject) -> Iterator[Check]:
         yield Check(name="signing", state=State.WARNING, found=str(status["read_only"]))
 
 
+def _clones(subject: _Subject) -> Iterator[Check]:
+    status = subject.status or {}
+    for clone in status.get("clones", ()):
+        state = State.FAILED if clone["swarm"] == status["swarm"] else State.WARNING
+        yield Check(name="clone", state=state, found=clone["reason"], advice=CLONE_ADVICE)
+
+
 def _quorum(subject: _Subject) -> Iterator[Check]:
     status = subject.status
     if status is None or not status.get("quorum"):
         return
+    home = subject.home
     if status["lifecycle"] == "INIT":
         advice = (
-            "to take this home into another, run `zenmesh join --switch -` with a ticket, or"
-            " `zenmesh federation create --switch --name NAME`"
+            f"to take this home into another, run {_with_root_key(home, 'join --switch -')} with a ticket, or"
+            f" {_with_root_key(home, 'federation create --switch --name NAME')}"
         )
         yield Check(
             name="quorum", state=State.WARNING, found="this swarm is no member of its federation", advice=advice
         )
     elif "decide" not in status["quorum"]["can"]:
         advice = (
-            f"{status['quorum']['remedy']}. If they are lost for good, one member runs"
-            " `zenmesh federation create --abandon --name NAME` and invites the others, who run"
-            " `zenmesh join --abandon -`. Pools, conversations, usage and own entries stay"
+            f"{quorum_remedy(status)}. If they are lost for good, one member runs"
+            f" {_with_root_key(home, 'federation create --abandon --name NAME')} and invites the others,"
+            " who run `zenmesh join --abandon -`. Pools, conversations, usage and own entries stay"
         )
-        yield Check(name="quorum", state=State.WARNING, found=status["quorum"]["reason"], advice=advice)
+        errors = [f"{peer['swarm']}: {peer['error']}" for peer in status["peers"] if peer["swarm"] and peer["error"]]
+        found = "; ".join([status["quorum"]["reason"], *errors[:MAX_NAMED]])
+        yield Check(name="quorum", state=State.WARNING, found=found, advice=advice)
+
+
+def _with_root_key(home: Home, arguments: str) -> str:
+    """Return a command that needs the root key, with the options that make it work for this home."""
+    command = f"zenmesh {arguments}"
+    if not has_key(home.keys, ROOT):
+        command += " --root-key FILE"
+    return f"`{command}{home_option(home.path)}`"
 
 
 def _agents(subject: _Subject) -> Iterator[Check]:
@@ -397,6 +442,7 @@ EXAMINATIONS: tuple[Callable[[_Subject], Iterator[Check]], ...] = (
     _files,
     _disk,
     _node,
+    _clones,
     _quorum,
     _agents,
     _images,

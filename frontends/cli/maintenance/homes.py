@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
+from bootstrap.home.format import home_option
 from frontends.cli.asking import Result, hand_over, home_of, typed_ticket, warn
 from frontends.cli.console import facts, say
 from frontends.cli.maintenance.certificates import RootOption
@@ -123,22 +124,32 @@ def recover(
     found = home_of(home)
     term = begin_new_term(found, root_key, clock.wall_ms(), alone=alone)
     result = {"home": str(found.path), **asdict(term)}
-    hand_over(result, as_json, _show_recover)
+    hand_over(result, as_json, _show_recover if term.term else lambda _: _show_adopted(found))
+
+
+def _show_adopted(home: Home) -> None:
+    say(f"This home has the old root key now, in {home.keys}. Its new term begins when it joins.")
+    if home.pending_join() is None:
+        say(f"Next: `zenmesh up --join -{home_option(home.path)}` with a ticket from a member.")
+    else:
+        say(f"Next: `zenmesh up{home_option(home.path)}`.")
+    say("Once `zenmesh status` shows that it is ready, remove root.key there, and keep your offline copy.")
 
 
 def _show_recover(result: Result) -> None:
     term = f"term {result['term']} of {result['swarm']}"
+    up = f"`zenmesh up{home_option(Path(result['home']))}`"
     if result["ordered"]:
         say(f"{term} has begun: the root key has confirmed it.")
-        say("Next: `zenmesh up`.")
+        say(f"Next: {up}.")
         return
     what = "is prepared already and waits for the federation" if result["waiting"] else "begins at the next start"
     say(f"{term} {what}.")
     if result["confirmable"]:
-        say("Next: `zenmesh up`. Writing begins when the federation has ordered the term: see `zenmesh status`.")
+        say(f"Next: {up}. Writing begins when the federation has ordered the term: see `zenmesh status`.")
         return
     say("This home knows no other member that votes. If it is the only member, run this again with --alone.")
-    say("Otherwise start the node with `zenmesh up`. Other voters confirm the term. If there are none, wait until")
+    say(f"Otherwise start the node with {up}. Other voters confirm the term. If there are none, wait until")
     say("the members are online, since they have the newer blocks. Then stop the node, and use --alone.")
 
 
@@ -180,8 +191,14 @@ def restore(
 
 
 def _show_restore(result: Result) -> None:
+    from bootstrap.home.keyfiles import ROOT, has_key
+
     say(f"{result['home']} is restored from {result['file']}.")
-    say("Make sure that the node it was taken from never runs again. Next: `zenmesh recover --new-term`.")
+    home = Path(result["home"])
+    recover = "zenmesh recover --new-term"
+    if not has_key(home / "keys", ROOT):
+        recover += " --root-key FILE"
+    say(f"Make sure that the node it was taken from never runs again. Next: `{recover}{home_option(home)}`.")
     say("The new term has no backups. Check in config.toml to whom you lend: it is as old as the archive.")
 
 

@@ -8,6 +8,7 @@ from frontends.text.times import duration_text
 
 # The abilities that a node loses without a quorum, by their names in the published schema.
 POWERS = {"decide": "decide proposals, or let members join or leave"}
+GONE_FOR_GOOD = "If voters are gone for good, `zenmesh doctor` shows the way on"
 
 
 def health_text(health: dict[str, Any] | None, now_ms: float) -> str | None:
@@ -21,6 +22,13 @@ def health_text(health: dict[str, Any] | None, now_ms: float) -> str | None:
     if health["accused_by"] and health["state"] != "active":
         words += f", by {', '.join(health['accused_by'])}"
     return words
+
+
+def quorum_remedy(status: dict[str, Any]) -> str:
+    """Return what brings the quorum back. A node with a slow disk misses answers that its network has delivered."""
+    if status.get("slow_sync_s"):
+        return "begin with this node's slow disk"
+    return str(status["quorum"]["remedy"])
 
 
 def quorum_facts(quorum: dict[str, Any], governed_by: str) -> dict[str, object]:

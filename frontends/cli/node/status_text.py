@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING
 
 from frontends.cli.asking import Result
 from frontends.cli.governance.decision_text import details_text
-from frontends.cli.node.health_text import POWERS
+from frontends.cli.node.health_text import GONE_FOR_GOOD, POWERS, quorum_remedy
 from frontends.cli.work.waiting import waiting_lines
 from frontends.text.times import duration_text
+from mesh.storage.slow_syncs import slow_disk_warning
 from wire.text import counted, shortened
 from zenmesh._policy import access_text, payer_text
 from zenmesh._version import VERSION
@@ -97,13 +98,15 @@ def summary(status: Result, activity: Activity) -> dict[str, object]:
 def attention(status: Result, activity: Activity) -> list[str]:
     """Return one line for each problem or pending decision of the user. Those that block work come first."""
     problems = Counter((row["type"], row["problem"]) for row in activity.agents if row.get("problem"))
+    disk = [slow_disk_warning(status["slow_sync_s"])] if status.get("slow_sync_s") else []  # it may cause the rest
     return [
+        *disk,
         *_limits(status),
         *(f"{counted(count, f'{type_} agent')} cannot work: {why}" for (type_, why), count in problems.items()),
         *(f"task {task['id'][:8]} waits: {task['reason']}" for task in activity.queued if task["reason"]),
         *_decisions(status),
         *other_version(status),
-        *status["warnings"],
+        *(warning for warning in status["warnings"] if warning not in disk),
         *(f"mDNS: {problem}" for problem in status["mdns_problems"]),
     ]
 
@@ -232,9 +235,10 @@ def _limits(status: Result) -> Iterator[str]:
         yield f"the federation is governed by its creator alone; {handover['reason']}: {handover['remedy']}"
     elif waits_for_voters:
         still = "" if status["read_only"] else "You can still write, and use the agents of those who are online. "
-        yield f"{quorum['reason']}. {still}Nobody can join or leave now. To fix it, {quorum['remedy']}"
+        yield f"{quorum['reason']}. {still}Nobody can join or leave now. To fix it, {quorum_remedy(status)}"
     elif quorum and "decide" not in quorum["can"]:
-        yield f"the federation cannot {POWERS['decide']}: {quorum['reason']}. To fix it, {quorum['remedy']}"
+        remedy = f"{quorum_remedy(status)}. {GONE_FOR_GOOD}"
+        yield f"the federation cannot {POWERS['decide']}: {quorum['reason']}. To fix it, {remedy}"
     if status.get("work", {}).get("draining"):
         yield "this node takes no new work: `zenmesh drain --undo` ends that"
 

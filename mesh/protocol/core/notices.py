@@ -19,6 +19,12 @@ class Linked(Struct, frozen=True):
     link: Link
 
 
+class HelloHeard(Struct, frozen=True):
+    """A member has sent HELLO on this link. That may also be the second one, from another connection."""
+
+    link: Link
+
+
 class MemberGone(Struct, frozen=True):
     """The peer of an established link is no longer a member. Services get this notice as `Service.unlinked`."""
 

@@ -117,7 +117,10 @@ class Reach:
         if Power.DECIDE in self.state.powers:
             return ""
         state = f" ({self.state.value})" if self.has_vote else ""
-        return f"{self.reason}{state}; {self.remedy}"
+        refusal = f"{self.reason}{state}; {self.remedy}"
+        if self.silent and self.has_vote:
+            refusal += ". If voters are gone for good, `zenmesh doctor` on a member shows the way on"
+        return refusal
 
 
 def reach(context: Context, now: Instant) -> Reach:

@@ -24,6 +24,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import (
     DialsDue,
     HeartbeatReceived,
+    HelloHeard,
     LinkClosed,
     Linked,
     MemberGone,
@@ -207,6 +208,8 @@ class Handshake(Service):
             self.refuse(link, NOT_A_MEMBER, "the federation's chain names no such member", out)
             return
         self.greet(link, now, out)
+        if link.established:
+            out.notify(HelloHeard(link))
         if (fresh or anew) and link.established:
             out.notify(Linked(link))
 

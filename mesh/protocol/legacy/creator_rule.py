@@ -162,7 +162,7 @@ class CreatorRule(Service):
 
     def _on_forward(self, link: Link, forward: JoinForward, now: Instant, out: Outbox) -> None:
         request = cbor.decode_as(forward.request, JoinRequest)
-        answer = without_decision(self._context, request) or self._decide(request, now, out)
+        answer = without_decision(self._context, request, now) or self._decide(request, now, out)
         outcome = JoinOutcome(forward.correlation, cbor.encode_struct(join_response(self._context, *answer)))
         out.send(link.peer, Channel.MESH, MessageType.JOIN_OUTCOME, outcome)
 

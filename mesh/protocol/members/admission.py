@@ -187,7 +187,7 @@ class Admission(Service):
         elif self._outdated(request):
             reason = unknown_rules(context.chain.standing.protocol_version, request.rules)
             respond(context, peer, JoinStatus.REJECTED, reason, out)
-        elif answer := without_decision(context, request):
+        elif answer := without_decision(context, request, now):
             respond(context, peer, *answer, out)
         else:
             self._authority.apply(peer, request, now, out)

@@ -6,12 +6,14 @@ from consensus.admission import JoinRequest, JoinResponse, JoinStatus
 from consensus.certificates import MemberCert, parse_member_cert
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.revocations import REVOKED, is_revoked
+from mesh.protocol.members.taken_names import name_refusal
 from mesh.protocol.outbox import Outbox
 from wire.ids import PeerId
+from wire.time import Instant
 from wire.types import Channel, MessageType
 
 
-def without_decision(context: Context, request: JoinRequest) -> tuple[JoinStatus, str] | None:
+def without_decision(context: Context, request: JoinRequest, now: Instant) -> tuple[JoinStatus, str] | None:
     """Return the answer if the request needs no decision, else None. Raises RemoteError if it is forged."""
     if request.federation not in (None, context.federation):
         return JoinStatus.WRONG_FEDERATION, "this node belongs to another federation"
@@ -21,7 +23,11 @@ def without_decision(context: Context, request: JoinRequest) -> tuple[JoinStatus
     member = context.chain.member(certificate.swarm)
     if member is not None and member.term >= certificate.term:
         return JoinStatus.ACCEPTED, ""
-    return (JoinStatus.REJECTED, REVOKED) if is_revoked(context, request.grant) else None
+    if is_revoked(context, request.grant):
+        return JoinStatus.REJECTED, REVOKED
+    if refusal := name_refusal(context, certificate.name, certificate.swarm, now):
+        return JoinStatus.REJECTED, refusal
+    return None
 
 
 def too_heavy(context: Context, certificate: MemberCert) -> str:

@@ -13,6 +13,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Service
 from mesh.protocol.discovery.address_query import AddressQuery
 from mesh.protocol.discovery.announcing import Announcing
+from mesh.protocol.discovery.clones import Clones
 from mesh.protocol.discovery.handshake import Handshake
 from mesh.protocol.discovery.relays import Relays
 from mesh.protocol.discovery.wall_clock import Clock
@@ -94,6 +95,7 @@ def make_services(
         VoteRecovery(context, own_log, driver, voting),  # HEARD goes before HELLO
         FleetMeetings(context, fleet),  # so does FLEET_ANSWER
         handshake,
+        Clones(context),
         announcing,
         AddressQuery(context, announcing),
         relays,

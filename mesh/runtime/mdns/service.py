@@ -84,10 +84,12 @@ class Mdns:
         interfaces: Callable[[], tuple[InterfaceAddress, ...]],
         open_socket: Callable[[int, int], LinkSocket],
         port: int,
+        cloned: Callable[[str], None] = lambda address: None,
     ) -> None:
         now = trio.current_time()
         self._advertisement = advertisement
         self._found = found
+        self._cloned = cloned
         self._rng = rng.split("timing")
         self._interfaces = interfaces
         self._open_socket = open_socket
@@ -278,7 +280,13 @@ class Mdns:
             self._heard(announcement, source, now)
 
     def _heard(self, announcement: codec.Announcement, source: Source, now: float) -> None:
-        if announcement.instance == self._own_key or (self._told and announcement.peer == self._told.peer):
+        if announcement.instance == self._own_key:
+            return
+        if self._told and announcement.peer == self._told.peer:
+            # A gateway may repeat what an earlier start of this node said, but from an address of its own.
+            senders = [one for one in announcement.endpoints if one.ip == ip_address(source.address)]
+            if senders:
+                self._cloned(str(senders[0]))
             return
         event = self._table.heard(announcement, source, now)
         if event is not None:
@@ -334,14 +342,16 @@ async def open_mdns(
     interfaces: Callable[[], tuple[InterfaceAddress, ...]] = interface_addresses,
     open_socket: Callable[[int, int], LinkSocket] = MulticastSocket,
     port: int = MDNS_PORT,
+    cloned: Callable[[str], None] = lambda address: None,
 ) -> AsyncIterator[Mdns]:
     """Discover and be discovered on the LAN while the context is open.
 
     `advertisement` is asked each second what to say of this node (None: only listen and ask); `found` is called for
     each peer that is news and must not block. `rng` must differ from node to node. A machine on which mDNS cannot
-    work is no error: `problems` of the service says what is wrong, and the next poll tries again.
+    work is no error: `problems` of the service says what is wrong, and the next poll tries again. `cloned` gets
+    the address of another process that announces this node's peer id.
     """
-    service = Mdns(advertisement, found, rng, interfaces, open_socket, port)
+    service = Mdns(advertisement, found, rng, interfaces, open_socket, port, cloned)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(service.run)
         try:

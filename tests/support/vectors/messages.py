@@ -28,6 +28,7 @@ from mesh.protocol.messages import (
     ChainRequest,
     Chunk,
     ChunkRequest,
+    Cloned,
     Discovery,
     Heartbeat,
     Held,
@@ -252,6 +253,7 @@ def _bodies() -> dict[MessageType, list[Struct]]:
         MessageType.HELD: [Held((held,)), Held(())],
         MessageType.REFUSAL: [Refusal("not-a-member", "this node serves members of acme only")],
         MessageType.RELAYS: [RelayList((_RELAY,)), RelayList(())],
+        MessageType.CLONED: [Cloned(("/ip4/192.0.2.7/tcp/4150", "/ip4/192.0.2.8/tcp/4150"))],
         MessageType.SEEK: [Seek((Sought(bytes(range(16)), _NOW), Sought(_OTHER, 0))), Seek(())],
         MessageType.REPORT_REQUEST: [ReportParts(("status", "availability", "metrics"))],
         MessageType.REPORT: [

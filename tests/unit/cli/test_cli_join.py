@@ -61,7 +61,7 @@ def test_a_copied_home_joins_nothing_under_the_keys_of_the_other(
     """Users may copy a home and rename it, to get a second swarm quickly."""
     own = str(peer_id_of(read_key(beta.home.keys, NODE).public))
     ran = beta("join", "--peer", f"/ip4/192.0.2.1/tcp/4150/p2p/{own}")
-    assert (ran.code, "make its home with `zenmesh init`" in ran.err) == (2, True)
+    assert (ran.code, "`zenmesh up --join - --home NEW_DIRECTORY`" in ran.err) == (2, True)
     inviter = parse_ticket(ticket).addresses[0].rpartition("/p2p/")[2]
     monkeypatch.setattr("bootstrap.identity.founding.peer_id_of", lambda _: inviter)
     assert "is a copy of the home that it would join" in beta("join", ticket).error(2)

@@ -259,3 +259,16 @@ def test_a_running_node_is_left_alone(alpha: Machine) -> None:
     with alpha.home.lock():
         ran = alpha("recover", "--new-term")
     assert "stop that one first" in ran.error(8)
+
+
+def test_a_reinstalled_machine_takes_its_old_root_key(alpha: Machine, tmp_path: Path) -> None:
+    old, anew = alpha.home.keys / ROOT.file, machine(tmp_path / "anew", "alpha")
+    unused = read_key(anew.home.keys, ROOT)
+    alpha_id = genesis_of(alpha.home).federation_id
+    certify(anew.home, alpha_id, NOW_MS)
+    for _ in range(2):
+        assert anew.json("recover", "--new-term", "--root-key", str(old))["term"] == 0
+    held = parse_member_cert(certify(anew.home, alpha_id, NOW_MS), alpha_id)
+    assert held.body.root_key == read_key(alpha.home.keys, ROOT).public
+    (aside,) = anew.home.keys.glob("unused-*")
+    assert unused.seed.hex() in aside.read_text()

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import os
+import re
+import shlex
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from bootstrap.identity.founding import found_home
+from bootstrap.home.home import Home
+from bootstrap.identity.founding import found_federation, found_home
 from frontends.cli.maintenance import doctor_checks
 from frontends.cli.maintenance.doctor_checks import Check, State, examine
 from mesh.agents.pool import RETIRED
+from tests.support.commands import command
 from wire.errors import Busy
 
 LINK = {"swarm": "beta", "clock_offset_ms": 3, "inbound": False, "carried_by": None}
@@ -148,3 +152,49 @@ def test_the_failure_of_a_model_at_the_node_is_shown(home: Path, monkeypatch: py
     monkeypatch.setattr(doctor_checks, "_status", lambda _: STATUS | {"warnings": ["other", f"agents {failure}"]})
     checks = [(check.state, check.found) for check in examine(home) if check.name == "agents"]
     assert checks == [(State.OK, "1 of type near"), (State.WARNING, failure)]
+
+
+@pytest.mark.parametrize(
+    ("syncs_s", "lately_s", "states"),
+    [
+        ([0.01], None, []),
+        ([1.5, 0.01], None, []),
+        ([2.5, 2.5], None, [State.FAILED]),
+        ([0.01], 2.5, [State.WARNING]),
+    ],
+    ids=["fast", "one stall", "slow now", "slow for the node"],
+)
+def test_a_disk_that_takes_seconds_to_sync(
+    syncs_s: list[float], lately_s: float | None, states: list[State], home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock, durations = SimpleNamespace(now=0.0), iter(syncs_s)
+
+    def fsync(handle: int) -> None:
+        clock.now += next(durations)
+
+    monkeypatch.setattr(os, "fsync", fsync)
+    monkeypatch.setattr(doctor_checks, "time", SimpleNamespace(monotonic=lambda: clock.now))
+    monkeypatch.setattr(doctor_checks, "_status", lambda _: {**STATUS, "slow_sync_s": lately_s})
+    before = sorted(os.listdir(home))
+    slow = [check for check in examine(home) if "2.5 s for one write" in check.found]
+    assert [check.state for check in slow] == states
+    assert sorted(os.listdir(home)) == before
+
+
+LOST = {"can": ["own"], "reason": "waiting for beta", "remedy": "repair the network"}
+
+
+def test_a_slow_disk_is_not_taken_for_a_bad_network(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    advice = found(home, "quorum", monkeypatch, quorum=LOST, peers=[], slow_sync_s=4.0).advice
+    assert "slow disk" in advice
+    assert "network" not in advice
+
+
+def test_the_way_out_of_a_lost_quorum_works_as_printed(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    found_federation(Home(home), "acme", "ticket", 1_700_000_000_000)
+    stick = (home / "keys/root.key").rename(home.with_name("root.key"))
+    check = found(home, "quorum", monkeypatch, quorum=LOST, peers=[LINK | {"error": "another peer answers there"}])
+    assert check.found == "waiting for beta; beta: another peer answers there"
+    printed = re.findall(r"`zenmesh (federation create[^`]*)`", check.advice)[0]
+    filled = [{"NAME": "anew", "FILE": str(stick)}.get(word, word) for word in shlex.split(printed)]
+    assert command(*filled, "--json").json["federation_name"] == "anew"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import NODE, ROOT, queen, queen_terms, read_key
 from bootstrap.identity.certificates import certify
+from bootstrap.identity.founding import found_home, rename_swarm
 from consensus.certificates import YEAR_MS, Backup, MemberCert, parse_member_cert
 from consensus.membership import Member, MemberState, Term
 from tests.support.commands import machine
@@ -65,7 +67,7 @@ def test_a_swarm_with_another_queen_begins_the_term_after_hers(home: Home, term:
 def test_a_member_that_was_admitted_keeps_the_certificate_with_which_it_asked(home: Home) -> None:
     asked = made(home, None)
     key, peer = read_key(home.keys, queen(1)).public, peer_id_of(read_key(home.keys, NODE).public)
-    assert made(home, shown(home, 1, key, peer)).raw == asked.raw
+    assert made(home, replace(shown(home, 1, key, peer), name=asked.name)).raw == asked.raw
     assert queen_terms(home.keys) == [1]
 
 
@@ -76,3 +78,20 @@ def test_without_the_root_key_no_term_begins(home: Home) -> None:
     with pytest.raises(ConfigError, match="root key"):
         made(home, member)
     assert queen_terms(home.keys) == [1]
+
+
+def test_a_swarm_gets_a_new_name_only_until_it_is_admitted(home: Home) -> None:
+    certify(home, FEDERATION, NOW_MS)
+    rename_swarm(home, "second")
+    renamed = parse_member_cert(certify(home, FEDERATION, NOW_MS, name="second"), FEDERATION)
+    assert renamed.name == home.config().swarm == "second"
+    admitted = shown(home, 1, renamed.queen_key, renamed.peer)
+    kept = parse_member_cert(certify(home, FEDERATION, NOW_MS, member=admitted, name="second"), FEDERATION)
+    assert (kept.name, kept.term) == (admitted.name, 1)
+
+
+def test_a_new_name_leaves_a_shared_config_as_it_is(tmp_path: Path) -> None:
+    (tmp_path / "config.toml").write_text("mdns = false\n")
+    home = found_home(tmp_path, "first", "demo", "lan", [])
+    rename_swarm(home, "second")
+    assert (home.config().swarm, home.config_file.read_text()) == ("second", "mdns = false\n")

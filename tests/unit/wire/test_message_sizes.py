@@ -14,6 +14,7 @@ from mesh.protocol.members.fleet.messages import FleetAnswer, FleetRequest
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse
 from mesh.protocol.messages import (
     ChainRequest,
+    Cloned,
     Held,
     Hello,
     Ping,
@@ -37,6 +38,7 @@ BOUNDED: dict[MessageType, type[msgspec.Struct]] = {
     MessageType.PONG: Ping,
     MessageType.CHAIN_REQUEST: ChainRequest,
     MessageType.HELD: Held,
+    MessageType.CLONED: Cloned,
     MessageType.SEEK: Seek,
     MessageType.PAIR_REQUEST: PairRequest,
     MessageType.PAIR_RESPONSE: PairResponse,

@@ -15,6 +15,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Inbound, OnCommand, Service, at_once
 from mesh.protocol.governance.voting import Secrets
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse, PairStatus, Parties
+from mesh.protocol.members.taken_names import name_refusal
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.replication.signing import Signing
@@ -94,9 +95,8 @@ class PairingRequests(Service):
             return _UNKNOWN
         if reason := self._signing.read_only_reason(now):
             return f"this node cannot make a ticket now ({reason}). Ask again later, or ask another member"
-        namesake = self._context.chain.member_by_name(request.name)
-        if namesake is not None and namesake.swarm != request.swarm:
-            return f"a member is called {request.name} already. Set another `swarm` in your config.toml"
+        if reason := name_refusal(self._context, request.name, request.swarm, now):
+            return reason
         return _FULL if len(self._waiting()) >= self._context.config.max_pairings else ""
 
     def _commit(self, peer: PeerId, request: PairRequest) -> bytes:

@@ -1,0 +1,119 @@
+"""Notices two nodes that run with the same keys, as after a machine was cloned.
+
+A member keeps one link for each peer id, so the two take that link from each other. Each start of a node draws a boot
+nonce for its HELLO. A restart therefore shows a new nonce, and only a second process can show an earlier one again.
+The member that sees this warns, and sends CLONED, so that the two nodes warn too. mDNS can also show a clone.
+
+None of this is a proof, so it causes only a warning. A node that stopped writing could be silenced by any member.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+
+from msgspec import Struct
+
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.notices import HelloHeard
+from mesh.protocol.core.service import Inbound, OnNotice, Service
+from mesh.protocol.messages import Cloned
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.peers.links import Link
+from mesh.protocol.trace import TraceKind
+from wire.ids import PeerId
+from wire.time import SECOND, Instant, seconds
+from wire.types import Channel, MessageType
+
+LASTS = seconds(180)  # a warning ends this long after the last sign
+CLONE_ADVICE = (
+    "stop the copy before both write, or the swarm loses its vote. To let that machine join by itself, run"
+    " `zenmesh up --home NEW_DIRECTORY --swarm NEW_NAME --join -` there, with a ticket from `zenmesh invite`"
+)
+
+_BOOTS = 8  # remembered for each peer
+_MAX_ADDRESS = 255
+_MULTIADDR = re.compile(r"/[A-Za-z0-9/.:_-]+")  # another member's text must not pass for a part of the advice
+
+
+class CloneHeard(Struct, frozen=True):
+    """Another process announces this node's peer id by mDNS."""
+
+    address: str
+
+
+@dataclass(frozen=True, slots=True)
+class _Sign:
+    """The latest sign that two nodes have one peer id."""
+
+    at: Instant
+    swarm: str
+    detail: str
+
+    @property
+    def finding(self) -> str:
+        return f"two nodes run with the keys of {self.swarm}, so one has a copy of the other's home ({self.detail})"
+
+
+class Clones(Service):
+    """Compares the boot nonces of each member's links, and warns of clones."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._boots: dict[
+            PeerId, dict[bytes, str]
+        ] = {}  # the first address of each recent boot nonce, the newest last
+        self._signs: dict[PeerId, _Sign] = {}
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        return {MessageType.CLONED: Inbound(Cloned, self._on_cloned)}
+
+    def notices(self) -> Mapping[type, OnNotice]:
+        return {HelloHeard: self._on_hello, CloneHeard: self._heard}
+
+    def _on_hello(self, heard: HelloHeard, now: Instant, out: Outbox) -> None:
+        link = heard.link
+        if link.hello is None or link.swarm is None:  # a block of the same step has ended its membership
+            return
+        boots, nonce = self._boots.setdefault(link.peer, {}), link.hello.boot_nonce
+        if nonce in boots and nonce != list(boots)[-1]:
+            addresses = tuple(dict.fromkeys((boots[nonce], list(boots.values())[-1])))
+            detail = f"they connect from {' and '.join(addresses)}"
+            self._note(link.peer, _Sign(now, self._context.name_of(link.swarm), detail), out)
+            out.send(link.peer, Channel.MESH, MessageType.CLONED, Cloned(addresses))
+        boots[nonce] = boots.pop(nonce, link.address[:_MAX_ADDRESS])
+        if len(boots) > _BOOTS:
+            del boots[next(iter(boots))]
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        """Forget the nodes that are no members any more."""
+        for peer in [peer for peer in self._boots if self._context.swarm_of(peer) is None]:
+            del self._boots[peer]
+            self._signs.pop(peer, None)
+
+    def status(self, now: Instant) -> Mapping[str, object]:
+        return {"clones": [{"swarm": sign.swarm, "reason": sign.finding} for sign in self._recent(now)]}
+
+    def warnings(self, now: Instant) -> Iterator[str]:
+        for sign in self._recent(now):
+            yield f"{sign.finding}, last seen {(now - sign.at) // SECOND} s ago: {CLONE_ADVICE}"
+
+    def _on_cloned(self, link: Link, body: Cloned, now: Instant, out: Outbox) -> None:
+        assert link.swarm is not None, "only members may send it"
+        me, witness = self._context.me, self._context.name_of(link.swarm)
+        addresses = " and ".join(filter(_MULTIADDR.fullmatch, body.addresses)) or "unknown addresses"
+        self._note(me.peer, _Sign(now, me.name, f"{witness} sees them at {addresses}"), out)
+
+    def _heard(self, heard: CloneHeard, now: Instant, out: Outbox) -> None:
+        me = self._context.me
+        self._note(me.peer, _Sign(now, me.name, f"mDNS shows the other one at {heard.address}"), out)
+
+    def _note(self, peer: PeerId, sign: _Sign, out: Outbox) -> None:
+        """Keep the sign. Log only the first of a series."""
+        if self._signs.get(peer) not in self._recent(sign.at):
+            out.trace(TraceKind.CLONED, swarm=sign.swarm, reason=f"{sign.finding}: {CLONE_ADVICE}")
+        self._signs[peer] = sign
+
+    def _recent(self, now: Instant) -> list[_Sign]:
+        return [sign for sign in self._signs.values() if now < sign.at + LASTS]

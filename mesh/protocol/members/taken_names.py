@@ -1,0 +1,25 @@
+"""Tells a newcomer with the name of a member how to get in. Most often it is that member's machine, reinstalled."""
+
+from __future__ import annotations
+
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.reachability import in_reach, reach
+from wire.time import Instant
+
+_RENAME = "stop this node, and run `zenmesh up` as before, but with `--swarm NEW_NAME`"
+_RECOVER = "stop this node, and run `zenmesh recover --new-term --root-key FILE` with its old root key"
+
+
+def name_refusal(context: Context, name: str, swarm: bytes, now: Instant) -> str:
+    """Return why `swarm` cannot have this name, and what to do; empty if it can. The text fits into a response."""
+    member = context.chain.member_by_name(name)
+    if member is None or member.swarm == swarm:
+        return ""
+    taken = f"a member is called {name} already"
+    if in_reach(context, member.swarm, now):
+        return f"{taken}, and is online: {_RENAME}"
+    without_key = f"a member runs `zenmesh expel {name} --reason reinstalled`, and you ask again"
+    if reach(context, now).refusal:
+        without_key = "the members lack the quorum to expel it: `zenmesh doctor` there says what to do"
+    reinstalled = f"If this is its machine, reinstalled, {_RECOVER}. Without that key, {without_key}"
+    return f"{taken}. {reinstalled}. On another machine, {_RENAME}"

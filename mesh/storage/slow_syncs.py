@@ -1,0 +1,35 @@
+"""Remembers when the disk was slow. The node waits for each sync, so a slow disk looks like a bad network."""
+
+from __future__ import annotations
+
+from collections import deque
+
+SLOW_S = 1.0  # a sync that takes this long is slow
+WINDOW_S = 300.0  # how long a slow sync is remembered
+NOTICED_S = 3.0  # the disk is slow once such syncs add up to this; any disk stalls for a second now and then
+SLOW_DISK_ADVICE = "move the home to a faster disk, or stop what else keeps this disk busy"
+
+_REMEMBERED = 16
+
+
+class SlowSyncs:
+    """The latest slow syncs. Any thread may add one."""
+
+    def __init__(self) -> None:
+        self._latest: deque[tuple[float, float]] = deque(maxlen=_REMEMBERED)  # when each ended, and its duration
+
+    def add(self, now: float, duration_s: float) -> None:
+        self._latest.append((now, duration_s))
+
+    def longest(self, now: float) -> float | None:
+        """Return the seconds of the longest recent sync if the disk is slow, else None."""
+        recent = [duration for ended, duration in self._latest.copy() if now - ended < WINDOW_S]
+        return round(max(recent), 1) if sum(recent) >= NOTICED_S else None
+
+
+def slow_disk_warning(longest_s: float) -> str:
+    """Return the warning of a node whose disk is slow."""
+    return (
+        f"this node's disk took up to {longest_s} s for one write in the last {WINDOW_S / 60:.0f} minutes. The node"
+        f" answers nobody meanwhile, so members can look offline: {SLOW_DISK_ADVICE}"
+    )
