@@ -13,7 +13,7 @@ Usage: sh install.sh [OPTIONS] [GIT-URL [BRANCH|TAG|COMMIT]]
 Installs zenmesh from this checkout, or from GIT-URL. Run it again to upgrade.
 
   --no-modify-path  Do not add the command's directory to the PATH in your shell's profile.
-  --no-restart      Do not restart the services after an upgrade.
+  --no-restart      Let services and background nodes run the old version until you restart them.
   --uninstall       Stop the nodes. Remove zenmesh, its services and its agents. Homes stay.
 END
 }
@@ -119,11 +119,10 @@ find_source() {
   fetch_source
 }
 
-# Runs `refresh` or `remove` on the services of this installation. Older versions have none.
-services() {
-  python=$("$uv" tool dir --color never)/zenmesh/bin/python
+# Runs `refresh`, `keep` or `remove` on the services and nodes. Before 0.5 there is no such module.
+nodes() {
   if "$python" -I -c 'import bootstrap.system.service' 2>/dev/null; then
-    "$python" -I -m bootstrap.system "$1"
+    "$python" -I -m bootstrap.system "$1" "$uv_tools/zenmesh"
   fi
 }
 
@@ -163,46 +162,84 @@ put_on_path() {
 install_here() {
   pythons=$(sed -n 's/^requires-python = "\([^"]*\)".*/\1/p' pyproject.toml)
   for shim in ./packaging/*-shim; do set -- "$@" --with "$shim"; done
-  "$uv" tool install --quiet --python "$pythons" --compile-bytecode --reinstall-package zenmesh \
+  "$uv" tool install --quiet --force --python "$pythons" --compile-bytecode --reinstall-package zenmesh \
     --constraints requirements-dev.lock "$@" '.[mcp]'
+}
+
+# Sets $python to that of the installed version, if there is one. Up to 0.6, the script installed into $uv_tools.
+find_installed() {
+  uv_tools=$("$uv" tool dir --color never)
+  bin=$("$uv" tool dir --bin --color never)
+  for tools in "$data/current" "$uv_tools"; do
+    if [ -d "$tools/zenmesh" ]; then
+      python=$(cd "$tools" && pwd -P)/zenmesh/bin/python
+      return 0
+    fi
+  done
+  return 1
+}
+
+# A node goes on loading files while it runs. So each version gets a new directory, and a link says which one starts.
+install_beside() {
+  mkdir -p "$data/versions" "$bin"
+  unfinished=$(mktemp -d "$data/versions/$(date +%Y-%m-%d)-XXXXXX")
+  chmod "$(umask -S)" "$unfinished"
+  (cd "$source" && export UV_TOOL_DIR="$unfinished" UV_TOOL_BIN_DIR="$unfinished/bin" && install_here) || cannot_install
+  switch_to "$unfinished"
+  if [ "$restart" ]; then step=refresh; else step=keep; fi
+  nodes "$step" || fail "a node did not restart. A service's log is in \`zenmesh service logs\`."
+}
+
+# A release up to 0.6 goes where its own script looks for it.
+install_earlier_release() {
+  (cd "$source" && install_here) || cannot_install
+  switch_to "$uv_tools"
+  if [ "$restart" ]; then nodes refresh || fail "a service did not restart: see \`zenmesh service logs\`."; fi
+  if [ "$upgrade" ]; then say "Restart relays, and nodes that are no service."; fi
+}
+
+cannot_install() { fail "uv could not install zenmesh.$(compilers)"; }
+
+switch_to() {
+  version=$("$1/zenmesh/bin/zenmesh" version) || fail "the new zenmesh does not run."
+  python=$1/zenmesh/bin/python
+  unfinished=
+  ln -sfn "$1" "$data/current"
+  ln -sf "$data/current/zenmesh/bin/zenmesh" "$bin/zenmesh"
+  say "Installed $version"
 }
 
 install() {
   mkdir -p "$data"
   data=$(cd "$data" && pwd -P)
   scratch=$(mktemp -d "$data/fetching-XXXXXX")
-  trap 'rm -rf "$scratch"' EXIT
+  unfinished=
+  trap 'rm -rf "$scratch" ${unfinished:+"$unfinished"}' EXIT
   trap 'exit 130' HUP INT TERM
   find_source
   find_uv || fetch_uv
-  bin=$("$uv" tool dir --bin --color never)
   upgrade=
-  if [ -d "$("$uv" tool dir --color never)/zenmesh" ]; then
+  if find_installed; then
     upgrade=yes
   elif [ -e "$bin/zenmesh" ] || [ -L "$bin/zenmesh" ]; then
     fail "$bin/zenmesh is another installation. Remove that file, and run this again."
   fi
   say "Installing zenmesh from $source"
-  (cd "$source" && install_here) || fail "uv could not install zenmesh.$(compilers)"
-  version=$("$bin/zenmesh" version) || fail "$bin/zenmesh does not run."
-  say "Installed $version"
-  if [ "$restart" ]; then services refresh || fail "a service did not restart: see \`zenmesh service logs\`."; fi
+  if [ -f "$source/bootstrap/system/versions.py" ]; then install_beside; else install_earlier_release; fi
   name_missing
   put_on_path
-  if [ "$upgrade" ]; then
-    say "Restart relays, and nodes that are no service: their files have changed."
-  else
+  if [ -z "$upgrade" ]; then
     say "Next, in a git repository: $typed chat"
     say "Or, with a teammate's ticket: $typed up --service --join -"
   fi
 }
 
 uninstall() {
-  if find_uv && [ -d "$("$uv" tool dir --color never)/zenmesh" ]; then
-    "$("$uv" tool dir --color never)/zenmesh/bin/python" -I -c 'import bootstrap' 2>/dev/null ||
+  if find_uv && find_installed; then
+    "$python" -I -c 'import bootstrap' 2>/dev/null ||
       fail "zenmesh has lost its Python, so its services would stay. Install it again, then remove it."
-    services remove || fail "a node could not be stopped, so zenmesh stays."
-    "$uv" tool uninstall --quiet zenmesh
+    nodes remove || fail "a node could not be stopped, so zenmesh stays."
+    rm -rf "$bin/zenmesh" "$data/current" "$data/versions" "$uv_tools/zenmesh"
     # The user may keep homes or other files in this directory. A home has `agents` and `lock` too.
     [ -d "$data/keys" ] || rm -rf "$data/agents" "$data/lock"
     rm -rf "$data/background"

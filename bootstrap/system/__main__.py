@@ -1,36 +1,40 @@
-"""For `install.sh`: `refresh` the services of this installation after an upgrade, or `remove` them and all nodes."""
+"""The part of `install.sh` that deals with services and running nodes.
+
+    python -m bootstrap.system refresh|keep|remove [ENVIRONMENT]
+
+After an upgrade, `refresh` restarts the nodes, and `keep` lets them run. `remove` stops them, and removes the
+services. ENVIRONMENT is where the scripts of 0.5 and 0.6 install. Those call this module too, and name none.
+"""
 
 from __future__ import annotations
 
+import signal
 import sys
+from pathlib import Path
 
-from bootstrap.system import background
-from bootstrap.system.managers import service_class
-from wire.errors import ZenmeshError
+from bootstrap.system.upgrade import Installation
 
 
-def main(action: str) -> int:
-    """Refresh or remove each installed service, and return the exit code. One failure does not stop the others."""
-    code = 0
-    for service in service_class().installed():
-        try:
-            if action == "remove":
-                service.remove()
-                sys.stdout.write(f"Removed the service of {service.home}\n")
-            elif service.refresh():
-                sys.stdout.write(f"Restarted the service of {service.home}\n")
-        except (ZenmeshError, OSError) as error:
-            sys.stderr.write(f"zenmesh: {service.home}: {error}\n")
-            code = 1
-    for home in background.running() if action == "remove" else ():
-        try:
-            background.stop(home)
-            sys.stdout.write(f"Stopped the node of {home}\n")
-        except (ZenmeshError, OSError) as error:
-            sys.stderr.write(f"zenmesh: {home}: {error}\n")
-            code = 1
-    return code
+def main(action: str, *earlier: str) -> int:
+    """Carry out an action, and return the exit code."""
+    installation = Installation([Path(path).resolve() for path in earlier], _say)
+    if action == "remove":
+        installation.stop_for_good()
+    else:
+        installation.rewrite_services()
+        if action == "refresh":
+            installation.restart_nodes()
+        installation.remove_unused()
+    for failure in installation.failures:
+        sys.stderr.write(f"zenmesh: {failure}\n")
+    return 1 if installation.failures else 0
+
+
+def _say(sentence: str) -> None:
+    sys.stdout.write(f"{sentence}\n")
+    sys.stdout.flush()
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1]))
+    signal.signal(signal.SIGINT, signal.SIG_DFL)  # no traceback
+    sys.exit(main(*sys.argv[1:]))

@@ -7,33 +7,28 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Mapping
 from contextlib import suppress
-from hashlib import sha256
 from pathlib import Path
 
-from bootstrap.home.format import holder_of, locate
+from bootstrap.home.format import holder_of
 from wire.errors import ZenmeshError
 from zenmesh import _launch
-from zenmesh._directories import data_directory
 
 LOG = "node.log"  # in the home
 STOP_S = 60.0
 _LOOK_S = 0.05
 
 
-def start(home: Path) -> subprocess.Popen[bytes]:
+def start(home: Path, variables: Mapping[str, str] | None = None) -> subprocess.Popen[bytes]:
     """Start the node in a session of its own. The log of the run before is kept beside the new one."""
-    (link := _homes() / sha256(bytes(home)).hexdigest()[:16]).parent.mkdir(parents=True, exist_ok=True)
-    with suppress(FileExistsError):
-        link.symlink_to(home)
     with suppress(FileNotFoundError):
         (home / LOG).replace(home / f"{LOG}.1")
     (home / LOG).touch(0o600)
     command = _launch.command("frontends.cli", "run", "--home", str(home), "--log-format", "text")
     with (home / LOG).open("ab") as log:
         return subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", start_new_session=True
+            command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=variables, cwd="/", start_new_session=True
         )
 
 
@@ -54,15 +49,6 @@ def stop(home: Path) -> bool:
     return True
 
 
-def running() -> Iterator[Path]:
-    """Yield the homes whose nodes run this installation: the user's usual one, and those that `start` was given."""
-    for home in dict.fromkeys(one.resolve() for one in (locate(None), *_homes().glob("*"))):
-        if (pid := _node_of(home)) is not None:
-            command = Path(f"/proc/{pid}/cmdline")
-            if not command.exists() or os.fsencode(_launch.LAUNCHER) in command.read_bytes().split(b"\0"):
-                yield home
-
-
 def _node_of(home: Path) -> int | None:
     """Return the process of a home's node. Linux shows it even if the node hangs; elsewhere the node must answer."""
     if sys.platform != "linux":
@@ -71,7 +57,3 @@ def _node_of(home: Path) -> int | None:
         with suppress(ZenmeshError), Client(home) as node:
             return int(node.call("status")["pid"])
     return holder_of(home)
-
-
-def _homes() -> Path:
-    return data_directory() / "background"

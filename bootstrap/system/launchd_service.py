@@ -69,11 +69,14 @@ class LaunchdService(Service):
         manage(["launchctl", "enable", self._target])
         manage(["launchctl", "bootstrap", self._domain, str(self.file)])
 
-    def refresh(self) -> bool:
+    def rewrite(self) -> None:
         self.write()
-        if loaded := self._printed() is not None:
-            self.start()
-        return loaded
+
+    def is_started(self) -> bool:
+        return self._printed() is not None
+
+    def restart(self) -> None:
+        self.start()
 
     def remove(self) -> None:
         self._unload()

@@ -12,12 +12,13 @@ import re
 import subprocess
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
 from bootstrap.home.format import DEFAULT_HOME
+from bootstrap.system import versions
 from bootstrap.system.service_variables import FILE
 from mesh.storage.files import replace_file
 from wire.errors import UsageError, ZenmeshError
@@ -51,15 +52,21 @@ class Service(ABC):
     def command(self) -> list[str]:
         """The command that the manager starts: a shell loads `service.env`, then execs the node."""
         # By the launcher's name: its path has the version of Python, which may change while the service stays.
-        node = [sys.executable, "-P", "-m", "zenmesh_launcher", "frontends.cli", "run", "--home", str(self.home)]
-        return ["/bin/sh", "-c", _START, str(self.home / FILE), *node]
+        zenmesh = [sys.executable, "-P", "-m", "zenmesh_launcher", "frontends.cli"]
+        if current := versions.current():
+            zenmesh = [str(current / "bin" / "zenmesh")]
+        return ["/bin/sh", "-c", _START, str(self.home / FILE), *zenmesh, "run", "--home", str(self.home)]
 
     @classmethod
-    def installed(cls) -> Iterator[Self]:
-        """Yield the services that run this installation of zenmesh."""
+    def installed(cls, environments: Collection[Path]) -> Iterator[Self]:
+        """Yield the services that run the zenmesh of one of these environments."""
         for file in sorted(cls.directory().glob("zenmesh*")):
             command = cls.command_in(file) if file.is_file() else []
-            if command[:1] == ["/bin/sh"] and len(command) > 5 and _is_this_python(command[4]):
+            if (
+                command[:1] == ["/bin/sh"]
+                and len(command) > 5
+                and versions.environment_of(command[4]) in environments
+            ):
                 service = cls(Path(command[-1]))
                 if service.file == file:
                     yield service
@@ -104,8 +111,16 @@ class Service(ABC):
         """Start or restart the node, now and at each login. Raises ZenmeshError."""
 
     @abstractmethod
-    def refresh(self) -> bool:
-        """Write the file anew. Restart the node if it runs, and return whether it did."""
+    def rewrite(self) -> None:
+        """Write the file anew, for the next start. A node that runs goes on."""
+
+    @abstractmethod
+    def is_started(self) -> bool:
+        """Return True if the manager keeps the node running now."""
+
+    @abstractmethod
+    def restart(self) -> None:
+        """Stop the node, and start it again. Raises ZenmeshError."""
 
     @abstractmethod
     def remove(self) -> None:
@@ -141,8 +156,3 @@ def manage(command: Sequence[str], *, check: bool = True) -> subprocess.Complete
     if check and ran.returncode:
         raise ZenmeshError(f"`{' '.join(command)}` failed: {' '.join(ran.stderr.split())}")
     return ran
-
-
-def _is_this_python(path: str) -> bool:
-    """Return True if `path` is this environment's Python. Directories are compared: environments share a binary."""
-    return os.path.realpath(os.path.dirname(path)) == os.path.realpath(os.path.dirname(sys.executable))

@@ -94,17 +94,18 @@ class SystemdService(Service):
 
     def start(self) -> None:
         self._systemctl("enable", str(self.file))  # by its path: the manager may have another $XDG_CONFIG_HOME
-        self._systemctl("restart", self._unit)
+        self.restart()
 
-    def refresh(self) -> bool:
+    def rewrite(self) -> None:
         self.write()
-        if not self._has_manager():
-            return False
-        self._systemctl("daemon-reload")
-        ran = self.state().state not in ("stopped", "failed")
-        if ran:
-            self._systemctl("restart", self._unit)
-        return ran
+        if self._has_manager():
+            self._systemctl("daemon-reload")
+
+    def is_started(self) -> bool:
+        return self._has_manager() and self.state().state not in ("stopped", "failed")
+
+    def restart(self) -> None:
+        self._systemctl("restart", self._unit)
 
     def remove(self) -> None:
         managed = self._has_manager()

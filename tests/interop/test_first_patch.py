@@ -17,7 +17,8 @@ import pytest
 from bootstrap.live_chaos.netns import Lan
 from bootstrap.version import VERSION
 from mesh.agents.gateway import bridge
-from tests.support.coding import KEY, git, repository
+from tests.support.coding import KEY, repository
+from tests.support.installing import copy_source
 from tests.support.processes import patiently
 from tests.support.scripted_model import Say, ScriptedModel, Shell
 from tests.support.terminal import CTRL_D, ENTER, Terminal
@@ -41,11 +42,7 @@ def users(model):
     to_model = [sys.executable, "-I", "-S", bridge.__file__, str(model.port), str(model.socket)]
     with Lan(2) as lan, UserSession("alice", lan, 0, before=to_model) as alice:
         with UserSession("bob", lan, 1, home="bob o'neil") as bob:
-            source = alice.files / "zenmesh"
-            for name in git(ROOT, "ls-files", "-z", "--cached", "--others", "--exclude-standard").split("\0"):
-                if (ROOT / name).is_file() and not name.startswith("tests/"):
-                    (source / name).parent.mkdir(parents=True, exist_ok=True)
-                    shutil.copy(ROOT / name, source / name)
+            source = copy_source(alice.files / "zenmesh")
             shutil.copytree(repository(source, {}), bob.files / "origin")
             shutil.copy(source / "install.sh", bob.files)
             repository(bob.files / "shop", {"cart.py": "def total(prices):\n    return max(prices)\n"})
@@ -83,7 +80,7 @@ def test_five_commands_lend_and_three_borrow(users, model):
 
 
 def test_the_libraries_have_the_locked_versions(users):
-    (packages,) = users[0].files.glob(".local/share/uv/tools/zenmesh/lib/*/site-packages")
+    (packages,) = users[0].files.glob(".local/share/zenmesh/current/zenmesh/lib/*/site-packages")
     have = {re.sub("[_.]", "-", name).lower() + f"=={version}" for name, version in distributions(packages)}
     locked = set(re.findall(r"^\S+==\S+", (ROOT / "requirements-dev.lock").read_text(), re.MULTILINE))
     assert {one for one in have - locked if not one.endswith("+zenmesh.shim")} == {f"zenmesh=={VERSION}"}

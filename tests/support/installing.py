@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -17,6 +18,16 @@ def manual_sources() -> list[str]:
     page = (ROOT / "docs/reference/installing.md").read_text().replace("\\\n", "")
     (told,) = re.findall(r"^\$ pip install (.*)$", page, re.MULTILINE)
     return shlex.split(told.replace("<this repository>", ROOT.as_uri()))
+
+
+def copy_source(target: Path) -> Path:
+    """Copy the files of this checkout as they are now, without the tests."""
+    listing = ["git", "-C", str(ROOT), "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
+    for name in subprocess.check_output(listing, text=True).split("\0"):
+        if (ROOT / name).is_file() and not name.startswith("tests/"):
+            (target / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(ROOT / name, target / name)
+    return target
 
 
 def run(*command: str | Path, **changes: str) -> str:

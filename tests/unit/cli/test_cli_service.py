@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from bootstrap.system import versions
 from bootstrap.system.launchd_service import LaunchdService
 from bootstrap.system.service import ServiceState
 from bootstrap.system.service_variables import save_variables
@@ -58,7 +59,7 @@ def test_an_upgrade_finds_the_services_of_its_own_installation(tmp_path, monkeyp
         other.setattr(sys, "executable", "/opt/checkout/bin/python")
         kind(tmp_path / "of a checkout").write()
     (kind.directory() / "zenmesh-by-hand.service").write_text("[Service]\nExecStart=/bin/true\n")
-    assert sorted(service.home for service in kind.installed()) == sorted(homes)
+    assert sorted(service.home for service in kind.installed(versions.environments())) == sorted(homes)
     assert kind(homes[0]).name == "zenmesh"
 
 

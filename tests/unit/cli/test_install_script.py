@@ -15,13 +15,13 @@ from wire.errors import ZenmeshError
 
 ROOT = Path(__file__).parents[3]
 BASICS = ("sh", "cat", "chmod", "cmp", "cp", "dirname", "grep", "id", "mkdir", "mktemp", "mv", "rm", "sed", "uname")
-BASICS += ("rmdir",)
+BASICS += ("date", "ln", "rmdir")
 UV = """case "$2 $3" in
     "install --help") echo --constraints;;
     "dir --bin") echo "$HOME/tools";;
     "dir "*) echo "$HOME/environments";;
-    "install "*) mkdir -p ~/tools; cd ~/tools; printf '#!/bin/sh\\necho zenmesh 0\\n' > zenmesh; chmod +x zenmesh;;
-    "uninstall "*) ;;
+    "install "*) mkdir -p ~/tools "${d:=${UV_TOOL_DIR:-$HOME/environments}/zenmesh/bin}"; cd "$d"
+        printf '#!/bin/sh\\necho zenmesh 0\\n' > zenmesh; chmod +x zenmesh;;
     *) exit 1;;
 esac"""
 
@@ -62,7 +62,7 @@ def test_it_names_what_is_missing_with_the_command_of_the_distribution(tmp_path,
     programs("uv", UV)
     (tmp_path / "os-release").write_text(release)
     (tmp_path / "install.sh").write_text((ROOT / "install.sh").read_text().replace("/etc/", f"{tmp_path}/"))
-    for name in ("packaging", "pyproject.toml", "requirements-dev.lock"):
+    for name in ("bootstrap", "packaging", "pyproject.toml", "requirements-dev.lock"):
         (tmp_path / name).symlink_to(ROOT / name)
     ran = install(script=tmp_path / "install.sh")
     assert (ran.returncode, ran.stderr) == (0, "")
@@ -78,6 +78,16 @@ def test_a_failure_names_the_compiler_that_this_machine_needs(tmp_path, programs
     assert (ran.returncode, "brew install rust" in ran.stderr) == (1, True)
 
 
+def test_a_failed_upgrade_leaves_the_installed_version_and_nothing_else(tmp_path, programs):
+    programs("uv", UV)
+    install()
+    before = list(tmp_path.glob(".local/share/zenmesh/versions/*"))
+    programs("uv", UV.replace("echo zenmesh 0", "exit 1"))
+    assert "does not run" in install().stderr
+    assert list(tmp_path.glob(".local/share/zenmesh/versions/*")) == before
+    assert (tmp_path / "tools/zenmesh").resolve().is_relative_to(before[0])
+
+
 def test_without_pip_it_gets_uv_by_uvs_installer(tmp_path, programs):
     ran = install()
     assert (ran.returncode, "without pip, curl or wget" in ran.stderr) == (1, True)
@@ -85,7 +95,7 @@ def test_without_pip_it_gets_uv_by_uvs_installer(tmp_path, programs):
     (tmp_path / "installer").write_text('d=$UV_UNMANAGED_INSTALL; mkdir -p "$d"; cp ~/bin/packed-uv "$d/uv"')
     programs("curl", 'while [ "$1" != --output ]; do shift; done; cp ~/installer "$2"')
     assert "Installed zenmesh 0" in install().stdout
-    assert [path.name for path in (tmp_path / ".local/share/zenmesh").iterdir()] == ["uv"]
+    assert {path.name for path in (tmp_path / ".local/share/zenmesh").iterdir()} == {"uv", "current", "versions"}
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,55 @@
+"""Finds the processes that run from an installation: nodes, and others such as a chat or a relay."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import psutil
+
+from bootstrap.system.background import LOG
+from bootstrap.system.versions import environment_of
+
+
+@dataclass(frozen=True, slots=True)
+class Running:
+    """A process, and the environment that it runs from. `home` is set if it is a node of this user."""
+
+    process: psutil.Process
+    environment: Path
+    command: list[str]
+    home: Path | None
+
+    def is_in_background(self) -> bool:
+        """Return True if `background.start` has started this node: it has its own session, and writes that log."""
+        with suppress(psutil.Error, OSError):
+            if self.home is not None and os.getsid(self.process.pid) == self.process.pid:
+                return any(Path(file.path) == self.home / LOG for file in self.process.open_files())
+        return False
+
+
+def running_from(environments: Collection[Path]) -> Iterator[Running]:
+    """Yield the processes that one of `environments` has started, except this one."""
+    for process in psutil.process_iter():
+        with suppress(psutil.Error):
+            command = process.cmdline()
+            found = [one for one in environments if _runs_from(command, one)]
+            if found and process.pid != os.getpid():
+                yield Running(process, found[0], command, _home_of(process, command))
+
+
+def _runs_from(command: list[str], environment: Path) -> bool:
+    """Some Pythons of macOS replace the first word. The launcher's path then names the environment."""
+    paths = [word for word in command[:3] if os.path.isabs(word)]
+    return any(environment_of(path).is_relative_to(environment) for path in paths)
+
+
+def _home_of(process: psutil.Process, command: list[str]) -> Path | None:
+    """The command line of every node ends with `node_process` and its options: see `frontends.cli.node_process`."""
+    if command[-2:-1] != ["node_process"] or process.uids().real != os.getuid():
+        return None
+    return Path(process.cwd(), json.loads(command[-1])["home"]).resolve()

@@ -1,0 +1,135 @@
+"""The last steps of `install.sh`: move running nodes to this version, and remove the versions that nobody uses."""
+
+from __future__ import annotations
+
+import shlex
+import shutil
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import psutil
+
+from bootstrap.system import background, versions
+from bootstrap.system.managers import service_class
+from bootstrap.system.processes import Running, running_from
+from wire.errors import ZenmeshError
+from zenmesh import Client
+
+TURNS_S = 600.0  # the longest wait for a node's agents; after it, they are stopped as by `zenmesh down`
+START_S = 90.0
+_LOOK_S = 0.5
+
+
+class Installation:
+    """All versions that the script has installed for this user. `earlier` are those outside of its own directory.
+
+    A failure at one home does not stop the work on the others. It is added to `failures`.
+    """
+
+    def __init__(self, earlier: list[Path], say: Callable[[str], None]) -> None:
+        self._all = list(dict.fromkeys([*versions.environments(), *earlier]))
+        self._old = [one for one in self._all if one != versions.environment_of(sys.executable)]
+        self._services = list(service_class().installed(self._all))
+        self._say = say
+        self.failures: list[str] = []
+
+    def rewrite_services(self) -> None:
+        """Have each service run this version from its next start."""
+        for service in self._services:
+            with self._attempt(service.home):
+                service.rewrite()
+
+    def restart_nodes(self) -> None:
+        """Restart services and background nodes. A node in a terminal has nobody to start it again, so it goes on."""
+        for service in self._services:
+            with self._attempt(service.home):
+                if service.is_started():
+                    self._wait_for_agents(service.home)
+                    service.restart()
+                    self._say(f"Restarted the service of {service.home}")
+        for home, node in self._nodes().items():
+            if node.is_in_background():
+                with self._attempt(home):
+                    self._wait_for_agents(home)
+                    self._restart_in_background(home, node.process)
+
+    def remove_unused(self) -> None:
+        """Remove each old version that no process runs from. Name the processes that keep the others."""
+        left = list(running_from(self._old))
+        pids = {one.process.pid for one in left}
+        for one in left:
+            with suppress(psutil.Error):
+                if one.home or pids.isdisjoint(parent.pid for parent in one.process.parents()):
+                    self._say(f"{_name(one)} (process {one.process.pid}) runs the old version until you restart it.")
+        if self.failures:  # a service may still name an old version
+            return
+        used = {one.environment for one in left}
+        if current := versions.current():  # another run of the script may have switched the link
+            used.add(current.resolve())
+        for environment in set(self._old) - used:
+            is_version = environment in versions.environments()
+            shutil.rmtree(environment.parent if is_version else environment, ignore_errors=True)
+
+    def stop_for_good(self) -> None:
+        """Remove the services, and stop all other nodes."""
+        for service in self._services:
+            with self._attempt(service.home):
+                service.remove()
+                self._say(f"Removed the service of {service.home}")
+        for home in self._nodes():
+            with self._attempt(home):
+                background.stop(home)
+                self._say(f"Stopped the node of {home}")
+
+    def _nodes(self) -> dict[Path, Running]:
+        return {one.home: one for one in running_from(self._all) if one.home}
+
+    def _wait_for_agents(self, home: Path) -> None:
+        node = self._nodes().get(home)
+        if node is None or node.environment not in self._old:  # an earlier script has replaced the node's files
+            return
+        if _busy_agents(home):
+            waiting = f"Waiting up to {TURNS_S / 60:.0f} minutes for the agents of {home} to end their turns."
+            self._say(f"{waiting} Ctrl-C leaves that node on the old version.")
+        deadline = time.monotonic() + TURNS_S
+        while _busy_agents(home) and time.monotonic() < deadline:
+            time.sleep(_LOOK_S)
+
+    def _restart_in_background(self, home: Path, process: psutil.Process) -> None:
+        try:
+            variables = process.environ()  # its pools may take their keys from them
+        except psutil.NoSuchProcess:  # its user has stopped it meanwhile
+            return
+        background.stop(home)
+        started = background.start(home, variables)
+        deadline = time.monotonic() + START_S
+        while _busy_agents(home) is None:
+            if started.poll() is not None or time.monotonic() > deadline:
+                raise ZenmeshError(f"the node did not start again: see {home / background.LOG}")
+            time.sleep(_LOOK_S)
+        self._say(f"Restarted the background node of {home}")
+
+    @contextmanager
+    def _attempt(self, home: Path) -> Iterator[None]:
+        try:
+            yield
+        except (ZenmeshError, OSError, psutil.Error) as error:
+            self.failures.append(f"{home}: {error}")
+
+
+def _name(running: Running) -> str:
+    """Name a node by its home, and any other process by its command. Further arguments may be secret."""
+    if running.home:
+        return f"The node of {running.home}"
+    words = [Path(word).name for word in running.command[1:3] if word.isprintable()]
+    return f"`{shlex.join(words)}`"
+
+
+def _busy_agents(home: Path) -> int | None:
+    """Return how many agents of a node are at work, or None if it does not answer."""
+    with suppress(ZenmeshError), Client(home) as node:
+        return int(node.call("status").get("work", {}).get("agents_busy", 0))
+    return None
