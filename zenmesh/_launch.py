@@ -3,9 +3,16 @@
 import sys
 from pathlib import Path
 
+from zenmesh import _own_files
+
 LAUNCHER = str(Path(__file__).parents[1] / "zenmesh_launcher.py")
 
 
 def command(module: str, *arguments: str) -> list[str]:
-    """Return the command that runs `module` of this installation, whatever the directory and $PYTHONPATH hold."""
+    """Return the command that runs `module` of this installation, whatever the directory and $PYTHONPATH hold.
+
+    Raises FilesChanged in a node whose files are no longer those that it started from.
+    """
+    if _own_files.look():
+        raise _own_files.FilesChanged
     return [sys.executable, "-P", LAUNCHER, module, *arguments]

@@ -571,6 +571,7 @@ class Reloaded(TypedDict):
     added: list[str]
     changed: list[str]
     removed: list[str]
+    needs_restart: NotRequired[Annotated[bool, _doc("zenmesh's files have changed, so no agent starts until then")]]
 
 
 class RecentRun(TypedDict):

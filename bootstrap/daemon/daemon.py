@@ -88,6 +88,7 @@ from wire.errors import Rejected, ZenmeshError
 from wire.ids import PeerId
 from wire.rng import Rng
 from wire.types import MIB
+from zenmesh import _own_files
 
 if TYPE_CHECKING:
     from bootstrap.daemon.port_mapping.mapper import PortMapper
@@ -240,6 +241,7 @@ class Daemon:
                 nursery.start_soon(self._scrub)
                 nursery.start_soon(keep_trimming)
                 nursery.start_soon(self._watch_machine)
+                nursery.start_soon(_watch_own_files)
                 nursery.start_soon(renew_ended, self._home, self.execute)
                 nursery.start_soon(self._agents.run)
                 nursery.start_soon(self._pools.serve)
@@ -484,6 +486,8 @@ class Daemon:
         warnings += self._mapper.warnings if self._mapper else []
         if self._loop is not None and isinstance(self._loop.machine, Node):
             warnings += self._namesakes.warnings(self._loop.machine.context.chain, clock.now())
+        if _own_files.have_changed():
+            warnings.append(_own_files.RESTART)
         if self._hook is not None and self._hook.last_failure:
             count = self._hook.stats["failures"]
             warnings.append(f"voting.hook failed {count} time(s), last: {self._hook.last_failure}")
@@ -500,6 +504,14 @@ class Daemon:
 
 
 _END = object()
+
+
+async def _watch_own_files() -> None:
+    """Ask for a restart when an upgrade has replaced the files that this node runs from."""
+    while not _own_files.have_changed():
+        await trio.sleep(MACHINE_PAUSE_S)
+        await trio.to_thread.run_sync(_own_files.look)
+    LOGGER.warning("%s", _own_files.RESTART)
 
 
 def _ending() -> list[signal.Signals]:

@@ -40,7 +40,7 @@ from mesh.runtime.loop import Worker
 from mesh.runtime.reporting import LOGGER
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ConfigError, ZenmeshError
-from zenmesh import files
+from zenmesh import _own_files, files
 from zenmesh.images.names import ANY
 
 if TYPE_CHECKING:  # the module takes nearly 1 MB
@@ -116,9 +116,10 @@ class Pools:
             self.notify = self._config.notify
             self._report(NotifyConfigured(bool(self.notify)))
         changed = [name for name in new if name in old and old[name] != new[name]]
-        return Success(
-            result={"added": sorted(new.keys() - old), "changed": changed, "removed": sorted(old.keys() - new)}
-        )
+        result = {"added": sorted(new.keys() - old), "changed": changed, "removed": sorted(old.keys() - new)}
+        if _own_files.have_changed():
+            return Success(result={**result, "needs_restart": True})
+        return Success(result=result)
 
     def rows(self) -> list[PoolStatus]:
         """Return the sandbox state of each pool, for `status` and `agents`."""

@@ -35,6 +35,7 @@ from mesh.runtime.loop import Worker
 from mesh.runtime.reporting import LOGGER
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ZenmeshError
+from zenmesh._own_files import FilesChanged
 from zenmesh.files.git.commits import GitData
 from zenmesh.files.trees.errors import explained
 
@@ -82,7 +83,11 @@ class ReviewWorker:
 
     async def _make_branch(self, order: MakeBranch) -> None:
         async with self._branching:
-            self._report(await in_thread(make_branch, order, self._chunks))
+            try:
+                made = await in_thread(make_branch, order, self._chunks)
+            except FilesChanged as error:
+                made = BranchMade(review=order.review, error=str(error))
+            self._report(made)
 
     async def _run_comparisons(self) -> None:
         async with trio.open_nursery() as nursery:
@@ -95,7 +100,8 @@ class ReviewWorker:
 
         async def ask(one: Based) -> None:
             work, limiter = partial(moved_base, one, self._chunks), self._asking[one.repo]
-            moved[one] = await trio.to_thread.run_sync(work, abandon_on_cancel=True, limiter=limiter)  # type: ignore[call-arg]
+            with suppress(FilesChanged):
+                moved[one] = await trio.to_thread.run_sync(work, abandon_on_cancel=True, limiter=limiter)  # type: ignore[call-arg]
 
         with trio.move_on_after(COMPARE_S):
             async with trio.open_nursery() as nursery:

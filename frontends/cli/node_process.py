@@ -24,7 +24,7 @@ from frontends.cli import failures
 from frontends.cli.node.start_screen import StartScreen
 from frontends.text import complaints
 from wire.errors import FailureKind, ZenmeshError
-from zenmesh import _launch
+from zenmesh import _launch, _own_files
 
 INTERRUPTED = 130  # as shells count it: 128 + SIGINT
 CRASH = "crash.txt"
@@ -81,6 +81,7 @@ def _crashed(error: Exception, home: Path) -> complaints.Complaint:
 
 
 def _run(order: Order) -> None:
+    _own_files.watch()
     from mesh.runtime.stubs import import_libp2p_lean
 
     import_libp2p_lean()  # before anything imports the real modules that are stubbed for libp2p

@@ -83,12 +83,13 @@ from mesh.protocol.agent_io import (
 )
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ZenmeshError
-from zenmesh import files
+from zenmesh import _own_files, files
 
 DISK_S = 0.25  # the interval between checks of the machine, such as its free disk
 ROOM = SPARE_DISK * 5 // 4  # free space needed before agents take work again
 INODE_BYTES = 64 * 1024  # each free inode counts as this many free bytes, so agents leave 4,096 inodes
 FULL = "the disk of its machine is nearly full"
+OUTDATED = "its node was upgraded, and waits for a restart"
 RETIRED = "it starts again with new settings"
 _LOG = re.compile(r".+-\d+\.log(\.1)?")  # the log of an agent, also of a removed pool
 
@@ -139,6 +140,7 @@ class Agents:
         self._gone: dict[str, AgentGone] = {}  # agents that cannot work
         self._epochs: dict[str, int] = {}  # the highest epoch in the orders for each agent
         self._full = False  # the disk is full: no agent takes work
+        self._outdated = False  # zenmesh's files have changed: no agent takes work
         self._covered: list[int] = []  # the inodes that the sandboxes of running processes hide
         self._utc_offset_s = time.localtime().tm_gmtoff
 
@@ -176,6 +178,8 @@ class Agents:
     def change(self, pools: Sequence[Pool], sandbox: Sandbox, blocked: tuple[str, ...] = ()) -> None:
         """Replace the pools. Running tasks go on, except those of `blocked` swarms."""
         self.pools, self.sandbox = tuple(pools), sandbox
+        if _own_files.look():
+            self._heed_upgrade()
         self._apply()
         self._host.warm.recall_all()
         self._tell(local_time(int(time.time())))  # a node that began without pools has not asked for it
@@ -221,7 +225,7 @@ class Agents:
 
     def _apply(self) -> None:
         """Start the agents that the pools lack, and retire those with outdated settings."""
-        if self._nursery is None:
+        if self._nursery is None or self._outdated:
             return
         self._covered = self._hidden_inodes()
         self._host.cache.configure(self.pools)
@@ -364,6 +368,8 @@ class Agents:
             await self._changes.until(lambda: self._kept)
             await trio.sleep(DISK_S)
             self._watch_disk()
+            if _own_files.have_changed():
+                self._heed_upgrade()
             if self._full:
                 self._host.cache.clear()
             if self._host.trash.filled:
@@ -397,9 +403,22 @@ class Agents:
                 LOGGER.error("agents take no work: less than %d MiB are free on the disk of %s", mib, directory)
             self._report_agents(ReportAgents())
 
+    def _heed_upgrade(self) -> None:
+        """Refuse tasks after an upgrade, since their processes would be of another version. Running tasks go on."""
+        if not self._outdated:
+            self._outdated = True
+            self._host.warm.recall_all()
+            self._report_agents(ReportAgents())
+
+    def _refusal(self) -> str:
+        """Return why no agent takes work, or an empty string."""
+        if self._outdated:
+            return OUTDATED
+        return FULL if self._full else ""
+
     def _report(self, body: msgspec.Struct) -> None:
-        if self._full and isinstance(body, AgentReady):
-            body = AgentGone(agent=body.agent, reason=FULL)
+        if isinstance(body, AgentReady) and (refusal := self._refusal()):
+            body = AgentGone(agent=body.agent, reason=refusal)
         match body:
             case RunEnded():
                 body = msgspec.structs.replace(body, files_size=body.files_size or self._size_of(body))
@@ -448,10 +467,12 @@ class Agents:
 
     def _run_task(self, order: RunTask) -> None:
         agent = self._agents.get(order.agent)
+        if agent is not None and agent.context.pool.coding_agent and _own_files.look():  # its adapter needs them
+            self._heed_upgrade()
         if agent is None:
             error = f"there is no agent {order.agent}"
-        elif self._full:
-            error = FULL
+        elif refusal := self._refusal():
+            error = refusal
         elif not order.raw and order.input_files is None and not is_json(order.input):
             error = "its input is not valid JSON"
         elif not agent.ready:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from frontends.cli import console
-from frontends.cli.asking import Result, ask, hand_over, home_of, warn
+from frontends.cli.asking import Result, hand_over, home_of, warn
 from frontends.cli.options import HomeOption, JsonOption, between
 from wire.errors import UsageError
 from wire.text import counted
@@ -210,7 +210,9 @@ def reload(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
     Running tasks go on. `notify` is applied too; the other settings of the file need a restart.
     """
-    hand_over(ask(home, "agents/reload"), as_json, _show_reloaded)
+    from frontends.cli.lending.lend_change import reload_pools
+
+    hand_over(reload_pools(home), as_json, _show_reloaded)
 
 
 def _install(home: str | None, preset: str | None) -> None:

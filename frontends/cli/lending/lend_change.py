@@ -13,7 +13,7 @@ from bootstrap.home.config import Config
 from bootstrap.home.config_edit import ConfigFile, editing
 from bootstrap.home.home import Home
 from bootstrap.system.agents import newest_of
-from frontends.cli.asking import ask
+from frontends.cli.asking import Result, ask, warn
 from frontends.cli.lending.borrowers import Members, access_warnings, edited, losing
 from frontends.cli.lending.lend_indexes import index_hints, token_entry
 from frontends.cli.lending.lend_program import find_command, find_preset
@@ -35,6 +35,7 @@ from mesh.agents.workspaces.knows import known_files
 from mesh.protocol.agent_io import Engine, Lack, Pool
 from mesh.protocol.work.check_io import CHECKER
 from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
+from zenmesh._own_files import RESTART
 from zenmesh._version import node_too_old
 from zenmesh.files import DirectoryError
 from zenmesh.images.registry import has_login
@@ -271,11 +272,19 @@ def _key_warnings(home: Home, pools: Sequence[Pool]) -> Iterator[str]:
             yield f"a running task can read {key} once an editor or `mv` replaces it: keep it in {home.path} instead"
 
 
+def reload_pools(home: str | None) -> Result:
+    """Have the node read its pools anew, and warn if their agents cannot start."""
+    reloaded = ask(home, "agents/reload")
+    if reloaded.get("needs_restart"):
+        warn(RESTART)
+    return reloaded
+
+
 def save_and_reload(home: Home, file: ConfigFile) -> bool:
     """Save the file and tell the node to reload it. Return False if no node runs. Undo the save if that fails."""
     file.save()
     try:
-        ask(str(home.path), "agents/reload")
+        reload_pools(str(home.path))
     except NotRunning:
         return False
     except ZenmeshError as error:

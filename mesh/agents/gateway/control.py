@@ -44,6 +44,7 @@ from mesh.protocol.agent_io import Mode, Pool, RunUsage
 from mesh.protocol.spending import NO_LIMITS, NO_USAGE, Limits, Quota, Usage
 from mesh.protocol.task_events import Wait
 from zenmesh import _launch
+from zenmesh._own_files import FilesChanged
 
 __all__ = ["Gateway", "UpstreamError", "json_lines", "key_problem", "uses_gateway"]
 
@@ -113,7 +114,7 @@ class Gateway:
         while True:
             try:
                 await self._serve_on_demand()
-            except OSError as error:
+            except (OSError, FilesChanged) as error:
                 LOGGER.error("the gateway of %s cannot start: %s", self._pool.type, error)
             finally:
                 self._orders, self._unsent = trio.open_memory_channel[Order](float("inf"))
