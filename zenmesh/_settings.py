@@ -51,6 +51,7 @@ class TaskOptions(TypedDict, total=False):
     personal: Mapping[str, str | PathLike[str] | Sequence[str | PathLike[str]]]
     checks: Literal["always", "changes", "never"] | None
     start_in: str | None
+    despite_block: Sequence[str] | None
 
 
 class Derived(Enum):
@@ -267,6 +268,10 @@ _ROWS = (
     Setting(
         "attached", bool, "", "Somebody can answer the agent's questions.",
         _all("It lasts only while a client follows the task."),
+    ),
+    Setting(
+        "despite_block", list, "", "The swarms of `to` that get the task although they are blocked. Default: all.",
+        _all("Only the command that names a blocked swarm passes its block."),
     ),
 )
 # fmt: on

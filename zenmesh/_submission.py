@@ -35,7 +35,7 @@ Paths = StrPath | Sequence[StrPath]
 
 # All other settings go to the node as they are.
 _OF_FILES = ("repo", "dir", "exclude", "include", "history", "attach", "personal")
-_CONVERTED = (*_OF_FILES, "to", "deadline_s", "after", "attached", "handover", "checks", "start_in")
+_CONVERTED = (*_OF_FILES, "to", "despite_block", "deadline_s", "after", "attached", "handover", "checks", "start_in")
 
 
 def new_key() -> str:
@@ -54,6 +54,7 @@ def option_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | 
         **{name: value for name, value in plain.items() if value is not False},
         swarm=swarms[0] if len(swarms) == 1 else None,
         swarms=swarms if len(swarms) > 1 else None,
+        despite_block=_despite_block(session, options),
         deadline_s=None if deadline_s is None else math.ceil(deadline_s),
         handover=None if last_turn else _handover(session, options),
         after=several(options.get("after")) or None,
@@ -62,6 +63,19 @@ def option_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | 
         personal=_personal(session, options),
     ) | file_fields(session, options, last_turn, session.chunks)
     return fields | _chat_fields(session, options, last_turn, str(fields["files"])) if fields.get("repo") else fields
+
+
+def blocked_swarms(session: Session) -> list[str]:
+    """Return the members that get tasks only by name. An older node names none."""
+    return list(session.retry("status").get("blocked", ()))
+
+
+def _despite_block(session: Session, options: TaskOptions) -> Sequence[str] | None:
+    """Return the field, unless the node is too old to know it."""
+    passed = options.get("despite_block")
+    if passed is None or not options.get("to") or "blocked" not in session.retry("status"):
+        return None
+    return several(passed)
 
 
 def _chat_fields(session: Session, options: TaskOptions, last: TaskInfo | None, files: str) -> dict[str, object]:

@@ -574,6 +574,12 @@ class Reloaded(TypedDict):
     needs_restart: NotRequired[Annotated[bool, _doc("zenmesh's files have changed, so no agent starts until then")]]
 
 
+class Unblocked(TypedDict):
+    """The answer to `lent/unblock`."""
+
+    lifted: Annotated[bool, _doc("this node had inherited a block of that swarm")]
+
+
 class RecentRun(TypedDict):
     """One of the last 200 runs on this node's agents since it started."""
 
@@ -1541,6 +1547,7 @@ class Status(Swarm):
     features: NotRequired[Annotated[list[str], _doc("the optional parts of the protocol that it knows")]]
     work: NotRequired[Work]
     reviews: NotRequired[Annotated[int, _doc("changes that wait for this node's owner")]]
+    blocked: NotRequired[Annotated[list[str], _doc("members that are blocked, or have joined through one since")]]
     backups: NotRequired[Annotated[dict[str, BackupCopy], _doc("of this queen, by peer id")]]
     version: NotRequired[Annotated[str, _doc("of the zenmesh that the node runs, since 0.6")]]
 
@@ -1596,6 +1603,7 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "lent/list": (LentRuns,),
     "lent/show": (LentRuns,),
     "lent/stop": (LentRun,),
+    "lent/unblock": (Unblocked,),
     "memory/put": (Written,),
     "memory/get": (Values, Value),
     "memory/list": (Keys,),

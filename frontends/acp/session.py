@@ -189,7 +189,7 @@ class Session:
         conversation, options = self._conversation, self.options
         settings, is_first = await in_thread(self._read_settings), conversation.task is None
         checks = conversation.options.get("checks", "changes")
-        chosen = cast(TaskOptions, {"attached": True, "checks": checks, **options.for_turn()})
+        chosen = cast(TaskOptions, {"attached": True, "checks": checks, "despite_block": (), **options.for_turn()})
         if options.fixed_type is None:
             await in_thread(lambda: options.look(self._client))
             self.tell_options()

@@ -91,6 +91,7 @@ SCOPES: Mapping[str, Scope] = {
     "drain": Scope.ADMIN,
     "lent/show": Scope.ADMIN,
     "lent/stop": Scope.ADMIN,
+    "lent/unblock": Scope.ADMIN,
     "review/list": Scope.ADMIN,
     "review/show": Scope.ADMIN,
     "review/diff": Scope.ADMIN,

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Unpack, cast
 from zenmesh._client import Client
 from zenmesh._conversation_list import LAST, last_of_branch, show, turn_to_continue
 from zenmesh._session import given
-from zenmesh._submission import Patterns, TaskOptions, is_rewind, several, work_of
+from zenmesh._submission import Patterns, TaskOptions, blocked_swarms, is_rewind, several, work_of
 from zenmesh._target import StrPath
 from zenmesh._task import ENDED, Task, _path, printable
 from zenmesh.conversation import notes
@@ -86,6 +86,8 @@ class Conversation:
         self._client = client
         self.type = type
         self.options = options
+        if options.get("to") and options.get("despite_block") is None:  # a later block holds for the later turns
+            options["despite_block"] = blocked_swarms(client._session)
         self.id: str | None = None
         self.task: Task | None = None  # the last turn that was sent or found
         self._replaced: str | None = None  # the last turn of the conversation that was rewound to its start

@@ -131,7 +131,7 @@ class Drafts:
 
     def _ask(self, prompt: str) -> str:
         client, info = Client(self._task._session.transport, on_warning=lambda _: None), self._task.info
-        options: TaskOptions = {"to": info["swarm"] or (), "deadline_s": DRAFT_S}
+        options: TaskOptions = {"to": info["swarm"] or (), "despite_block": (), "deadline_s": DRAFT_S}
         submit = partial(next_turn, client, None, prompt, options, info["type"], info["id"])
         try:
             asked = submit(charge_to=info["id"])

@@ -47,6 +47,8 @@ class Wishes:
             options["history"] = self._given.get("history", False)
         else:
             options["repo"], options["start_in"] = self.directory, self.start_in or None
+        if options.get("to"):  # the lenders of a handover pass no block
+            options.setdefault("despite_block", ())
         return Conversation(client, type=type_, **options)
 
     def resumed(self, client: Client, id_: str) -> Conversation:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from zenmesh._session import Session
 from zenmesh._settings import Derived, TaskOptions
-from zenmesh._submission import several
+from zenmesh._submission import blocked_swarms, several
 from zenmesh.errors import Rejected
 
 if TYPE_CHECKING:
@@ -40,6 +40,8 @@ def with_defaults(
         return list(types), options
     defaults = {name: value for name, value in settings.defaults(types, turn).items() if not options.get(name)}
     defaults.pop("exclude", None)  # `restricted` adds them to those of each turn
+    if defaults.get("to"):
+        defaults["despite_block"] = ()
     if not types and turn is None and "type" in settings.values:
         types = [settings.values["type"]]
     return list(types), cast(TaskOptions, {**options, **defaults})
@@ -91,6 +93,7 @@ def within(rules: Mapping[str, Any], options: Mapping[str, Any], *, strict: bool
             bound[name] = rule if own is None else min(own, rule) if strict else own
         elif not own:
             bound[name] = several(rule)
+            bound["despite_block"] = ()
         elif strict:
             bound[name] = [swarm for swarm in several(own) if swarm in several(rule)]
             if not bound[name]:
@@ -104,6 +107,8 @@ def restricted_request(session: Session, fields: Mapping[str, Any]) -> dict[str,
     named = {name: fields.get(name) for name in (*CAPS, "repo")} | {"to": fields.get("swarm") or fields.get("swarms")}
     bound = restricted(session, [fields.get("type", "")], cast(TaskOptions, named))
     added = {name: value for name in (*CAPS, "to") if (value := bound.get(name)) != named[name]}
+    if "despite_block" in bound and blocked_swarms(session):
+        added["despite_block"] = ()
     return {**fields, **{"swarms" if name == "to" else name: value for name, value in added.items()}}
 
 

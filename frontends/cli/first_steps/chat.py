@@ -115,6 +115,8 @@ def chat(
         if not only_words:
             offer_personal(settings, lambda: connect().status())
     options["checks"] = "always" if check and not is_interactive else "changes"  # a script relies on the exit code
+    if to:  # it passes the blocks of this moment, and no later one
+        options["despite_block"] = connect().status().get("blocked", [])
     wishes = Wishes(directory, type_, options, plan, files, only_words, settings, start_in=_start_in(directory))
     text = " ".join(words)
     if from_ is not None:

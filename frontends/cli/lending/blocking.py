@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, TypedDict
+from typing import TYPE_CHECKING, Annotated, TypedDict
 
 import typer
 
@@ -10,6 +10,9 @@ from frontends.cli.asking import Result, ask, hand_over, home_of, warn
 from frontends.cli.console import say
 from frontends.cli.options import HomeOption, JsonOption
 from wire.errors import UsageError
+
+if TYPE_CHECKING:
+    from frontends.cli.lending.borrowers import Members
 
 SwarmArgument = Annotated[str, typer.Argument(metavar="SWARM", help="Its name or its id.")]
 
@@ -55,7 +58,8 @@ def _change(option: str | None, swarm: str, *, blocks: bool) -> Blocked:
             raise UsageError(f"{name} is your own swarm: `zenmesh drain` stops all work on your agents")
         if blocks and members.known and name not in members.others:
             raise UsageError(f"no member of the federation is called {name}{near_miss(name, members.others)}")
-        if not blocks and others == list(config.blocked):
+        inherited = not blocks and _lift_inherited(option, swarm, members)
+        if not blocks and not inherited and others == list(config.blocked):
             raise UsageError(f"{name} is not blocked; you have blocked {', '.join(others) or 'nobody'}")
         spellings = [one for one in config.blocked if one not in others]  # they stay, or the block would begin anew
         blocked = [*others, *dict.fromkeys([*spellings, swarm])] if blocks else others
@@ -67,6 +71,11 @@ def _change(option: str | None, swarm: str, *, blocks: bool) -> Blocked:
     return {"swarm": name, "types": types, "blocked": blocked, "running": running, "tasks": tasks}
 
 
+def _lift_inherited(option: str | None, swarm: str, members: Members) -> bool:
+    """Lift the block that this node may have from an earlier queen. It is in the node's state, and in no file."""
+    return members.name(swarm) in members.blocked and ask(option, "lent/unblock", {"swarm": swarm})["lifted"]
+
+
 def _running_at(option: str | None, name: str) -> list[str]:
     running = ask(option, "task/list", {"state": "RUNNING", "results": False})["tasks"]
     return [task["id"] for task in running if task["swarm"] == name]
@@ -76,7 +85,7 @@ def _show_blocked(result: Result) -> None:
     swarm, types = result["swarm"], ", ".join(result["types"])
     say(f"{swarm} is blocked" + (f", and loses {types}. Its tasks here stop" if types else ""))
     say("Swarms that join through it from now on get only pools that name them. Check `zenmesh members` for others")
-    say("Your new tasks go to it, or to those swarms, only with --to")
+    say("Your new tasks go to it, or to those swarms, only with a --to that you give from now on")
     say(f"`zenmesh lent unblock {swarm}` undoes that")
     for task in result["tasks"]:
         warn(f"a task of yours still runs at {swarm}: `zenmesh task cancel {task[:8]}` ends it")

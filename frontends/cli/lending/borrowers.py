@@ -21,6 +21,7 @@ class Members:
         except NotRunning:
             status = {}
         self.known = "members" in status
+        self.blocked: list[str] = status.get("blocked", [])
         self.own = status.get("swarm")
         self._names: dict[str, str] = {row["swarm_id"]: row["swarm"] for row in status.get("members", ())}
         self.others = sorted(name for name in self._names.values() if name != self.own)

@@ -113,6 +113,8 @@ class TaskOptions(ServiceOperation):
     tools: Tools | None = None  # programs that it must have. Kept like `setup`
     env: Variables | None = None  # NAME=VALUE. Kept like `setup`
     trial: bool = False  # run only the set-up and the check, and no agent
+    # The named swarms that get the task although they are blocked. None: all, since the user has just named them.
+    despite_block: tuple[str, ...] | None = None
 
 
 class AgentHistory(Struct, frozen=True, forbid_unknown_fields=True):

@@ -99,7 +99,8 @@ def work_services(
     )
     reviews = parts.drafts, parts.reviews
     known = _find(KnownPools, borrower)  # each node knows the others' pools for itself
-    work = BorrowedWork([one for one in (borrowing, *borrower) if one is not known], _find(TaskStore, borrower))
+    copied = [one for one in (parts.entitlement.blocks, borrowing, *borrower) if one is not known]
+    work = BorrowedWork(copied, _find(TaskStore, borrower))
     copy = Copy(work.store, files)
     takeovers = Takeovers(context, direct, (*lender, *reviews), work, _find(Tasks, borrower), copy)
     extras, handover = Extras(context, work.store, _find(Tasks, borrower)), Handover(context, work.store, files)
@@ -139,7 +140,7 @@ def borrower_services(
     steering = Steering(context, direct, files, store, offers, tasks, answers, submission)
     operations = TaskOperations(context, store, tasks, answers)
     reports = Reports(context, direct, files, ledger, store, tasks)
-    calls = Calls(context, direct, store, submission, operations, Deadlocks(context, offers, tasks), memory)
+    calls = Calls(context, direct, store, offers, submission, operations, Deadlocks(context, offers, tasks), memory)
     status = WorkStatus(context, lending, offers, reservations), KnownPools(context, offers)
     talks = ConversationList(store, answers), Rewinding(context, store, tasks, answers)
     checks = Checks(context, store, tasks)

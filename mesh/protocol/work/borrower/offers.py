@@ -59,6 +59,7 @@ class Requirements(NamedTuple):
     works_on: bool | None = None  # whether the agent must work on its lender's project; None: either
     builds_at: tuple[bytes, ...] = ()  # the swarms whose projects have changes of earlier tasks
     image: str = ""  # the lender must allow it
+    despite_block: tuple[bytes, ...] = ()  # the blocked swarms that are allowed
 
 
 @dataclass(slots=True)
@@ -247,16 +248,27 @@ class ReceivedOffers:
         )
 
     def _why_unnamed(self, want: Requirements, peer: PeerId) -> str:
-        """Say why this lender would get the task only if the user named it."""
-        return "" if want.swarm or want.swarms or want.lease else self._why_distrusted(self._context.swarm_of(peer))
+        """Say why this lender would get the task only if the user named it now."""
+        swarm = self._context.swarm_of(peer)
+        return "" if want.swarm or swarm in want.despite_block else self._why_distrusted(swarm)
+
+    def why_blocked(self, task: Task, swarm: SwarmId | None) -> str:
+        """Say why a block keeps this task's words and files from a swarm; empty if none does."""
+        return "" if swarm in task.despite_block else self._why_distrusted(swarm)
+
+    def block_warning(self, task: Task) -> str:
+        """Return a warning for a task whose command has named blocked swarms."""
+        reasons = (self._why_distrusted(SwarmId(swarm)) for swarm in task.despite_block)
+        return "; ".join(f"{why}, and may get this task only because --to names it" for why in reasons if why)
 
     def permitted(self, task: Task) -> tuple[bytes, ...]:
         """Return the swarms to which a running task may move. Empty means all."""
         context = self._context
-        if task.swarms or not any(map(self._why_distrusted, context.others())):
+        wanted = [SwarmId(swarm) for swarm in task.swarms] or [context.me.swarm, *context.others()]
+        allowed = [swarm for swarm in wanted if not self.why_blocked(task, swarm)]
+        if allowed == wanted:
             return task.swarms
-        trusted = (swarm for swarm in context.others() if not self._why_distrusted(swarm))
-        swarms = context.swarm_of(PeerId(task.lender)), context.me.swarm, *trusted
+        swarms = context.swarm_of(PeerId(task.lender)), *allowed
         return tuple(dict.fromkeys(filter(None, swarms)))[:MAX_SWARMS]
 
     def matching(self, want: Requirements) -> list[tuple[PeerId, Offer]]:
@@ -335,8 +347,11 @@ class ReceivedOffers:
 
     def _why_blocked(self, want: Requirements) -> str:
         """Name a lender of the type that is left out because of a block, unless another one may come back."""
-        for peer, offer in () if self._away_with(want) else self:
-            if offer.type == want.type and want.keeper in ("", peer) and (why := self._why_unnamed(want, peer)):
+        if self._away_with(want):
+            return ""
+        for peer, offer in self:
+            is_wanted = want.keeper in ("", peer) and (not want.swarms or self._context.swarm_of(peer) in want.swarms)
+            if offer.type == want.type and is_wanted and (why := self._why_unnamed(want, peer)):
                 return f"{why}, so its {want.type} agents get a task only with --to {self._names([peer])}"
         return ""
 

@@ -76,6 +76,7 @@ def requirements_of(task: Task, *, picky: bool = False) -> Requirements:
         lease=task.lease,
         avoid=task.lender,
         swarms=task.swarms,
+        despite_block=task.despite_block,
         failed=tuple(sorted({one.lender for one in task.attempts if one.unfit or (one.failed and picky)})),
         needs=tuple(order.needs()),
         choices=task.choices,

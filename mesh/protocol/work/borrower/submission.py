@@ -32,7 +32,7 @@ from mesh.protocol.work.comparison import Comparison
 from mesh.protocol.work.messages import MAX_VALUE, ONLY_WORDS, Checkpoint, Remark, ReviewState
 from mesh.protocol.work.plan_commands import PlanStep
 from mesh.protocol.work.priorities import lease_priority
-from wire.ids import PeerId, sha256
+from wire.ids import PeerId, SwarmId, sha256
 from wire.time import MILLISECOND, SECOND, Instant
 from wire.types import MIB
 from zenmesh._keys import is_default_key
@@ -135,6 +135,7 @@ class Submission(Service):
                 raise Refused(FailureKind.USAGE, f"step {step.name} appears twice, or before a step that it needs")
             task = self._draft(step.options, None, now)
             task.name, task.in_plan, task.merges = step.name, plan, step.merge
+            task.despite_block = ()  # a file names the swarms of a plan, and may be older than a block
             task.after = tuple(tasks[need].id for need in step.needs)
             task.blocked = bool(task.after) or max_micro_usd is not None  # blocked until its budget share is set
             task.batch = not task.repo and task.type not in coding
@@ -186,7 +187,7 @@ class Submission(Service):
             if known is None or known.state in _REPEATABLE:
                 task.reuses_key = known is not None
                 known = new[task.key] = task
-            accepted.append((known, _other_work(known, task)))
+            accepted.append((known, _other_work(known, task) or self._offers.block_warning(task)))
         if new:
             self._admit(options, list(new.values()), now)
         for ancestor in self._store.ancestors(draft):
@@ -245,6 +246,8 @@ class Submission(Service):
         draft.conversation_micro_usd = (
             None if options.conversation_usd is None else micro_usd(options.conversation_usd)
         )
+        if parent is None:
+            draft.despite_block = self._despite_block(draft, options)  # before it inherits any swarms
         if isinstance(options, TaskSubmit):
             draft.checks, draft.start_in = options.checks or "", options.start_in or ""
         if isinstance(options, TaskSubmit) and options.continues is not None:
@@ -276,10 +279,19 @@ class Submission(Service):
             if options.lease is not None:
                 raise Refused(FailureKind.REJECTED, "the subtask was not taken: it cannot name a lease")
             derive(Derived.SUBTASK, draft, parent)
+            draft.despite_block = parent.despite_block
             self._protect_open_agents(draft, parent)
         if draft.personal and not self._may_use_personal(draft):
             draft.personal = None
         return draft
+
+    def _despite_block(self, draft: Task, options: TaskOptions) -> tuple[bytes, ...]:
+        """Return the blocked swarms that the user has named in this very request. A later block holds again."""
+        blocked = [swarm for swarm in draft.swarms if self._offers.why_blocked(draft, SwarmId(swarm))]
+        if options.despite_block is None:
+            return tuple(blocked)
+        passed = {swarm_named(self._context.chain, name) for name in options.despite_block}
+        return tuple(swarm for swarm in blocked if swarm in passed)
 
     def _protect_open_agents(self, subtask: Task, parent: Task) -> None:
         """Raise Refused if a lender would reach an open agent of this node through a subtask, unasked by the user."""
@@ -294,7 +306,9 @@ class Submission(Service):
 
     def _may_use_personal(self, task: Task) -> bool:
         """Return False if only agents that read no personal files are on offer. They need not travel then."""
-        offers = self._offers.matching(Requirements("", task.type, swarms=task.swarms))
+        offers = self._offers.matching(
+            Requirements("", task.type, swarms=task.swarms, despite_block=task.despite_block)
+        )
         return not task.works_on and (not offers or any(one.coding_agent and not one.works_on for _, one in offers))
 
     def _task(self, draft: Task, item: TaskItem, parent: Task | None) -> Task:

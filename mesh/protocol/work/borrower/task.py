@@ -260,6 +260,7 @@ class Task(Struct, array_like=True, kw_only=True):
     charged_to: str = ""  # the task whose usage includes that of this one, such as the turn that it describes
     made_from: Bytes32 | None = None  # the user's files without the agent's changes; only a removal reads it
     restored: bool = False  # it was open in an archive of the home, and may have run since
+    despite_block: tuple[Bytes16, ...] = ()  # the swarms that were blocked already when its own command named them
 
     # what waits for the user
     finished_ms: Natural = 0  # when its run ended at the lender, if this node heard of that much later

@@ -597,11 +597,12 @@ class Tasks(Service):
         self.changed(task, now, out)
 
     def follow(self, task: Task, to: PeerId, agent: str, now: Instant, out: Outbox) -> None:
-        """Record that the run moved to another lender. Refuse a move that violates the task's budget or `--to`."""
+        """Record that the run moved to another lender. Refuse a move that violates a block, the budget or `--to`."""
         context = self._context
         swarm, wall_ms, offer = context.name_of_peer(to), context.wall_ms(now), self._offers.of(to, task.type)
         dear = offer is not None and task.budget_milli is not None and offer.cost_milli > task.budget_milli
-        if dear or not task.admits(context.swarm_of(to)):
+        blocked = to != task.lender and self._offers.why_blocked(task, context.swarm_of(to))
+        if dear or blocked or not task.admits(context.swarm_of(to)):
             self._refuse_move(task, to, now, out)
             return
         if to != task.lender or task.state is TaskState.QUEUED:
@@ -617,7 +618,8 @@ class Tasks(Service):
 
     def _refuse_move(self, task: Task, to: PeerId, now: Instant, out: Outbox) -> None:
         self._direct.send(to, MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)
-        task.warning = f"{task.at} moved it to {self._context.name_of_peer(to)}, against --to or --budget"
+        rule = "a block" if self._offers.why_blocked(task, self._context.swarm_of(to)) else "--to or --budget"
+        task.warning = f"{task.at} moved it to {self._context.name_of_peer(to)}, against {rule}"
         if (borrowed := self._lease_of(task)) is not None:
             self.borrowing.release(borrowed, now, out)
             self.give_up(task, task.warning, now, out)

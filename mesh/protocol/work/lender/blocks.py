@@ -2,17 +2,22 @@
 
 A blocked swarm can invite a new one of its own. The chain says who has invited a member, but not when. So a block
 remembers the members of its first moment. They stay trusted, and so do their guests.
+
+A block is state of the swarm: its record goes to the queen's backups. It ends when the configuration that has named
+it no longer does. An inherited block is in no configuration there, and ends with `lent/unblock`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 
 from msgspec import Struct
 
+from mesh.protocol.commands import Outcome, ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.names import swarm_named
-from mesh.protocol.core.service import Service
+from mesh.protocol.core.service import OnCommand, Service, at_once
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import Bytes16
 from mesh.protocol.outbox import Outbox
@@ -27,10 +32,19 @@ class Blocked(Struct, frozen=True, array_like=True):
 
     name: str  # as in the configuration: a name or an id
     members: tuple[Bytes16, ...] = ()  # when the block began; empty: it is lifted
+    node: str = ""  # whose configuration has named it; earlier versions stored only their own blocks
+
+
+@operation("lent/unblock")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Unblock(ServiceOperation):
+    """Lift a block that this node has inherited from an earlier queen. Its own blocks are in config.toml."""
+
+    swarm: str
 
 
 class Blocks(Service):
-    """Follows the list `blocked` of the configuration."""
+    """Follows the list `blocked` of the configuration, and keeps the blocks of earlier queens."""
 
     name = "blocked"
 
@@ -38,6 +52,13 @@ class Blocks(Service):
         self._context = context
         self._roster = roster
         self._begun: dict[str, Blocked] = {}
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {Unblock: at_once(self._unblock)}
+
+    def status(self, now: Instant) -> Mapping[str, object]:
+        others = (member for member in self._context.chain.members() if self.why_distrusted(member.swarm))
+        return {"blocked": sorted(member.name for member in others)}
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
         if kind is RecordKind.BLOCKED:
@@ -55,21 +76,36 @@ class Blocks(Service):
 
     def update(self, out: Outbox) -> None:
         """Record new and lifted blocks. A newcomer first waits until it knows the members."""
-        changes = [Blocked(name) for name in self._begun if name not in self._roster.blocked]
+        me, kept = self._context.me.peer, self._names()
+        for name in [name for name in self._begun if name not in kept]:
+            self._write(Blocked(name), out)
         for name in self._roster.blocked:
-            if name not in self._begun and self._context.admitted():
-                changes.append(Blocked(name, tuple(member.swarm for member in self._context.chain.members())))
-        for block in changes:
-            self._keep(block)
-            out.persist(RecordKind.BLOCKED, cbor.encode_struct(block))
+            block = self._begun.get(name)
+            if block is None and self._context.admitted():
+                self._write(Blocked(name, tuple(member.swarm for member in self._context.chain.members()), me), out)
+            elif block is not None and block.node != me:
+                self._write(Blocked(name, block.members, me), out)
+
+    def _unblock(self, asked: Unblock, now: Instant, out: Outbox) -> Outcome:
+        swarm = swarm_named(self._context.chain, asked.swarm)
+        lifted = [name for name in self._inherited() if name == asked.swarm or self._means(name, swarm)]
+        for name in lifted:
+            self._write(Blocked(name), out)
+        return Success(result={"lifted": bool(lifted)})
+
+    def _inherited(self) -> list[str]:
+        return [block.name for block in self._begun.values() if block.node not in ("", self._context.me.peer)]
+
+    def _names(self) -> list[str]:
+        return [*self._roster.blocked, *self._inherited()]
 
     def is_blocked(self, swarm: SwarmId | None) -> bool:
-        return any(self._means(name, swarm) for name in self._roster.blocked)
+        return any(self._means(name, swarm) for name in self._names())
 
     def why_distrusted(self, swarm: SwarmId | None) -> str:
         """Say why a swarm does not count where this node means "any member"; empty if it does."""
         everyone = self._context.chain.state.membership.everyone
-        if swarm is None or not self._roster.blocked or swarm not in everyone:
+        if swarm is None or not (self._roster.blocked or self._begun) or swarm not in everyone:
             return ""
         if self.is_blocked(swarm):
             return f"{everyone[swarm].name} is blocked"
@@ -88,6 +124,10 @@ class Blocks(Service):
             return False
         member = self._context.chain.state.membership.everyone.get(swarm)
         return (member is not None and member.name == name) or swarm_named(self._context.chain, name) == swarm
+
+    def _write(self, block: Blocked, out: Outbox) -> None:
+        self._keep(block)
+        out.persist(RecordKind.BLOCKED, cbor.encode_struct(block))
 
     def _keep(self, block: Blocked) -> None:
         if block.members:

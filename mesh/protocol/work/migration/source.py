@@ -323,7 +323,7 @@ class Moves(Service):
         """Return the pools of the request's type that are lent to its borrower by name, or to this node."""
         offers = self._destinations.lending_to(PeerId(request.borrower), request.type)
         members = self._context.me.swarm, *self._context.others()  # blocked ones too, so that a refusal names them
-        offers.update(self._borrowing.offers(Requirements("", request.type, swarms=members)))
+        offers.update(self._borrowing.offers(Requirements("", request.type, swarms=members, despite_block=members)))
         swarm = None if wanted is None else swarm_named(self._context.chain, wanted)
         return [row for row in offers.items() if swarm in (None, self._context.swarm_of(row[0]))]
 

@@ -186,6 +186,9 @@ class Steering(Service):
         short, size = task.id[:8], sum(len(cbor.encode_struct(one)) for one in (*task.remarks, remark))
         room = MAX_VALUE - len(task.input) - (len(cbor.encode_struct(task.chat)) if task.chat else 0)
         later = f"wait for its end, then use `zenmesh task submit --continue {short}`"
+        if blocked := self._why_blocked(task):
+            cancel = f"`zenmesh task cancel {short}` ends it"
+            raise Refused(FailureKind.REJECTED, f"{blocked}, so task {short} gets no more words there: {cancel}")
         if task.works_on and remark.attachments:
             raise Refused(FailureKind.REJECTED, f"the agent of task {short} {ONLY_WORDS}")
         if len(task.remarks) >= MAX_REMARKS or size > min(MAX_REMARKS_BYTES, room):
@@ -203,6 +206,11 @@ class Steering(Service):
         if lenders and not listens and (task.files or remark.attachments):
             raise Refused(FailureKind.REJECTED, f"the agent of task {short} takes no words while it works: {later}")
 
+    def _why_blocked(self, task: Task) -> str:
+        if task.state is not TaskState.RUNNING:
+            return ""
+        return self._offers.why_blocked(task, self._context.swarm_of(PeerId(task.lender)))
+
     # to the lender
 
     def _on_attached(self, notice: Attached, now: Instant, out: Outbox) -> None:
@@ -214,7 +222,7 @@ class Steering(Service):
     def _tell(self, task: Task, now: Instant, out: Outbox) -> None:
         """Send all remarks to the lender. Repeat until they are heard: the run or an attachment may arrive later."""
         attached_s = self._tasks.attendance.left_s(task, now)
-        if task.state is not TaskState.RUNNING or not (task.remarks or attached_s):
+        if task.state is not TaskState.RUNNING or not (task.remarks or attached_s) or self._why_blocked(task):
             return
         live, steer = self._store.live(task), TaskSteer(task.run, task.remarks, attached_s)
         if not self._direct.send(PeerId(task.lender), MessageType.TASK_STEER, steer, now, out):

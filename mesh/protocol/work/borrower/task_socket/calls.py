@@ -21,6 +21,7 @@ from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.answers import Refused, refusable
+from mesh.protocol.work.borrower.offers import ReceivedOffers
 from mesh.protocol.work.borrower.operations import TaskOperations
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.submission import Submission, subtask_keys
@@ -61,6 +62,7 @@ class Calls(Service):
         context: Context,
         direct: Direct,
         store: TaskStore,
+        offers: ReceivedOffers,
         submission: Submission,
         operations: TaskOperations,
         deadlocks: Deadlocks,
@@ -69,6 +71,7 @@ class Calls(Service):
         self._context = context
         self._direct = direct
         self._store = store
+        self._offers = offers
         self._submission = submission
         self._operations = operations
         self._on_tasks = operations.commands()
@@ -130,6 +133,8 @@ class Calls(Service):
         task, operation = self._caller(call.run), call.operation
         if task is None:
             raise Refused(FailureKind.REJECTED, "this attempt of the task has ended")
+        if self._offers.why_blocked(task, self._context.swarm_of(PeerId(task.lender))):
+            raise Refused(FailureKind.REJECTED, "the borrower answers no more calls of this task")
         match operation:
             case TaskSubmit(attached=True) | TaskEvents(attached=True):
                 raise Refused(FailureKind.REJECTED, "a task cannot answer the questions of its subtasks")

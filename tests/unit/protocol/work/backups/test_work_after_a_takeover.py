@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.coding import MAINTAINER
-from mesh.protocol.agent_io import Mode, RunUsage
+from mesh.protocol.agent_io import Mode, PoolsChanged, RunUsage
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.events import MessageReceived
@@ -24,6 +24,7 @@ from mesh.protocol.work.commands import (
     TaskSubmit,
 )
 from mesh.protocol.work.copies.removals import RemoveConversation
+from mesh.protocol.work.lender.blocks import Unblock
 from mesh.protocol.work.lender.conversations import Conversations
 from mesh.protocol.work.messages import DeleteCopies
 from mesh.protocol.work.migration.target import Arrivals
@@ -44,7 +45,7 @@ from tests.support.backed import (
     take_over,
 )
 from tests.support.borrower import ask, batch, pool, refused, sim_of, submit
-from tests.support.lenders import Tap, ended, shown, tell
+from tests.support.lenders import Tap, ended, restart, shown, tell
 from wire.time import SECOND
 from wire.types import Channel, MessageType
 
@@ -450,3 +451,18 @@ def test_a_replaced_queen_removes_no_task_of_another_swarm(world):
     sim.world.deliver(sim["beta"], MessageReceived(peer=sim["alpha"].peer, channel=Channel.MESH, message=request))
     sim.world.run(5 * SECOND)
     assert listed(sim, "beta") == [(task["id"], "DONE")]
+
+
+@pytest.mark.long
+def test_a_block_reaches_the_backup_and_holds_there_until_it_is_lifted(world):
+    sim, agents = world
+    tell(sim, "alpha", PoolsChanged(pools=(), blocked=("beta", "gamma")))
+    tell(sim, "alpha", PoolsChanged(pools=(), blocked=("beta",)))
+    sim.world.run(SECOND)
+    take_over(sim)
+    restart(sim, SPARE)
+    sim.world.run(15 * SECOND)
+    assert ask(sim, SPARE, GetStatus())["blocked"] == ["beta"]
+    assert "beta is blocked" in refused(sim, SPARE, TaskSubmit(type="indexer")).message
+    assert (ask(sim, SPARE, Unblock(swarm="beta")), agents.runs) == ({"lifted": True}, [])
+    assert ended(sim, ask(sim, SPARE, TaskSubmit(type="indexer")), SPARE)["state"] == "DONE"

@@ -5,7 +5,7 @@ import pytest
 from mesh.protocol.agent_io import PoolsChanged
 from mesh.protocol.commands import GetStatus, Leave
 from mesh.protocol.config import NodeConfig
-from mesh.protocol.work.commands import GetAgents, MoveAgent, TaskSubmit
+from mesh.protocol.work.commands import GetAgents, MoveAgent, TaskSay, TaskSubmit
 from tests.support.borrower import refused
 from tests.support.governed import swarm_hex
 from tests.support.lenders import ask, ended, lenders, pool, restart, shown, start_at, submit, tell
@@ -109,7 +109,26 @@ def test_a_blocked_swarm_gets_a_task_only_by_name():
     sim.form()
     sim.world.run(3 * SECOND)
     assert "only with --to beta" in refused(sim, "alpha", TaskSubmit(type="indexer")).message
-    assert ended(sim, submit(sim, swarms=("beta",)))["state"] == "DONE"
+    earlier_choice = TaskSubmit(type="indexer", swarms=("beta",), despite_block=())
+    assert "only with --to beta" in refused(sim, "alpha", earlier_choice).message
+    task = ask(sim, "alpha", TaskSubmit(type="indexer", swarms=("beta",)))
+    assert task["warnings"] == ["beta is blocked, and may get this task only because --to names it"]
+    assert ended(sim, task)["state"] == "DONE"
+
+
+def test_a_block_holds_against_the_to_of_an_earlier_command():
+    sim, agents = lenders(beta=pool())
+    agents.takes, agents.ends = 2 * SECOND, lambda run: {"state": bytes(32)}
+    first, waiting = start_at(sim, "beta"), submit(sim, swarms=("beta",))
+    tell(sim, "alpha", PoolsChanged(pools=(), blocked=("beta",)))
+    assert ask(sim, "alpha", GetStatus())["blocked"] == ["beta"]
+    assert "beta is blocked" in refused(sim, "alpha", TaskSay(task=first["id"], text="more")).message
+    ended(sim, first)
+    turn = submit(sim, continues=first["id"])
+    sim.world.run(5 * SECOND)
+    assert ["beta is blocked" in shown(sim, one)["reason"] for one in (waiting, turn)] == [True, True]
+    tell(sim, "alpha", PoolsChanged(pools=()))
+    assert [ended(sim, one)["state"] for one in (waiting, turn)] == ["DONE", "DONE"]
 
 
 def test_no_lender_moves_a_task_to_a_swarm_that_its_borrower_has_blocked():
