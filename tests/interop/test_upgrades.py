@@ -22,6 +22,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.netns, pytest.mark.systemd, pyt
 
 V0_5, V0_6 = "492ce47", "5b59583"
 OF_UV = ".local/share/uv/tools/zenmesh"  # where those two are installed
+GATES = Path("/home", "gates")  # beside the user's home, where the test can write
 CURRENT = ".local/share/zenmesh/current/zenmesh"
 
 
@@ -34,7 +35,7 @@ class Node:
         up = f"WORD=currency zenmesh up --home {name} --swarm {name} --no-mdns --listen /ip4/127.0.0.1/tcp/0"
         user.run(f"({up} {how})")
         self.pid()
-        user.run(f"zenmesh lend shell --home {name} --to {name} --works-on shop --env WORD --read /home/gates -- sh")
+        user.run(f"zenmesh lend shell --home {name} --to {name} --works-on shop --env WORD --read {GATES} -- sh")
 
     def __call__(self, words):
         return self.user.run(f"zenmesh {words} --home {self.name} --json").json
@@ -52,7 +53,7 @@ class Node:
 
     def begin_turn(self):
         self._gate.unlink(missing_ok=True)
-        script = f"until [ -e /home/gates/{self.name} ]; do sleep 0.1; done; echo ${{WORD:-price}} >> fields"
+        script = f"until [ -e {GATES}/{self.name} ]; do sleep 0.1; done; echo ${{WORD:-price}} >> fields"
         self._task = self(f"task submit --type shell --text '{script}'")["id"]
         assert any(self("status")["work"]["agents_busy"] for _ in patiently(120))
 

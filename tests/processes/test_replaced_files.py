@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.agents import bubblewrap
 from tests.support.coding import git, repository, submit, typed
-from tests.support.processes import Federation, patiently
+from tests.support.processes import QUICK, Federation, patiently
 from zenmesh._own_files import PACKAGES, RESTART, ROOT
 
 pytestmark = pytest.mark.processes
@@ -23,6 +23,8 @@ def test_the_node_ends_its_turn_refuses_the_rest_and_asks_for_a_restart(tmp_path
     launcher = shutil.copy(Path(ROOT, "zenmesh_launcher.py"), checkout)
 
     def launch(command, **options):
+        if "run" not in command:
+            return QUICK(command, **options)
         return subprocess.Popen([sys.executable, "-P", launcher, *command[command.index("-m") + 1 :]], **options)
 
     gate.mkdir()
