@@ -16,7 +16,7 @@ from zenmesh._submission import Patterns, TaskOptions, blocked_swarms, is_rewind
 from zenmesh._target import StrPath
 from zenmesh._task import ENDED, Task, _path, printable
 from zenmesh.conversation import notes
-from zenmesh.errors import UsageError, ZenmeshError
+from zenmesh.errors import NotRunning, UsageError, ZenmeshError
 
 if TYPE_CHECKING:
     from zenmesh.files import Branch, Change
@@ -87,7 +87,9 @@ class Conversation:
         self.type = type
         self.options = options
         if options.get("to") and options.get("despite_block") is None:  # a later block holds for the later turns
-            options["despite_block"] = blocked_swarms(client._session)
+            options["despite_block"] = ()
+            with suppress(NotRunning):  # the first turn says so
+                options["despite_block"] = blocked_swarms(client._session)
         self.id: str | None = None
         self.task: Task | None = None  # the last turn that was sent or found
         self._replaced: str | None = None  # the last turn of the conversation that was rewound to its start
