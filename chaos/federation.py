@@ -101,11 +101,11 @@ def found(
     """
     spares = spares_of(backups)
     ends = {name: WALL_START_MS + seconds * 1_000 for name, seconds in expire_s}
-    creator = _home(names[0], None, rng, spares.get(names[0], ()), ends.get(names[0]))
+    creator = new_home(names[0], None, rng, spares.get(names[0], ()), ends.get(names[0]))
     params = Params(admission="open", profile=profile.value)
     genesis = make_genesis("chaos", params, creator.certificate, _FOUNDED_MS, creator.root)
     chain = Chain.from_genesis(genesis, verify)
-    others = (_home(name, chain.federation_id, rng, spares.get(name, ()), ends.get(name)) for name in names[1:])
+    others = (new_home(name, chain.federation_id, rng, spares.get(name, ()), ends.get(name)) for name in names[1:])
     homes = (creator, *others)
     (_by_queens if by_queens else _by_creator)(chain, homes, [home for home in homes[1:] if home.name not in late])
     records = [BlockRecord(block=block, certificate=certificate) for block, certificate in chain.all_blocks()]
@@ -157,7 +157,7 @@ def _backup(name: str, rank: int, rng: Rng) -> Backup:
     return Backup(key.public, peer_id_of(node.public), rank, WALL_START_MS + YEAR_MS)
 
 
-def _home(
+def new_home(
     name: str, federation: FederationId | None, rng: Rng, spares: Sequence[str], ends_ms: int | None = None
 ) -> Home:
     keys = {purpose: SigningKey(rng.split(f"{name}/{purpose}").bytes(32)) for purpose in ("root", "node", "queen")}

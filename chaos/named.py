@@ -18,6 +18,7 @@ import msgspec
 
 from chaos import month
 from chaos.actions import AnyAction, Crash, Cut, Left, Lie, Link, Silence, Start, Twin
+from chaos.fleet import story as fleet
 from chaos.generator import GOVERNED_SETTLE_S, NAME, SETTLE_S, generate, tasks, users
 from chaos.governance_schedule import questions
 from chaos.scenario import MAX_SWARMS, Policy, Scenario
@@ -67,7 +68,9 @@ def named(
     faults_s = entry.faults_s if faults_s is None else faults_s
     if not entry.least <= count <= MAX_SWARMS:
         raise UsageError(f"{name} takes from {entry.least} to {MAX_SWARMS} swarms, not {count}")
-    if entry.story is None:
+    if name == fleet.NAME:
+        drawn = fleet.founding(seed, count, faults_s)
+    elif entry.story is None:
         drawn = generate(seed, count, faults_s=faults_s, govern=govern)
     elif entry.story is month.month:
         drawn = _month(name, seed, count, faults_s)
@@ -200,6 +203,11 @@ NAMED: dict[str, Named] = {
         least=3 + month.LATE,
         story=month.month,
         faults_s=month.MONTH_S,
+    ),
+    fleet.NAME: Named(
+        what="machines with one secret found a federation, while they crash, are cut off and lose their disks",
+        swarms=5,
+        faults_s=fleet.FAULTS_S,
     ),
     NAME: Named(what="random faults of random kinds, as fuzzing draws them for the seed", swarms=5),
 }

@@ -172,8 +172,11 @@ class Process:
         )
 
     def _make_workers(self) -> Workers:
+        return Workers(self._site(), self.node.context.config.agents, self._behaviour())
+
+    def _site(self) -> Site:
         world, host = self.world, self.host
-        site = Site(
+        return Site(
             host=host.name,
             disk=host.disk,
             workspaces=host.workspaces,
@@ -181,8 +184,9 @@ class Process:
             later=lambda delay, act: world.later(delay, lambda: self.attempt(act)),
             tell=lambda body: self.feed(Notice(body=body)) if self.alive else None,
         )
-        behaviour = Seeded(world.rng.split(f"{host.name}/agents/{host.boots}"))
-        return Workers(site, self.node.context.config.agents, behaviour)
+
+    def _behaviour(self) -> Seeded:
+        return Seeded(self.world.rng.split(f"{self.host.name}/agents/{self.host.boots}"))
 
     # events
 

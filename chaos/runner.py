@@ -24,12 +24,14 @@ from chaos.checkers.convergence import converged, forked
 from chaos.checkers.departures import undeleted
 from chaos.checkers.lending import unfinished
 from chaos.checkers.moves import moving
+from chaos.checkers.one_federation import FleetPanel, OneFederation, unfinished_founding
 from chaos.checkers.progress import calm
 from chaos.checkers.reviews import undecided
 from chaos.checkers.statements import promised
 from chaos.checkers.succession import awaited
 from chaos.checkers.takeovers import unsettled
 from chaos.faults import heal, perform
+from chaos.fleet.world import FleetWorld
 from chaos.host import Host
 from chaos.rules import Rules
 from chaos.scenario import Scenario
@@ -68,8 +70,8 @@ def run(
 
     `rules` defaults to those of the scenario's canary. Raises UsageError for an unknown canary.
     """
-    panel = Panel([checker() for checker in checkers])
-    world = World(scenario, (panel,), rules or rules_of(scenario.canary), keep)
+    panel = FleetPanel([OneFederation()]) if scenario.expect else Panel([checker() for checker in checkers])
+    world = (FleetWorld if scenario.expect else World)(scenario, (panel,), rules or rules_of(scenario.canary), keep)
     violation, settled = None, None
     core: list[Host] = []
     with rare_collections():
@@ -126,6 +128,8 @@ def core_of(world: World) -> list[Host]:
 
     The core is empty if too few hosts qualify. Then liveness is not checked.
     """
+    if isinstance(world, FleetWorld):
+        return list(world.hosts.values())
     if world.scenario.core is not None:
         return [world.hosts[name] for name in world.scenario.core if name in world.hosts]
     able, core = _drawn_core(world)
@@ -176,7 +180,17 @@ def _settle(world: World, panel: Panel, core: list[Host], progress: Callable[[in
     began, limit = world.now, world.now + world.scenario.settle_s * SECOND
     heal(world, core)
     world.core = core
-    while world.now < limit and not (
+    while world.now < limit and not _is_settled(world, core):
+        world.run(world.now + _LOOK)
+        progress(world.now)
+    panel.ended(world, core)
+    return world.now - began
+
+
+def _is_settled(world: World, core: list[Host]) -> bool:
+    if isinstance(world, FleetWorld):
+        return not any(unfinished_founding(world))
+    return (
         converged(world, core)
         and calm(world, core)
         and not awaited(world, core)
@@ -185,8 +199,4 @@ def _settle(world: World, panel: Panel, core: list[Host], progress: Callable[[in
         and not undecided(world, core)
         and not undeleted(core)
         and not unsettled(world, core)
-    ):
-        world.run(world.now + _LOOK)
-        progress(world.now)
-    panel.ended(world, core)
-    return world.now - began
+    )

@@ -64,6 +64,8 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     digest: str | None = None  # the trace digest of the run that wrote this file
     format: Literal[1] = 1
     relay: bool = False  # there is a relay, which s1 is configured with
+    expect: Annotated[int, Meta(ge=0, le=100)] = 0  # the hosts have only a secret, and so many are to vote
+    founders: Annotated[int, Meta(ge=0)] = 0  # with `expect`: so many of the first hosts have it in their lines
 
     def __post_init__(self) -> None:
         if not 1 <= self.swarms <= MAX_SWARMS:

@@ -38,6 +38,7 @@ from chaos.actions import (
 from chaos.canaries.booking import BookedAgentLent, BookedTwice
 from chaos.canaries.departures import ReviewOutlivesMembership
 from chaos.canaries.durability import SendBeforePersist, TornTailAccepted, UnwrittenRecords
+from chaos.canaries.founding import PledgeEndsWithTheLink
 from chaos.canaries.lending import (
     AgentLentTwice,
     GrantedAgain,
@@ -73,6 +74,7 @@ from chaos.canaries.voting import (
     TimerNeverResets,
     VoteBeforeFsync,
 )
+from chaos.fleet import story as fleet
 from chaos.generator import generate
 from chaos.rules import Rules
 from chaos.scenario import Policy, Scenario
@@ -179,9 +181,12 @@ class Canary:
     scattered: bool = False  # some hosts cannot be dialled, and addresses change
     plain: bool = False  # all are members from the start, nobody has a backup, and every queen approves
     relay: bool = False  # there is a relay
+    fleet: bool = False  # the scenario `founding` exposes it, in place of random faults
 
     def scenario(self, seed: int) -> Scenario | None:
         """Return the scenario for a seed, or None if the seed puts a hostile host in the core."""
+        if self.fleet:
+            return replace(fleet.founding(seed, self.swarms), canary=self.name)
         backups = () if self.plain else ("s1",) if self.plot else None
         drawn = generate(
             seed, self.swarms, govern=self.govern, backups=backups, agents=self.agents, scattered=self.scattered
@@ -538,6 +543,13 @@ CANARIES: dict[str, Canary] = {
             rules=ProbesBehindData,
             plot=BUSY,
             plain=True,
+        ),
+        Canary(
+            name="founded-twice",
+            what="a machine supports a second founder when the first is out of reach",
+            rules=PledgeEndsWithTheLink,
+            swarms=5,
+            fleet=True,
         ),
         Canary(
             name="one-staging-area",

@@ -22,6 +22,7 @@ SIZES: dict[str, dict[int, int]] = {
     "high-load": {1: 10, 10: 5},
     "recovery": {1: 20, 5: 30},
     "month": {6: 400},
+    "founding": {1: 20, 3: 20, 7: 20},
     "random": {1: 30, 2: 30},
 }
 

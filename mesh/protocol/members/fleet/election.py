@@ -17,7 +17,7 @@ from its host. A new secret also frees all pledges.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from msgspec import Struct
@@ -50,6 +50,12 @@ class Chosen(Struct, frozen=True, array_like=True):
     pledge: Pledge | None = None
     machine: tuple[str, str] = ("", "")  # of the chosen peer
     is_member: bool = False
+
+
+def last_choice(records: Iterable[tuple[int, bytes]]) -> Chosen:
+    """Return the latest choice in a journal. Raises DecodeError."""
+    bodies = [body for kind, body in records if kind == RecordKind.FOUNDER]
+    return cbor.decode_as(bodies[-1], Chosen) if bodies else Chosen()
 
 
 class Election:

@@ -61,7 +61,7 @@ class FleetMeetings(Service):
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         self._met.pop(link.peer, None)
-        if self._context.config.expect and self._context.queen and not self._holder.votes:
+        if self._context.config.expect and not self._holder.votes:
             self._tell(link.peer, out)
 
     def warnings(self, now: Instant) -> Iterator[str]:

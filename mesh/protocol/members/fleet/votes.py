@@ -63,11 +63,8 @@ class FleetVotes(Service):
         return kind in (RecordKind.MOST_VOTERS, RecordKind.FOUNDER)  # the choice of a founder is over
 
     def records(self) -> list[tuple[RecordKind, bytes]]:
-        return (
-            [(RecordKind.MOST_VOTERS, cbor.encode_struct(_MostVoters(self._most_voters)))]
-            if self._most_voters
-            else []
-        )
+        record = cbor.encode_struct(_MostVoters(self._most_voters))
+        return [(RecordKind.MOST_VOTERS, record)] if self._most_voters else []
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
         if link.swarm is not None:

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from mesh.protocol.members.fleet.contacts import Contacts
 from mesh.protocol.members.fleet.election import Election, Heard
-from mesh.protocol.members.fleet.messages import FleetAnswer, FleetRequest
+from mesh.protocol.members.fleet.messages import FleetAnswer
 from mesh.protocol.members.fleet.notices import HostsTried
 from wire.ids import PeerId
 
@@ -54,15 +54,10 @@ def _for_the_founding(election: Election, heard: Mapping[PeerId, Heard]) -> Wait
     if chosen.pledge is not None and not election.stands:
         name = chosen.machine[0]
         role = "is a member of this fleet's federation" if chosen.is_member else "is to found the federation"
-        if chosen.pledge.peer in heard:
-            return Wait(f"waiting for {name}, which {role}", [name])
-        return Wait(
-            f"waiting for {name}, which {role}. If it is gone for good, give all machines a new secret", [name]
-        )
+        remedy = "" if chosen.pledge.peer in heard else ". If it is gone for good, give all machines a new secret"
+        return Wait(f"waiting for {name}, which {role}{remedy}", [name])
     if missing := election.missing(heard):
-        here = sorted(
-            one.said.name for one in heard.values() if isinstance(one.said, FleetRequest) and one.said.expect
-        )
+        here = sorted(one.said.name for one in heard.values() if one.said.expect)
         machines = "1 more machine" if missing == 1 else f"{missing} more machines"
         present = f" (here: this one, {', '.join(here[:MOST_NAMED])})" if here else ""
         return Wait(f"waiting for {machines} with this secret and --expect{present}, or for their federation", [])

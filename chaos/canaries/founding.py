@@ -1,0 +1,27 @@
+"""A canary in the founding of a fleet: a machine supports two founders."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from chaos.fleet.world import FleetProcess
+from chaos.host import Running
+from chaos.planting import plant
+from chaos.rules import Rules
+from mesh.protocol.members.fleet.election import Election, Heard
+from wire.ids import PeerId
+
+
+def _is_silent(election: Election, heard: Mapping[PeerId, Heard]) -> bool:
+    """Take a candidate that cannot be reached for one that has given up."""
+    pledge = election.chosen.pledge
+    is_silent = pledge is not None and not election.stands and pledge.peer not in heard
+    return is_silent or Election.is_released(election, heard)
+
+
+class PledgeEndsWithTheLink(Rules):
+    """A pledge ends as soon as its candidate is out of reach."""
+
+    def booted(self, process: Running) -> None:
+        if isinstance(process, FleetProcess) and process.newcomer is not None:
+            plant(process.newcomer.election.is_released, _is_silent)

@@ -1,0 +1,70 @@
+"""A fleet founds one federation, and in the end all its machines are members, with as many voters as it expects."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from chaos.checkers.base import Checker
+from chaos.checkers.panel import Panel
+from chaos.fleet.world import FleetWorld, member_node
+from chaos.host import Host, Running
+from chaos.ledger import may_decide
+from chaos.world import World
+from mesh.protocol.effects import Effect, Joined
+from mesh.protocol.events import InEvent
+from mesh.protocol.lifecycle import Lifecycle
+
+
+class OneFederation(Checker):
+    """The only checker of a fleet. All others need a federation from the start."""
+
+    name = "one-federation"
+    judges = (Joined,)
+
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
+        assert isinstance(world, FleetWorld), "only a fleet's hosts join"
+        if isinstance(effect, Joined) and not effect.certificate:
+            for host in filter(world.founds, world.hosts.values()):
+                if world.federation_of(host) is not None:
+                    yield f"it founds a second federation: {host.name} has one"
+
+    def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
+        assert isinstance(world, FleetWorld), "only a fleet has this checker"
+        return unfinished_founding(world)
+
+
+class FleetPanel(Panel):
+    """A panel for processes that may have no chain to look at."""
+
+    def stepped(self, world: World, process: Running, event: InEvent) -> None:
+        return
+
+
+def unfinished_founding(world: FleetWorld) -> Iterator[str]:
+    """Yield what the fleet has yet to do. Nothing is promised once wiped disks have taken a federation's quorum."""
+    hosts = list(world.hosts.values())
+    nodes = {host.name: node for host in hosts if (node := member_node(host)) is not None}
+    if has_lost_its_quorum(world):
+        return
+    for host in hosts:
+        if host.name not in nodes:
+            yield f"{host.name} has no federation"
+        elif nodes[host.name].lifecycle is not Lifecycle.OPERATIONAL:
+            yield f"{host.name} is {nodes[host.name].lifecycle.value}"
+    chains = [node.context.chain for node in nodes.values()]
+    if len({chain.head_hash for chain in chains}) > 1:
+        yield "the members have different chains"
+    for chain in chains[:1]:
+        voters = [member for member in chain.members() if member.certified_weight]
+        if len(voters) != min(world.scenario.expect, len(hosts)):
+            yield f"{len(voters)} members have a vote, and the line says {world.scenario.expect}"
+        living = {host.home.swarm for host in hosts}
+        yield from (f"{one.name} does not use its vote" for one in voters if one.swarm in living and not one.weight)
+
+
+def has_lost_its_quorum(world: FleetWorld) -> bool:
+    """Return True if a running host has a federation whose voters that still have their keys are no quorum."""
+    chains = [node.context.chain for host in world.hosts.values() if (node := member_node(host)) is not None]
+    longest = {chain.federation_id: chain for chain in sorted(chains, key=lambda chain: chain.height)}
+    living = {host.home.swarm for host in world.hosts.values()}
+    return any(not may_decide(living, chain.state.membership) for chain in longest.values())
