@@ -20,7 +20,8 @@ QUICK = (
 )
 LONG = (
     *("hundred", "long_run", "ended_tasks", "ageing", "false_alarms", "healing", "applying", "many_voters"),
-    *("world", "month", "web_page", "review_page", "detection", "relay", "images", "large_turns", "targets"),
+    *("world", "month", "web_page", "review_page", "detection", "relay", "images", "large_turns"),
+    *("founding", "targets"),
 )
 MODULES = (*QUICK, *LONG)
 

@@ -26,3 +26,7 @@ class RunOptions:
     trace: Path | None = None
     quiet: bool = False  # log only what needs attention: a live view shows the rest
     map_port: bool | None = None
+    secret_file: str | None = None
+    expect: int | None = None
+    federation: str | None = None
+    seed_hosts: tuple[str, ...] | None = None

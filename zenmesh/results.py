@@ -1207,6 +1207,13 @@ class Reachability(TypedDict):
     answers: list[DialBack]
 
 
+class Fleet(TypedDict):
+    """A member's part in its fleet."""
+
+    expect: Annotated[int, _doc("how many machines are to vote; 0 if its line does not say")]
+    admits: Annotated[bool, _doc("it is a voter, and so admits machines that have the secret")]
+
+
 class Joining(TypedDict):
     """This node's request to join."""
 
@@ -1529,6 +1536,7 @@ class Status(Swarm):
     height: int
     quorum: Quorum | None
     consensus: NotRequired[Consensus | None]
+    fleet: NotRequired[Annotated[Fleet, _doc("on a member that has a secret")]]
     pending_join: Joining | None
     pending_joins: list[Applicant]
     pairings: NotRequired[list[Pairing]]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -14,16 +15,19 @@ import trio
 
 from consensus.admission import JoinRequest, JoinResponse
 from consensus.genesis import Genesis, parse_genesis
+from consensus.secret import Secret
 from consensus.tickets import Ticket
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.core.context import WallReading
 from mesh.protocol.effects import Dial, Disconnect, Effect, Instruct, Joined, Send
 from mesh.protocol.events import DialFailed, MessageReceived, PeerDown, PeerUp
 from mesh.protocol.members.applicant import Applicant
+from mesh.protocol.members.fleet.messages import OTHER_SECRET, FleetAnswer, FleetRequest
 from mesh.protocol.members.intent import JoinIntent
 from mesh.protocol.members.joiner import Joiner
 from mesh.protocol.members.pairing.exchange import PairResponse
 from mesh.protocol.members.pairing.newcomer import Newcomer
+from mesh.protocol.messages import Refusal
 from mesh.protocol.outbox import pack
 from mesh.protocol.peers.relay_io import UseRelays
 from mesh.runtime import clock
@@ -92,6 +96,41 @@ def federation_of(peer: PeerId, addresses: Sequence[str]) -> Genesis:
     return told[0]
 
 
+def ticket_for_secret(secret: Secret, name: str, peer: PeerId, addresses: Sequence[str]) -> str:
+    """Prove the secret to a member, or to a voter that it names, and return the ticket.
+
+    Raises:
+        Rejected: it has another secret, or gives no ticket.
+        Unavailable: it does not answer.
+    """
+    answer = _prove(secret, name, peer, addresses)
+    for voter in answer.contacts if not answer.votes else ():
+        with suppress(Unavailable):
+            answer = _prove(secret, name, PeerId(voter.peer), voter.addresses)
+            break
+    if not answer.ticket:
+        raise Rejected(f"{answer.name} gives no ticket: {answer.reason or 'it has no vote, and no voter answers'}")
+    return answer.ticket
+
+
+def _prove(secret: Secret, name: str, peer: PeerId, addresses: Sequence[str]) -> FleetAnswer:
+    key, told = SigningKey(os.urandom(32)), list[FleetAnswer]()
+    me = peer_id_of(key.public)
+    asking = pack(MessageType.FLEET_REQUEST, FleetRequest(secret.proof(me, peer), name, 0, wants_ticket=True))
+
+    def hear(payload: bytes) -> None:
+        told.append(cbor.decode_as(payload, FleetAnswer))
+        if not secret.proves(told[0].proof, peer, me):
+            raise Rejected("that machine does not have the secret")
+
+    talk = partial(_ask, peer, addresses, lambda: None if told else asking, MessageType.FLEET_ANSWER, hear)
+    try:
+        trio.run(_visit, key, partial(talk, redials=False, channel=Channel.PRIORITY))
+    except RemoteError as error:
+        raise Rejected(f"that machine gave no valid answer: {error.detail}") from None
+    return told[0]
+
+
 async def _ask(
     peer: PeerId,
     addresses: Sequence[str],
@@ -101,6 +140,7 @@ async def _ask(
     network: Libp2pNetwork,
     *,
     redials: bool = True,
+    channel: Channel = Channel.JOIN,
 ) -> None:
     """Repeat the next request until there is none. `hear` gets the body of each answer."""
     linked, dialing, trouble = False, False, _SILENT
@@ -111,7 +151,7 @@ async def _ask(
         if trio.current_time() > started + DECISION_S:
             raise Unavailable("the member has not decided in time: ask again")
         if linked:
-            network.send(peer, Channel.JOIN, request)
+            network.send(peer, channel, request)
         elif not dialing:  # a member closes a stranger's link after some seconds
             dialing = True
             network.dial(peer, tuple(addresses))
@@ -128,8 +168,10 @@ async def _ask(
                         trouble = f"{address} cannot be reached ({cause}). Is its port open to this machine?"
                         if final and not redials:
                             raise Unavailable(trouble)
-                    case MessageReceived(peer=other, channel=Channel.JOIN, message=message) if other == peer:
+                    case MessageReceived(peer=other, message=message) if other == peer:
                         code, payload = unpack_message(message)
+                        if code == MessageType.REFUSAL and cbor.decode_as(payload, Refusal) == OTHER_SECRET:
+                            raise Rejected(f"that member refused: {OTHER_SECRET.reason}")
                         if code == answer:
                             hear(payload)
                             heard = trio.current_time()

@@ -31,6 +31,7 @@ from bootstrap.daemon.pairing_worker import PairingWorker
 from bootstrap.daemon.pools import Pools
 from bootstrap.daemon.renewal import renew_ended
 from bootstrap.daemon.review_worker import ReviewWorker
+from bootstrap.daemon.secret_watch import SecretFile
 from bootstrap.daemon.systemd import notify
 from bootstrap.daemon.task_worker import TaskWorker
 from bootstrap.daemon.trace_file import open_trace
@@ -39,6 +40,7 @@ from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import NODE, read_key
 from bootstrap.home.socket_path import prepare_socket, release_socket, socket_directory
 from bootstrap.home.stored import limits_of
+from bootstrap.identity.fleet import signer_of, uses_secret
 from bootstrap.identity.identity import Member, Outsider, intent_fields, load_member, load_membership, names_of
 from bootstrap.identity.switching import federation_to_leave, finish_switch
 from bootstrap.run_options import RunOptions
@@ -63,6 +65,10 @@ from mesh.protocol.discovery.clones import CloneHeard
 from mesh.protocol.effects import Effect, Joined
 from mesh.protocol.events import CpuLoad, DamageFound, FreeMemory, Notice, PeerFound
 from mesh.protocol.machine import Machine
+from mesh.protocol.members.applicant import Applicant
+from mesh.protocol.members.fleet.election import last_choice
+from mesh.protocol.members.fleet.messages import ADVERTISED
+from mesh.protocol.members.fleet.newcomer import FleetNewcomer
 from mesh.protocol.members.intent import parse_intent
 from mesh.protocol.members.joiner import Joiner
 from mesh.protocol.members.pairing.orders import Pair
@@ -84,7 +90,7 @@ from mesh.storage.files import POSIX
 from mesh.storage.slow_syncs import slow_disk_warning
 from mesh.storage.store import Recovered, Store
 from mesh.storage.task_archive import SqliteArchive
-from wire.errors import Rejected, ZenmeshError
+from wire.errors import Rejected, UsageError, ZenmeshError
 from wire.ids import PeerId
 from wire.rng import Rng
 from wire.types import MIB
@@ -119,7 +125,8 @@ def run_daemon(home: Home, options: RunOptions, show: Show | None = None, *, bet
     one_arena()
     config = override(home.config(), listen=options.listen or None, mdns=options.mdns, metrics=options.metrics)
     config = replace(config, bootstrap=(*config.bootstrap, *override(config, bootstrap=options.bootstrap).bootstrap))
-    config = override(config, map_port=options.map_port)
+    config = override(config, map_port=options.map_port, secret_file=options.secret_file, expect=options.expect)
+    config = override(config, federation=options.federation, seed_hosts=options.seed_hosts)
     allow_open_files(config)
     with ExitStack() as stack:
         stack.enter_context(home.lock())
@@ -183,6 +190,7 @@ class Daemon:
         self._mapper: PortMapper | None = None
         self._names = config.swarm, config.project
         self._warnings: list[str] = []
+        self._secret_file = SecretFile(config.secret_file)
         self._life = trio.CancelScope()
         self.switching = False  # it stops to start again in another federation
         self._hook = hook_of(home, config, self.execute)
@@ -238,6 +246,8 @@ class Daemon:
                 await nursery.start(serve, self, place, metrics, None, self._chunks)
                 nursery.start_soon(loop.run, birth.effects)
                 nursery.start_soon(feed_bootstrap, self._config.bootstrap, loop.post)
+                nursery.start_soon(network.find_seeds, self._config.seed_hosts, self._is_member)
+                nursery.start_soon(self._secret_file.watch, loop.post)
                 nursery.start_soon(self._scrub)
                 nursery.start_soon(keep_trimming)
                 nursery.start_soon(self._watch_machine)
@@ -292,6 +302,9 @@ class Daemon:
         nursery.start_soon(self._mapper.run)
         await self._mapper.first_try()
 
+    def _is_member(self) -> bool:
+        return self._loop is not None and isinstance(self._loop.machine, Node)
+
     def _check_gossip(self, forwarder: PeerId, topic: str, message: bytes) -> bool:
         return self._loop is not None and self._loop.machine.check_gossip(forwarder, topic, message)
 
@@ -330,8 +343,26 @@ class Daemon:
 
     def _outsider(self, membership: Outsider, now: int) -> _Birth:
         wall = WallReading(clock.wall_ms(), now)
+        if self._config.secret_file and uses_secret(membership, wall.ms):
+            return self._newcomer(membership.applicant, wall, now)
         joiner = Joiner(self._node_config(), membership.applicant, membership.intent, wall, now)
         return _Birth(joiner, joiner.begin(now))
+
+    def _newcomer(self, applicant: Applicant, wall: WallReading, now: int) -> _Birth:
+        config = self._config
+        if self._secret_file.secret is None:
+            raise UsageError(self._secret_file.problem)
+        signer, saved = signer_of(self._home, config, applicant, clock.wall_ms), recovered_of(self._recovered)
+        newcomer = FleetNewcomer(
+            self._node_config(),
+            applicant,
+            signer,
+            last_choice(saved.records),
+            wall,
+            now,
+            has_seeds=bool(config.seed_hosts or config.bootstrap),
+        )
+        return _Birth(newcomer, newcomer.begin(now))
 
     def _member(self, member: Member) -> _Birth:
         now = clock.now()
@@ -386,6 +417,9 @@ class Daemon:
             relays=config.relays,
             notifies=bool(self._pools.notify),
             blocked=self._pools.blocked,
+            secret=self._secret_file.secret,
+            secret_file=config.secret_file,
+            expect=config.expect,
         )
 
     # discovery
@@ -402,7 +436,8 @@ class Daemon:
     def _found_on_lan(self, event: PeerFound) -> None:
         assert self._loop is not None, "mDNS runs while the loop stands"
         self._loop.post(event)
-        if isinstance(self._loop.machine, Node):
+        is_met_by_secret = self._secret_file.secret is not None and ADVERTISED in event.attributes
+        if isinstance(self._loop.machine, Node) and not is_met_by_secret:
             self._namesakes.hear(event, self._loop.machine.context.chain, clock.now())
 
     def _advertisement(self) -> Advertisement | None:
@@ -414,6 +449,9 @@ class Daemon:
             chain = machine.context.chain
             attributes |= {"zm.fed": chain.federation_id.hex(), "zm.fedname": chain.genesis.name}
             attributes |= {"zm.pair": "1"} if machine.context.queen else {}
+        votes = isinstance(machine, Node) and machine.context.chain.validators().validator(machine.context.me.swarm)
+        if self._secret_file.secret is not None and (self._config.expect or votes):
+            attributes[ADVERTISED] = "1"
         return Advertisement(
             peer=self._network.peer_id,
             addresses=self._network.addresses,
@@ -484,6 +522,7 @@ class Daemon:
         assert isinstance(warnings, list), "as the schema of `status` says"
         warnings = [*warnings, *self._warnings, *self._pools.warnings(), *self._reviews.warnings()]
         warnings += self._mapper.warnings if self._mapper else []
+        warnings += self._secret_file.warnings()
         if self._loop is not None and isinstance(self._loop.machine, Node):
             warnings += self._namesakes.warnings(self._loop.machine.context.chain, clock.now())
         if _own_files.have_changed():

@@ -148,6 +148,7 @@ class Pools:
         return row
 
     def _prepare(self, config: Config) -> tuple[tuple[Pool, ...], Sandbox]:
+        config = replace(config, secret_file=self._config.secret_file)  # the command line may have named it
         sandbox = sandbox_of(self._home, config) if config.agents or self._checks else Sandbox()
         for warning in _warnings(config.agents, sandbox):
             LOGGER.warning("%s", warning)
@@ -201,6 +202,8 @@ def sandbox_of(home: Home, config: Config | None = None) -> Sandbox:
     pools = config.agents if config else ()
     keys = sorted(Path(os.path.expanduser(pool.key_file)) for pool in pools if pool.key_file)
     keys += (Path(os.path.expanduser(IndexToken.parse(one).file)) for pool in pools for one in pool.index_tokens)
+    if config and config.secret_file:
+        keys.append(Path(config.secret_file).expanduser())
     if any(pool.engine is Engine.RAY for pool in pools):  # with Ray's credentials, an agent could run any code
         keys += ray_secrets()
     return find_sandbox(*dict.fromkeys((home.path, *home.copies(), socket_directory(home.path), *keys)))

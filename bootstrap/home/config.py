@@ -43,6 +43,7 @@ from mesh.protocol.agent_io import (
     efforts_of,
 )
 from mesh.protocol.config import ProfileName, VotingPolicy
+from mesh.protocol.members.fleet.messages import MAX_EXPECT
 from mesh.protocol.messages import Capabilities
 from mesh.protocol.peers.relay_address import MAX_RELAYS, parse_relay
 from mesh.protocol.schedule import parse_schedule
@@ -68,7 +69,10 @@ MAX_PROJECT = 128  # bytes of UTF-8; the name must fit into an mDNS entry
 _PROJECT_RULE = f"letters, digits and . _ - with a letter or digit first, at most {MAX_PROJECT} bytes"
 
 # These are written as comments until they are set: older versions refuse them.
-_NEWER = ("relays", "map_port", "notify", "blocked", "price_table", "limits.chunk_cache_mib")
+_NEWER = (
+    *("relays", "map_port", "notify", "blocked", "price_table", "limits.chunk_cache_mib"),
+    *("secret_file", "expect", "seed_hosts", "federation"),
+)
 _SHOWN = 80  # characters of a line that is wrong
 _VARIABLE = re.compile(r"(?!ZENMESH_)[A-Za-z_][A-Za-z0-9_]*")
 _PATH = re.compile(r"~?/[^\0]*")
@@ -134,6 +138,10 @@ class Config:
     notify: tuple[str, ...] = field(default=(), repr=False)  # it may hold a token
     blocked: tuple[str, ...] = ()
     price_table: str = ""
+    secret_file: str = ""
+    expect: int = 0
+    seed_hosts: tuple[str, ...] = ()  # as multiaddrs
+    federation: str = ""
 
     @property
     def only_loopback(self) -> bool:
@@ -263,6 +271,26 @@ def _bootstrap(value: object) -> tuple[str, ...]:
         if address.family != "dnsaddr" and not (address.port and address.peer):
             raise ValueError(f"{text!r}: a bootstrap address has a port and ends with /p2p/PEER_ID")
     return tuple(texts)
+
+
+def seed_host(text: str) -> str:
+    """Return the multiaddr of HOST, HOST:PORT, [IPV6]:PORT, or a multiaddr without a peer id. Raises ValueError."""
+    multiaddr = text
+    if not text.startswith("/"):
+        found = _HOST.fullmatch(f"[{text}]" if text.count(":") > 1 and "[" not in text else text)
+        if found is None:
+            raise ValueError(f"{text!r}: HOST or HOST:PORT, such as seed.example.org")
+        host = found["ip6"] or text.partition(":")[0]
+        family = "ip4" if re.fullmatch(r"[0-9.]+", host) else "dns"
+        multiaddr = f"/{'ip6' if found['ip6'] else family}/{host}/tcp/{found['port'] or DEFAULT_PORT}"
+    address = _typed(multiaddr)
+    if not address.port or address.peer is not None:
+        raise ValueError(f"{text!r}: a seed host has a port, and no /p2p/")
+    return address.address
+
+
+def _seed_hosts(value: object) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(map(seed_host, _texts(value, 4 * MAX_ADDRESSES, "hosts"))))
 
 
 def _relays(value: object) -> tuple[str, ...]:
@@ -650,6 +678,12 @@ FIELDS: dict[str, _Field] = {
     ),
     "listen": _Field(_listen, list(DEFAULT_LISTEN), "Where to listen. Port 0 takes any free port at each start."),
     "bootstrap": _Field(_bootstrap, [], "Members to dial at start, with /p2p/PEER_ID at the end."),
+    "secret_file": _Field(_optional(_paths, "a path"), "", "The secret by which this node joins and admits."),
+    "expect": _Field(_number(0, MAX_EXPECT), 0, "With a secret: so many machines found and vote. 0 only joins."),
+    "seed_hosts": _Field(_seed_hosts, [], "With a secret: other machines, as HOST or HOST:PORT."),
+    "federation": _Field(
+        _optional(_each(1, "names", is_name, NAME_RULE), "a name"), "", "With `expect`: the name of what they found."
+    ),
     "announce": _Field(_announce, [], "Addresses to tell others instead of those of this machine (NAT, proxies)."),
     "relays": _Field(_relays, [], "Relays for members that cannot dial each other. Their addresses are secret."),
     "mdns": _Field(_switch, True, "Find others on this LAN, and be found."),

@@ -20,6 +20,7 @@ from consensus.genesis import Genesis, parse_genesis
 from mesh.protocol.commands import Join
 from mesh.protocol.core.context import Identity
 from mesh.protocol.members.applicant import Applicant
+from mesh.protocol.members.fleet.admitting import with_suffix
 from mesh.protocol.members.intent import JoinIntent, parse_intent
 from wire.errors import ConfigError, RemoteError
 from wire.ids import PeerId, SwarmId, peer_id_of, swarm_id_of
@@ -117,7 +118,7 @@ def names_of(member: Member, config: Config) -> tuple[tuple[str, str], list[str]
     return names, [
         f"{field} = {typed!r} in config.toml changes nothing: the certificate of this node says {name!r}"
         for field, (typed, name) in said.items()
-        if typed != name
+        if name not in (typed, with_suffix(typed, member.identity.peer))  # a fleet gives that if a name is taken
     ]
 
 

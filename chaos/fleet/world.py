@@ -13,7 +13,7 @@ from typing import cast
 from chaos.disk import SimulatedDisk
 from chaos.federation import PROJECT, TERM, Home, new_home
 from chaos.host import Host, Running
-from chaos.process import STATE, Process
+from chaos.process import STATE, Environment, Process
 from chaos.scenario import Scenario
 from chaos.trace import Kind
 from chaos.workers import Workers
@@ -59,7 +59,8 @@ class FleetProcess(Process):
         super().__init__(world, host, store, node)
 
     @classmethod
-    def boot(cls, world: FleetWorld, host: Host) -> Process:  # type: ignore[override]
+    def boot(cls, world: Environment, host: Host) -> Process:
+        assert isinstance(world, FleetWorld), "no other world starts such a process"
         if host.robbed:
             world.install(host)
         host.boots += 1

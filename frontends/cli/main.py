@@ -72,6 +72,7 @@ COMMANDS = _Commands(
         "federation demote": "governance.members.demote",
         "federation upgrade": "governance.governing.upgrade",
         "federation drop-relay": "node.relay.drop_relay",
+        "federation secret": "node.fleet.secret",
         "federation genesis": "node.federations.genesis",
         "memory put": "work.memories.put",
         "memory add": "work.memories.add",

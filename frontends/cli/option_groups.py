@@ -13,6 +13,7 @@ _LIMITS = "--max-usd --max-tokens --budget --deadline --retries"
 OPTION_GROUPS: dict[str, dict[str, str]] = {
     "up": {
         "Everyday options": "--join --bootstrap --background --service",
+        "Many machines with one line": "--secret-file --expect",
         "Names, at the first start": "--swarm --project --federation",
         "Network": "--relay --map-port --listen --mdns",
     },

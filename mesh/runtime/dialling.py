@@ -92,7 +92,7 @@ async def first(places: Sequence[str], dial: Callable[[str], Awaitable[object]])
         raise errors[places[0]]
 
 
-async def resolved(address: str, hosts: Hosts) -> list[str]:
+async def resolved(address: str, hosts: Hosts, most: int = MAX_PLACES) -> list[str]:
     """Resolve the host name in `address`, if any. The result alternates between IPv6 and IPv4. Raises OSError if the
     name does not resolve, or this machine has no link that could reach it.
     """
@@ -101,7 +101,7 @@ async def resolved(address: str, hosts: Hosts) -> list[str]:
     if len(parts) >= 5 and parts[1] in ("dns", "dns4", "dns6"):
         family = {"dns": socket.AF_UNSPEC, "dns4": socket.AF_INET, "dns6": socket.AF_INET6}[parts[1]]
         found = await hosts.addresses(parts[2], family)
-        places = in_turns([f"/ip{6 if ':' in ip else 4}/{ip}/tcp/{parts[4]}" for ip in found])[:MAX_PLACES]
+        places = in_turns([f"/ip{6 if ':' in ip else 4}/{ip}/tcp/{parts[4]}" for ip in found])[:most]
     return on_links(places + await translated(places, hosts))
 
 

@@ -58,6 +58,7 @@ from mesh.runtime.notifee import Notifee, moved, remote_address
 from mesh.runtime.reader import Bucket, Reader
 from mesh.runtime.relay import Relay
 from mesh.runtime.relay_client import RelayClient
+from mesh.runtime.seed_hosts import SeedHosts
 from wire.errors import Offence, RemoteError
 from wire.ids import PeerId
 from wire.types import Channel
@@ -389,6 +390,10 @@ class Libp2pNetwork:
             wait = HEAD_START_S if direct and addresses[0] == direct[0] else 0.0
             self._asking[peer] = None
             self._nursery.start_soon(self._ask, peer, relayed, wait)
+
+    async def find_seeds(self, hosts: tuple[str, ...], is_member: Callable[[], bool]) -> None:
+        """Report the peers that listen at these hosts, for ever."""
+        await SeedHosts(hosts, self._connect, functools.partial(self._inbox.post, "")).run(is_member)
 
     async def _ask(self, peer: PeerId, relayed: list[str], wait: float) -> None:
         await trio.sleep(wait + YIELD_S * (self.peer_id > peer))  # so that both ends do not dial at once

@@ -295,6 +295,7 @@ LOCAL_RESULTS: dict[str, Any] = {
     "federation genesis": _object(
         "Genesis", _Federation, created_ms=int, genesis=(str, "the text of the file to hand out"), file=str | None
     ),
+    "federation secret": _object("Secret", file=str | None, secret=(str | None, "only with - as the file")),
     "join": _object(
         "Joined",
         home=str,

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bootstrap.home.format import holder_of, home_option
+from bootstrap.home.format import holder_of, home_option, locate
+from bootstrap.run_options import RunOptions
 from bootstrap.system import git_variables
 from frontends.cli.asking import Result, client_of, typed_ticket, warn
 from frontends.cli.console import say
@@ -22,6 +23,7 @@ from frontends.cli.first_steps.background import show_running, up_in_background
 from frontends.cli.maintenance import service
 from frontends.cli.node import nodes, pairing
 from frontends.cli.node.federations import member_address
+from frontends.cli.node.fleet import ExpectOption, SecretOption, line_of
 from frontends.cli.node.relay import keep_relays, typed_relays
 from frontends.cli.node.status_text import other_version
 from frontends.cli.options import HomeOption, JsonOption, MapPortOption
@@ -77,12 +79,16 @@ def up(
     bootstrap: Annotated[
         list[str] | None,
         typer.Option(
-            "--bootstrap", metavar="MULTIADDR", help="Dial this member, and at first ask it to join. Repeatable."
+            "--bootstrap",
+            metavar="MULTIADDR",
+            help="Dial this member, and at first ask it to join. With a secret: or a host. Repeatable.",
         ),
     ] = None,
     background: Annotated[
         bool, typer.Option("--background", help="Run it until `zenmesh down`, and save these options.")
     ] = False,
+    secret_file: SecretOption = None,
+    expect: ExpectOption = None,
 ) -> None:
     """Set up what is missing, and run the node. The first time, it makes a home and founds or joins a federation.
 
@@ -90,11 +96,15 @@ def up(
     """
     from consensus.tickets import parse_ticket
     from frontends.cli.node.start_screen import follow
+    from frontends.cli.node_process import Order, become_node
 
-    if (join is not None or bootstrap) and federation is not None:
+    if join is not None and secret_file is not None:
+        raise UsageError("--join and --secret-file are two ways to join: give only one")
+    line = None if join is not None else line_of(locate(home), secret_file, expect, federation, bootstrap or ())
+    if line is None and (join is not None or bootstrap) and federation is not None:
         option = "--bootstrap" if join is None else "--join"
         raise UsageError(f"--federation names a new federation, and {option} enters an existing one: give only one")
-    members = [member_address("--bootstrap", text) for text in bootstrap or ()]
+    members = list(line.bootstrap) if line else [member_address("--bootstrap", text) for text in bootstrap or ()]
     relays = typed_relays(relay or [])
     if as_service:
         service.check_possible(home)
@@ -105,13 +115,16 @@ def up(
     if relays:
         keep_relays(found, relays)
         tell(f"Saved the relay {', '.join(one.name for one in relays)}. Once it is connected, new tickets name it.")
-    if ticket is not None:
+    if line is not None:
+        pass  # the node founds or joins by itself
+    elif ticket is not None:
         _join(found, ticket, next(iter(members), None), as_json)
     elif members:
         _join_at(found, members, as_json)
     else:
         _pair_or_found(found, federation, listen, mdns, as_json)
     options = {"listen": listen or None, "mdns": mdns, "map_port": map_port, "bootstrap": members or None}
+    options |= line.settings() if line else {}
     if as_service:
         service.up_as_service(found, options, as_json)
         return
@@ -126,10 +139,15 @@ def up(
             warn(warning)
         if listen or mdns is not None or map_port is not None or (members and not joining):
             warn(_KEEPS_OPTIONS)
+        elif secret_file is not None and "fleet" not in status and not joining:
+            warn("this node runs without a secret. To give it one, stop it with `zenmesh down`, and run this again")
         return
     if background:
         _tell_how_to_join(up_in_background(found, options, as_json), tell)
         return
+    if line is not None:
+        run = RunOptions(listen=tuple(listen or ()), bootstrap=tuple(members), mdns=mdns, map_port=map_port)
+        become_node(Order(home=str(found.path), options=line.added_to(run), log_format=None, as_json=as_json))
     tell("In another terminal: `zenmesh invite` brings in a teammate, and `zenmesh web` shows the federation.")
     nodes.run(listen=listen, bootstrap=members, mdns=mdns, home=home, as_json=as_json, map_port=map_port)
 
@@ -152,7 +170,7 @@ def _pair_or_found(home: Home, name: str | None, listen: list[str] | None, mdns:
     if (genesis := genesis_of(home)) is not None:
         _check_same(home, "federation", name, genesis.name)
         return
-    if home.backup_file.exists() or (name is None and home.pending_join() is not None):
+    if home.backup_file.exists() or home.config().secret_file or (name is None and home.pending_join() is not None):
         return
     if name is None and (members := _configured_members(home)):
         _join_at(home, members, as_json)

@@ -12,6 +12,7 @@ import typer
 from frontends.cli.asking import Result, ask, client_of, hand_over, home_of, node_of, typed_ticket, warn, write_new
 from frontends.cli.console import can_ask, facts, say, table, yes_or_no
 from frontends.cli.maintenance.certificates import RootOption
+from frontends.cli.node.fleet import SecretOption, ticket_from
 from frontends.cli.options import CredentialsOption, HomeOption, JsonOption, NodeOption, between
 from mesh.protocol.commands import Join
 from wire.errors import NotMember, NotRunning, Rejected, UsageError
@@ -263,6 +264,7 @@ def join(
     ] = False,
     abandon: AbandonOption = False,
     root_key: RootOption = None,
+    secret_file: SecretOption = None,
 ) -> None:
     """Ask to join a federation. At once if the node runs, else when it starts.
 
@@ -277,8 +279,11 @@ def join(
         raise UsageError("--ask gets a ticket from a member: leave out TICKET, --peer, --lan and --federation")
     operation = Join() if member is not None else _operation(ticket, peer, lan, federation)
     address = operation.peer if ticket is not None else None
+    if secret_file is not None and not address:
+        raise UsageError("--secret-file needs a member's multiaddr. Without one, use `zenmesh up --secret-file`")
     found = home_of(home)
-    leaving, switches = standing_of(found, abandon=abandon), switches or abandon
+    leaving = standing_of(found, abandon=abandon, with_all=secret_file is not None)
+    switches = switches or abandon
     if leaving is not None:
         if switches and address:
             member = address  # a switch needs a ticket under every policy
@@ -288,7 +293,9 @@ def join(
         announce_switch(found, leaving)
     else:
         _refuse_root_key(root_key)
-    if member is not None:
+    if secret_file is not None and address:
+        operation = Join(ticket=ticket_from(found, address, secret_file), peer=address)
+    elif member is not None:
         operation = Join(ticket=_pair(found, member, root_key))
     elif address:
         operation = join_at(found, [address])

@@ -38,15 +38,18 @@ _POLL_S = 0.1
 _GONE = ("LEFT", "EXPELLED")
 
 
-def standing_of(home: Home, *, abandon: bool = False) -> Standing | None:
-    """Return the swarm's place in its federation, or None if it has none. Raises Rejected if it must stay."""
+def standing_of(home: Home, *, abandon: bool = False, with_all: bool = False) -> Standing | None:
+    """Return the swarm's place in its federation, or None if it has none. Raises Rejected if it must stay.
+
+    `with_all`: all members are to go, as those of a fleet that has founded twice. So nobody needs its vote.
+    """
     if (genesis := genesis_of(home)) is None:
         return None
     if home.restored:
         why = "run `zenmesh recover --new-term` first"
         raise Rejected(f"{home.path} belongs to a federation already, and cannot join another: {why}")
     try:
-        standing = _running_standing(home, genesis, abandon=abandon)
+        standing = _running_standing(home, genesis, abandon=abandon and not with_all)
     except NotRunning:
         with home.lock():
             finish_switch(home)

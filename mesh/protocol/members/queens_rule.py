@@ -26,6 +26,7 @@ from mesh.protocol.governance.decisions import yet_to_vote
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.members.applications import admission_of, applications, open_admissions, without_vote
+from mesh.protocol.members.fleet.holder import Holder
 from mesh.protocol.members.join_responses import respond, too_heavy
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -60,7 +61,8 @@ class _Applicant:
 class QueensRule(Service):
     """Submits transactions and join requests to the queens' consensus."""
 
-    def __init__(self, context: Context, driver: ReplicaDriver, voting: Voting) -> None:
+    def __init__(self, context: Context, driver: ReplicaDriver, voting: Voting, fleet: Holder | None = None) -> None:
+        self._fleet = fleet or Holder(context)
         self._context = context
         self._driver = driver
         self._voting = voting
@@ -213,7 +215,8 @@ class QueensRule(Service):
             no_vote = withholds_vote(self._context.chain.state.membership, request.grant)
             details = {"certificate": cert.raw.hex(), "no_vote": no_vote}
             deadline_s = self._context.config.admission_deadline_s
-            opened = self._voting.open(Subject.FEDERATION_POLICY, "admit", details, deadline_s, now, out)
+            mark = self._fleet.mark_for(ticket)
+            opened = self._voting.open(Subject.FEDERATION_POLICY, "admit", details, deadline_s, now, out, mark)
             self._proposed[cert.swarm] = _Asked(opened, ticket, now + deadline_s * SECOND)
         self._await(peer, cert, now, out)
         why = self._why_undecided(cert.swarm, now) or "they vote on it now"

@@ -80,7 +80,7 @@ def make_services(
         context, driver, waiters, lambda now: signing.read_only_reason(now) or handover.obstacle(), secrets
     )
     fleet = Holder(context)
-    queens = QueensRule(context, driver, voting)
+    queens = QueensRule(context, driver, voting, fleet)
     authority = CreatorRule(context, queens, lambda: own_log.confirmed)
     shared = SharedMemory(context, writer)
     probes, relays = Probes(context), Relays(context)

@@ -29,6 +29,7 @@ class Known:
     host: str | None = None
     said: FleetRequest | FleetAnswer | None = None
     heard_at: Instant = 0
+    is_seed: bool = False  # the node's line names it
     inbound: bool = False
     dialing: bool = False
     next_dial: Instant = 0
@@ -49,9 +50,11 @@ class Contacts:
         self._me = me
         self.known: dict[PeerId, Known] = {}
 
-    def learn(self, peer: PeerId, addresses: Iterable[str], trust: Trust) -> None:
-        known = None if peer == self._me else self._entry(peer)
-        if known is not None and known.places.learn(addresses, trust):
+    def learn(self, peer: PeerId, addresses: Iterable[str], is_seed: bool = False) -> None:
+        if peer == self._me or (known := self._entry(peer)) is None:
+            return
+        known.is_seed |= is_seed
+        if known.places.learn(addresses, Trust.NAMED if is_seed else Trust.HEARD):
             known.next_dial = 0
 
     def up(self, peer: PeerId, address: str, inbound: bool, now: Instant) -> bool:
@@ -68,10 +71,12 @@ class Contacts:
         """Note that a link has ended or a dial has failed."""
         if (known := self.known.get(peer)) is None:
             return
-        known.host, known.said, known.dialing, known.error = None, None, False, cause
+        known.has_other_secret &= known.linked
+        known.host = known.said = None
+        known.dialing, known.error = False, cause
         known.next_dial = now + min(FIRST_PAUSE << known.failures, LONGEST_PAUSE)
-        known.failures += 1
-        if known.failures > MAX_FAILURES or not known.places.addresses:
+        known.failures = min(known.failures + 1, MAX_FAILURES)
+        if not known.places.addresses or (known.failures == MAX_FAILURES and not known.has_other_secret):
             del self.known[peer]
 
     def hear(self, peer: PeerId, said: FleetRequest | FleetAnswer, now: Instant) -> None:
@@ -81,7 +86,7 @@ class Contacts:
         known.failures, known.error, known.has_other_secret = 0, "", False
         known.places.learn(said.addresses, Trust.NAMED)
         for contact in said.contacts:
-            self.learn(PeerId(contact.peer), contact.addresses, Trust.HEARD)
+            self.learn(PeerId(contact.peer), contact.addresses)
 
     def heard(self) -> dict[PeerId, Heard]:
         return {peer: Heard(one.said, one.host or "") for peer, one in self.known.items() if one.said is not None}

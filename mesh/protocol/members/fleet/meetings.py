@@ -83,7 +83,7 @@ class FleetMeetings(Service):
             self.linked(link, now, out)
 
     def _found(self, found: PeerFound, now: Instant, out: Outbox) -> None:
-        """Dial a machine of a fleet that mDNS shows in another federation. The dialer has the bootstrap hosts."""
+        """Dial a machine of a fleet that mDNS shows in another federation. The dialer has the seed hosts."""
         context, federation = self._context, found.attributes.get("zm.fed")
         if self._holder.secret is None or ADVERTISED not in found.attributes:
             return

@@ -7,9 +7,10 @@ its line says how many vote, it takes part in the `Election`. It ends with `Join
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 
+from consensus.fields import is_name
 from consensus.secret import Secret
 from consensus.tickets import parse_ticket
 from mesh.protocol.commands import Failure, FailureKind, GetPeers, GetStatus, Operation, Outcome, Success
@@ -39,12 +40,12 @@ from mesh.protocol.members.fleet.messages import (
     FleetRequest,
 )
 from mesh.protocol.members.fleet.notices import HostsTried, SecretChanged
-from mesh.protocol.members.fleet.waiting import Wait, wait_of
+from mesh.protocol.members.fleet.waiting import MOST_NAMED, Wait, wait_of
 from mesh.protocol.members.intent import P2P, JoinIntent
 from mesh.protocol.members.joiner import Joiner
 from mesh.protocol.messages import Refusal
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.peers import addresses as sources
+from mesh.protocol.trace import TraceKind
 from wire import cbor
 from wire.errors import DecodeError, RemoteError, UsageError
 from wire.frame import unpack_message
@@ -75,7 +76,7 @@ class _Attempt:
 
 
 class FleetNewcomer:
-    """Founds or joins a fleet's federation. It implements `Machine`. With `has_hosts`, it waits for `HostsTried`."""
+    """Founds or joins a fleet's federation. It implements `Machine`. `has_seeds`: its line names other machines."""
 
     def __init__(
         self,
@@ -86,7 +87,7 @@ class FleetNewcomer:
         wall: WallReading,
         now: Instant,
         *,
-        has_hosts: bool = False,
+        has_seeds: bool = False,
     ) -> None:
         assert config.secret is not None, "only a node with a secret starts as a newcomer"
         self._config = config
@@ -97,12 +98,14 @@ class FleetNewcomer:
         self._started = self._now = now
         self._look_until = now + LOOK
         self._next_request = now
-        self._hosts = HostsTried({}, answered=False) if has_hosts else None
+        self._needs_seed = has_seeds  # until one of them proves the secret, or turns out to be this node
+        self._silent: Mapping[str, str] = {}
         self._contacts = Contacts(config, applicant.peer)
         self._addresses: tuple[str, ...] = ()
         self._attempt: _Attempt | None = None
         self._asked: dict[PeerId, Instant] = {}  # when the last attempt at each voter ended
         self._setback = ""  # the reason of the last join that did not succeed
+        self._nearby: dict[str, None] = {}  # the names of the federations on the LAN
         self._is_done = False
         self.election = Election(applicant.peer, config.expect, self._secret.id, saved)
 
@@ -151,7 +154,10 @@ class FleetNewcomer:
         match event:
             case PeerFound(source=source, peer=peer, addresses=addresses, attributes=attributes):
                 if source != "mdns" or ADVERTISED in attributes:
-                    contacts.learn(peer, addresses, sources.Trust.HEARD)
+                    contacts.learn(peer, addresses, is_seed=source == "bootstrap")
+                self._needs_seed &= peer != self._applicant.peer
+                if is_name(name := attributes.get("zm.fedname", "")) and len(self._nearby) < MOST_NAMED:
+                    self._nearby[name] = None
             case PeerUp(peer=peer, address=address, inbound=inbound):
                 if not contacts.up(peer, address, inbound, now):
                     out.disconnect(peer, "too many links")
@@ -171,8 +177,8 @@ class FleetNewcomer:
                 self._addresses = addresses
             case WallClock(ms=ms):
                 self._wall = WallReading(ms, now)
-            case Notice(body=HostsTried() as hosts):
-                self._hosts = hosts
+            case Notice(body=HostsTried(silent=silent)):
+                self._silent = silent
             case Notice(body=SecretChanged(secret=Secret() as secret)):
                 self._start_over(secret, now, out)
             case _:
@@ -225,7 +231,7 @@ class FleetNewcomer:
         self._contacts.tick(now, out)
         before = self.election.chosen
         if self._config.expect and self.election.step(self._contacts.heard(), self._has_looked(now), out):
-            self._finish(Joined(genesis=self._signer.found(), certificate=b"", anchor=None), out)
+            self._found(out)
             return
         self._ask_a_voter(now, out)
         if now >= self._next_request or self.election.chosen != before:
@@ -234,10 +240,15 @@ class FleetNewcomer:
                 if known.said is not None or (known.linked and not known.inbound):
                     self._request(peer, out)
 
+    def _found(self, out: Outbox) -> None:
+        nearby = f"; on this LAN, without this secret: {', '.join(self._nearby)}" if self._nearby else ""
+        out.trace(TraceKind.JOIN, outcome="founded", reason=f"this machine founds the fleet's federation{nearby}")
+        self._finish(Joined(genesis=self._signer.found(), certificate=b"", anchor=None), out)
+
     def _has_looked(self, now: Instant) -> bool:
-        """Return True if this node may found. One of its bootstrap hosts must answer: it may have a federation."""
-        has_host = self._hosts is None or self._hosts.answered
-        return has_host and now >= self._look_until and not self._contacts.awaits_first_answer()
+        """Return True if this node may found. It waits for one of its seeds, since that may have a federation."""
+        self._needs_seed &= not any(one.is_seed and one.said for one in self._contacts.known.values())
+        return not self._needs_seed and now >= self._look_until and not self._contacts.awaits_first_answer()
 
     def _request(self, peer: PeerId, out: Outbox) -> None:
         attempt, chosen = self._attempt, self.election.chosen
@@ -262,7 +273,7 @@ class FleetNewcomer:
                 self._setback = reason
             if state != "rejected" and attempt.voter in heard and now < attempt.until:
                 return
-            self._give_up(attempt, now)
+            self._give_up(attempt, now if attempt.voter in heard else now - PERIOD)  # a dial has its own pause
         voters = [peer for peer, one in heard.items() if isinstance(one.said, FleetAnswer) and one.said.votes]
         voter = min(voters, key=lambda peer: self._asked.get(peer, 0), default=None)
         if voter is not None and (voter not in self._asked or now >= self._asked[voter] + PERIOD):
@@ -330,5 +341,5 @@ class FleetNewcomer:
         return Success(result=shown | {"lifecycle": lifecycle.value, "waiting_for": wait.whom})
 
     def _wait(self) -> Wait:
-        wait = wait_of(self._contacts, self.election if self._config.expect else None, self._hosts)
+        wait = wait_of(self._contacts, self.election if self._config.expect else None, self._silent)
         return Wait(f"{wait.reason}; last answer: {self._setback}", wait.whom) if self._setback else wait

@@ -16,7 +16,6 @@ class SecretChanged(Struct, frozen=True):
 
 
 class HostsTried(Struct, frozen=True):
-    """The bootstrap hosts were tried. `silent` has the cause for each that did not answer."""
+    """The seed hosts were tried. `silent` has the cause for each at which no peer was found."""
 
     silent: Mapping[str, str]
-    answered: bool  # at least one did, or is this node itself

@@ -6,10 +6,8 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from mesh.protocol.members.fleet.contacts import Contacts
-from mesh.protocol.members.fleet.election import Election, Heard
-from mesh.protocol.members.fleet.messages import FleetAnswer
-from mesh.protocol.members.fleet.notices import HostsTried
-from wire.ids import PeerId
+from mesh.protocol.members.fleet.election import Election
+from mesh.protocol.members.fleet.messages import OTHER_SECRET, FleetAnswer
 
 MOST_NAMED = 8
 
@@ -21,23 +19,23 @@ class Wait(NamedTuple):
     whom: list[str]
 
 
-def wait_of(contacts: Contacts, election: Election | None, hosts: HostsTried | None) -> Wait:
-    """Describe the wait. `election` is None on a machine that never founds."""
+def wait_of(contacts: Contacts, election: Election | None, silent: Mapping[str, str]) -> Wait:
+    """Describe the wait. `election` is None on a machine that never founds. `silent` is that of `HostsTried`."""
     heard = contacts.heard()
     if answers := [one.said for one in heard.values() if isinstance(one.said, FleetAnswer)]:
         return _for_a_ticket(answers)
     if election is None:
         wait = Wait("waiting for a federation that has this secret", [])
     else:
-        wait = _for_the_founding(election, heard)
-    silent = hosts.silent if hosts else {}
-    causes = [f"{host}: {cause}" for host, cause in silent.items()]
-    causes += [
-        f"{one.places.addresses[0]} has another secret, or none"
-        for one in contacts.known.values()
-        if one.has_other_secret and one.places.addresses
-    ]
-    return Wait("; ".join([wait.reason, *causes[:MOST_NAMED]]), [*wait.whom, *silent])
+        wait = _for_the_founding(election, contacts)
+    causes = dict(silent)
+    for one in contacts.known.values():
+        if one.places.addresses and one.has_other_secret:
+            causes[one.places.addresses[0]] = OTHER_SECRET.reason
+        elif one.is_seed and one.said is None and one.error:
+            causes[one.places.addresses[0]] = one.error
+    named = list(causes)[:MOST_NAMED]
+    return Wait("; ".join([wait.reason, *(f"{place}: {causes[place]}" for place in named)]), [*wait.whom, *named])
 
 
 def _for_a_ticket(answers: list[FleetAnswer]) -> Wait:
@@ -49,12 +47,13 @@ def _for_a_ticket(answers: list[FleetAnswer]) -> Wait:
     return Wait("; ".join([f"asking to join the federation {name}", *reasons[:1]]), [])
 
 
-def _for_the_founding(election: Election, heard: Mapping[PeerId, Heard]) -> Wait:
-    chosen = election.chosen
+def _for_the_founding(election: Election, contacts: Contacts) -> Wait:
+    chosen, heard = election.chosen, contacts.heard()
     if chosen.pledge is not None and not election.stands:
         name = chosen.machine[0]
         role = "is a member of this fleet's federation" if chosen.is_member else "is to found the federation"
-        remedy = "" if chosen.pledge.peer in heard else ". If it is gone for good, give all machines a new secret"
+        is_tried = chosen.pledge.peer in contacts.known
+        remedy = "" if is_tried else ". If it is gone for good, give all machines a new secret"
         return Wait(f"waiting for {name}, which {role}{remedy}", [name])
     if missing := election.missing(heard):
         here = sorted(one.said.name for one in heard.values() if one.said.expect)

@@ -43,6 +43,7 @@ KEEP_THEIR_ROWS = {
     "destinations": "it writes nothing, and its rows end with the link",
     "draining": "it has no row for a member",
     "earlier-members": "a namesake must get nothing of theirs",
+    "fleet": "it has no row for a member",
     "incarnation": "it has no row for a member",
     "keys": "its hashes keep a newcomer from what an agent saved under the former member's keys",
     "plans": "they are this node's, and follow its tasks",

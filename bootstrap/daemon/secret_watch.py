@@ -1,0 +1,50 @@
+"""Reads the secret file of a node's fleet again and again, so that a new secret needs no restart."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from pathlib import Path
+
+import trio
+
+from bootstrap.home.secret_file import read_secret
+from consensus.secret import Secret
+from mesh.protocol.events import InEvent, Notice
+from mesh.protocol.members.fleet.notices import SecretChanged
+from wire.errors import UsageError
+
+READ_AGAIN_S = 2.0
+
+Post = Callable[[InEvent], None]
+
+_LOGGER = logging.getLogger("zenmesh")
+
+
+class SecretFile:
+    """The secret that the file has now. Replacing the file replaces it, and removing the file drops it."""
+
+    def __init__(self, path: str) -> None:
+        self._path = Path(path).expanduser() if path else None
+        self.secret: Secret | None = None
+        self.problem = ""
+        self._read()
+
+    def warnings(self) -> list[str]:
+        return [f"this node admits nobody by a secret, because {self.problem}"] if self.problem else []
+
+    async def watch(self, post: Post) -> None:
+        while self._path is not None:
+            await trio.sleep(READ_AGAIN_S)
+            before = self.secret
+            await trio.to_thread.run_sync(self._read)
+            if self.secret != before:
+                _LOGGER.info("%s", self.problem or f"the secret file {self._path} has a new secret")
+                post(Notice(body=SecretChanged(self.secret)))
+
+    def _read(self) -> None:
+        try:
+            self.secret = read_secret(self._path) if self._path else None
+            self.problem = ""
+        except UsageError as error:
+            self.secret, self.problem = None, str(error)

@@ -1,0 +1,86 @@
+"""Finds out which peers listen at hosts that are named without a peer id.
+
+A name is resolved anew each time, and all its addresses are tried. The peer id comes from a handshake that expects
+another one. It proves only who answers there: whether that peer belongs to the fleet is for the secret to show.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+
+import trio
+
+from mesh.protocol.events import NetworkEvent, Notice, PeerFound
+from mesh.protocol.members.fleet.notices import HostsTried
+from mesh.runtime.dial_queue import DIAL_S
+from mesh.runtime.dialling import dial_cause, resolved, who_answers
+from mesh.runtime.names import Hosts
+from wire.ids import PeerId, PublicKey, peer_id_of
+
+FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.5, 10.0
+SLOWER = 0.03  # the pause is this share of the time that the node has waited
+MEMBER_PAUSE_S = 60.0  # a member needs its seed hosts only when all members have new addresses
+MAX_PLACES = 64  # of one name
+
+_NOBODY = peer_id_of(PublicKey(bytes(32)))
+
+Connect = Callable[[PeerId, str], Awaitable[None]]
+
+
+class SeedHosts:
+    """Tries each host for ever, and posts what it finds. `hosts` are multiaddrs without a peer id."""
+
+    def __init__(self, hosts: Sequence[str], connect: Connect, post: Callable[[NetworkEvent], None]) -> None:
+        self._hosts = hosts
+        self._connect = connect
+        self._post = post
+        self._names = Hosts()
+        self._silent: dict[str, str] = {}
+
+    async def run(self, is_member: Callable[[], bool]) -> None:
+        async with trio.open_nursery() as nursery:
+            for host in self._hosts:
+                nursery.start_soon(self._keep_trying, host, is_member)
+
+    async def _keep_trying(self, host: str, is_member: Callable[[], bool]) -> None:
+        began = trio.current_time()
+        peers: dict[str, PeerId] = {}  # by address. If another peer takes an address, the node's own dial shows it
+        while True:
+            cause = await self._try(host, peers)
+            _, _, name, _, port = host.split("/")
+            self._silent.pop(f"{name}:{port}", None)
+            if not peers:
+                self._silent[f"{name}:{port}"] = cause
+            self._post(Notice(body=HostsTried(dict(self._silent))))
+            if is_member():
+                peers.clear()
+                await trio.sleep(MEMBER_PAUSE_S)
+            else:
+                await trio.sleep(min(FIRST_PAUSE_S + SLOWER * (trio.current_time() - began), LONGEST_PAUSE_S))
+
+    async def _try(self, host: str, peers: dict[str, PeerId]) -> str:
+        """Bring `peers` up to date, post each, and return the cause of a failure."""
+        causes = [""]
+
+        async def identify(place: str) -> None:
+            if place not in peers:
+                try:
+                    with trio.fail_after(DIAL_S):
+                        await self._connect(_NOBODY, place)
+                except Exception as error:
+                    causes.append(dial_cause(error, DIAL_S))
+                    if (peer := who_answers(error)) is not None:
+                        peers[place] = peer
+            if place in peers:
+                self._post(PeerFound(source="bootstrap", peer=peers[place], addresses=(place,)))
+
+        try:
+            places = await resolved(host, self._names, MAX_PLACES)
+        except (OSError, UnicodeError) as error:
+            places, causes = [], [dial_cause(error, DIAL_S)]
+        for place in peers.keys() - places:
+            del peers[place]
+        async with trio.open_nursery() as nursery:
+            for place in places:
+                nursery.start_soon(identify, place)
+        return causes[-1]

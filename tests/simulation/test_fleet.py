@@ -1,0 +1,204 @@
+"""Machines with one secret found one federation and admit later ones. The secret gives no more than that."""
+
+from __future__ import annotations
+
+import pytest
+
+from chaos.actions import Cut, Disk, DiskFault
+from chaos.checkers.one_federation import unfinished_founding
+from chaos.faults import perform
+from chaos.fleet.world import FleetWorld, member_node
+from chaos.named import named
+from chaos.runner import run
+from chaos.scenario import Scenario
+from chaos.world import SECOND
+from consensus.governance.proposals import Subject
+from consensus.invitations import MAX_WITHOUT_VOTE
+from consensus.secret import Secret
+from consensus.tickets import parse_ticket, peek_grant
+from mesh.protocol.commands import GetStatus, Invite, Propose, Resign
+from mesh.protocol.effects import Send
+from mesh.protocol.events import Notice
+from mesh.protocol.members.fleet.admitting import FleetAdmission
+from mesh.protocol.members.fleet.holder import Holder
+from mesh.protocol.members.fleet.notices import SecretChanged
+from tests.support.needs import SOAK
+from wire.frame import code_of
+from wire.types import MessageType
+
+OTHER = Secret(bytes(32))
+
+
+class Fleet(FleetWorld):
+    def __init__(self, swarms: int, expect: int, founders: int) -> None:
+        super().__init__(Scenario(seed=1, swarms=swarms, govern=True, expect=expect, founders=founders))
+        self.sent: list[tuple[str, Send]] = []
+
+    def release(self, process, effect) -> None:
+        if isinstance(effect, Send):
+            self.sent.append((process.host.name, effect))
+
+    def up(self, *names: str, secret: Secret | None = None) -> None:
+        usual, self.secret = self.secret, secret or self.secret
+        for name in names:
+            self.start(self.hosts[name])
+        self.secret = usual
+
+    def until(self, condition) -> None:
+        limit = self.now + 120 * SECOND
+        while not condition():
+            assert self.now < limit, {name: self.status(name)["lifecycle_reason"] for name in self.running()}
+            self.run(self.now + SECOND // 2)
+
+    def wait(self, seconds: int) -> None:
+        self.run(self.now + seconds * SECOND)
+
+    def running(self) -> list[str]:
+        return [name for name, host in self.hosts.items() if host.process]
+
+    def do(self, name: str, operation):
+        host = self.hosts[name]
+        request = self.ask(host, operation)
+        assert self.run_until(lambda: request in host.replies, self.now + 60 * SECOND)
+        return host.replies[request]
+
+    def status(self, name: str):
+        return self.do(name, GetStatus()).result
+
+    def chain(self, name: str):
+        return member_node(self.hosts[name]).context.chain
+
+    def voters(self, name: str) -> list[str]:
+        return sorted(member.name for member in self.chain(name).members() if member.weight)
+
+    def have_joined(self, *names: str) -> bool:
+        return all(self.status(name)["lifecycle"] == "OPERATIONAL" for name in names)
+
+    def settle(self, *names: str) -> None:
+        """Start these hosts, and wait until they are members and all votes are given."""
+        self.up(*names)
+        self.until(lambda: self.have_joined(*names) and len(self.voters(names[0])) == self.scenario.expect)
+        self.wait(2)
+
+    def wipe(self, name: str) -> None:
+        self.crashed(self.hosts[name], "wiped")
+        perform(self, Disk(at_ms=0, host=name, fault=DiskFault.LOST))
+
+
+@pytest.mark.parametrize("seed", range(1000, 1200 if SOAK else 1012))
+def test_a_fleet_founds_once_under_crashes_cuts_and_wiped_disks(seed: int) -> None:
+    assert run(named("founding", seed=seed)).violation is None
+
+
+def test_many_machines_with_the_same_line_found_once_and_only_so_many_vote() -> None:
+    fleet = Fleet(12, expect=3, founders=12)
+    fleet.up(*fleet.hosts)
+    fleet.until(lambda: not any(unfinished_founding(fleet)))
+    assert len({fleet.federation_of(host) for host in fleet.hosts.values()}) == 1
+    assert (len(fleet.chain("s1").members()), len(fleet.voters("s1"))) == (12, 3)
+
+
+def test_too_few_machines_wait_and_say_for_how_many() -> None:
+    fleet = Fleet(4, expect=3, founders=3)
+    fleet.up("s1", "s2", "s4")
+    fleet.wait(600)
+    assert [fleet.federation_of(host) for host in fleet.hosts.values()] == [None] * 4
+    assert "waiting for 1 more machine" in fleet.status("s1")["lifecycle_reason"]
+    assert "s2" in fleet.status("s1")["lifecycle_reason"]
+    fleet.settle("s3", "s4")
+    assert fleet.voters("s4") == ["s1", "s2", "s3"]
+
+
+def test_the_limit_on_guests_does_not_stop_a_fleet_and_holds_for_tickets() -> None:
+    fleet = Fleet(MAX_WITHOUT_VOTE + 4, expect=1, founders=1)
+    fleet.settle(*fleet.hosts)
+    assert len(fleet.chain("s1").members()) == MAX_WITHOUT_VOTE + 4
+    invitation = fleet.do("s1", Invite(no_vote=True)).result
+    assert "the members vote on whether the next one is admitted" in invitation["note"]
+    holder: Holder = member_node(fleet.hosts["s1"]).services.find(FleetAdmission)._holder
+    assert holder.mark_for(peek_grant(parse_ticket(invitation["ticket"]).grant).ticket_id) is None
+
+
+def test_a_proposal_without_the_mark_of_the_secret_waits_for_people() -> None:
+    fleet = Fleet(4, expect=3, founders=3)
+    fleet.settle(*fleet.hosts)
+    details = {"swarm": fleet.hosts["s4"].home.swarm.hex(), "weight": 1}
+    proposed = fleet.do("s1", Propose(subject=Subject.FEDERATION_POLICY.value, action="set_weight", details=details))
+    fleet.wait(30)
+    assert not fleet.chain("s2").standing.open[bytes.fromhex(proposed.result["proposal"])].ballots
+
+
+def test_a_wrong_secret_gets_in_nowhere_and_is_sent_no_proof_in_answer() -> None:
+    fleet = Fleet(4, expect=3, founders=3)
+    fleet.up("s1", "s2")
+    fleet.up("s4", secret=OTHER)
+    fleet.wait(10)
+    fleet.settle("s3")
+    fleet.wait(60)
+    assert [member.name for member in fleet.chain("s1").members() if member.name == "s4"] == []
+    assert "has another secret" in fleet.status("s4")["lifecycle_reason"]
+    heard = {code_of(sent.message) for _, sent in fleet.sent if sent.peer == fleet.hosts["s4"].peer}
+    assert heard == {MessageType.REFUSAL}
+
+
+def test_a_replaced_secret_admits_nobody_and_the_new_one_does() -> None:
+    fleet = Fleet(5, expect=3, founders=3)
+    fleet.settle("s1", "s2", "s3")
+    for name in fleet.running():
+        fleet.hosts[name].process.feed(Notice(body=SecretChanged(OTHER)))
+    fleet.up("s4")
+    fleet.wait(60)
+    assert fleet.federation_of(fleet.hosts["s4"]) is None
+    fleet.hosts["s4"].process.feed(Notice(body=SecretChanged(OTHER)))
+    fleet.until(lambda: fleet.have_joined("s4"))
+
+
+def test_a_wiped_voter_joins_under_another_name_and_takes_no_vote() -> None:
+    fleet = Fleet(3, expect=3, founders=3)
+    fleet.settle("s1", "s2", "s3")
+    federation = fleet.federation_of(fleet.hosts["s1"])
+    fleet.wipe("s3")
+    fleet.settle("s3")
+    assert fleet.federation_of(fleet.hosts["s3"]) == federation
+    assert fleet.status("s3")["swarm"].startswith("s3-")
+    assert fleet.voters("s1") == ["s1", "s2", "s3"]
+    assert any("zenmesh expel s3 " in warning for warning in fleet.status("s1")["warnings"])
+
+
+def test_a_vote_that_was_given_up_is_not_given_again_also_after_a_restart() -> None:
+    fleet = Fleet(4, expect=3, founders=4)
+    fleet.settle("s1", "s2", "s3")
+    fleet.do("s3", Resign())
+    for host in fleet.hosts.values():
+        fleet.stop(host)
+    fleet.up(*fleet.hosts)
+    fleet.until(lambda: fleet.have_joined(*fleet.hosts))
+    fleet.wait(30)
+    assert fleet.voters("s4") == ["s1", "s2"]
+    assert any("zenmesh federation admit s" in warning for warning in fleet.status("s1")["warnings"])
+
+
+def test_the_others_found_anew_when_their_founder_was_wiped_before_they_joined() -> None:
+    fleet = Fleet(3, expect=3, founders=3)
+    fleet.up(*fleet.hosts)
+    assert fleet.run_until(lambda: any(map(member_node, fleet.hosts.values())), 60 * SECOND)
+    (founder,) = [name for name, host in fleet.hosts.items() if member_node(host)]
+    fleet.wipe(founder)
+    fleet.wait(600)
+    for name in fleet.running():
+        assert fleet.status(name)["waiting_for"] == [founder]
+    fleet.settle(founder)
+    assert fleet.voters(founder) == ["s1", "s2", "s3"]
+
+
+def test_two_federations_of_one_secret_both_say_so_and_agree_which_one_stays() -> None:
+    fleet = Fleet(5, expect=2, founders=5)
+    perform(fleet, Cut(at_ms=0, sources=("s1", "s2"), targets=("s3", "s4", "s5"), for_ms=30_000))
+    fleet.settle(*fleet.hosts)
+    assert len({fleet.federation_of(host) for host in fleet.hosts.values()}) == 2
+
+    def said(name: str) -> str:
+        return " ".join(one for one in fleet.status(name)["warnings"] if "second federation" in one)
+
+    fleet.until(lambda: all(map(said, fleet.hosts)))
+    assert ["zenmesh join /ip4/" in said(name) for name in fleet.hosts] == [True, True, False, False, False]
