@@ -20,6 +20,8 @@ from zenmesh.files.git.building import lines_of
 from zenmesh.files.git.commits import digest_of
 from zenmesh.files.git.returned import edits_of
 from zenmesh.files.git.versions import versions_in
+from zenmesh.files.project.commit_files import CommitFiles
+from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.errors import explained
 from zenmesh.files.trees.store import Chunks
@@ -54,6 +56,7 @@ class Authorship:
     def __init__(self, top: Path, turns: Iterable[TaskInfo], store: Chunks) -> None:
         self._top = top
         self._sent: list[BaseTree] = []
+        self._heads: dict[str, CommitFiles | None] = {}  # the commits from which the turns were sent
         self._agents: dict[bytes, list[Change]] = defaultdict(list)
         for turn in turns:
             with suppress(ZenmeshError), explained():  # the files of an old turn are gone
@@ -107,12 +110,20 @@ class Authorship:
         agents = [change.after for change in self._agents.get(path, ())]
         for sent in self._sent:
             inner = path.removeprefix(sent.tree.prefix)
-            if sent.record and digest_of(inner) in sent.record.dirty:
-                head = git.commit_of(self._top, sent.record.head or "HEAD")
-                committed = versions_in(self._top, head, [path]).get(path)
+            if sent.record is None or not path.startswith(sent.tree.prefix):
+                continue
+            committed = self._committed(sent.record.head, path)
+            if committed is None or digest_of(inner) in sent.record.dirty:
                 for version in (sent.base(inner), sent.own(inner)):
                     if version != committed and version not in agents:
                         yield Change([committed], version)
+
+    def _committed(self, head: str, path: bytes) -> Blob | None:
+        if head not in self._heads:
+            repository = OwnRepository(self._top)
+            self._heads[head] = CommitFiles(repository, head) if head and repository.commit_of(head) else None
+        files = self._heads[head]
+        return files.get(path) if files else None
 
     def _has(self, change: Change, hers: Change, path: bytes) -> bool:
         if path not in self._agents or change.after == hers.after or git.filtered_among(self._top, [path]):

@@ -94,7 +94,9 @@ class Destination:
         if self.ended and not may_have_ended:
             raise Ended(self.ended)
 
-        self.remote_commit = self._heads(self.source, [self.branch])[0].get(self.branch, "")
+        self._heads, self.default = self._list_heads(self.target)
+        heads = self._heads if self.source.location == self.target.location else self._list_heads(self.source)[0]
+        self.remote_commit = heads.get(self.branch, "")
         self._choose_base(base or (self.open.base if self.open else ""), noted)
         self._check_head()
         if self.is_start and found and found.state == "merged" and self._was_at_remote(found):
@@ -118,6 +120,7 @@ class Destination:
         """Write `pushed` to disk. A later command then needs no option to find the same pull request."""
         if self.pushed.tips or self._wishes.base is not None:  # until the first push, a guess is made anew each time
             self.pushed.source, self.pushed.target, self.pushed.base = self.source.name, self.target.name, self.base
+        self.pushed.start = self._start
         for name, pushed in self._merged.items():
             self._notes.save(name, pushed)
         self._notes.save(self.branch, self.pushed)
@@ -174,21 +177,17 @@ class Destination:
         """Set the base, and `earlier`: the other pushes, whose work may be merged by now."""
         earlier = {name: one for name, one in list(noted.items())[-_EARLIER:] if one.tips}
         merged = {name: one for name, one in earlier.items() if one.merged_in or self._is_merged(name, one)}
-        usual = [self.pushed.base, *(one.base for one in reversed(merged.values()))]
-        usual += self._start, self.remotes.tracked_branch
-        usual = [name for name in usual if name not in ("", self.branch, *merged)]
-        if self.is_start:
-            usual = [name for name in usual if name != self._start]
-        heads, self.default = self._heads(self.target, [chosen] if chosen else usual)
-        base = chosen or next((name for name in usual if name in heads), self.default)
-        if not chosen and base != self.default and (instead := self._merged_into(base, heads)):
-            heads, _ = self._heads(self.target, [instead])
-            base = instead
-        if base not in heads:
+        of_start = [one.base for name, one in reversed(merged.items()) if self._start in (name, one.start)]
+        usual = self.pushed.base, *of_start, self._start, self.remotes.tracked_branch
+        possible = self._heads.keys() - {self.branch, self.local_branch, *merged}
+        base = chosen or next((name for name in usual if name in possible), self.default)
+        if not chosen and base != self.default:
+            base = self._merged_into(base) or base
+        if base not in self._heads:
             what = f"branch {base}" if base else "default branch"
             raise UsageError(f"{self.target.name} has no {what}: push it first, or name another base")
         self.base = base
-        self.base_commit = heads[base]
+        self.base_commit = self._heads[base]
         self.earlier = list(earlier.values())
         for one in merged.values():
             if one.base == base and not one.merged_in:
@@ -204,12 +203,12 @@ class Destination:
             pushed.last = found.head
         return True
 
-    def _merged_into(self, branch: str, heads: dict[str, str]) -> str:
+    def _merged_into(self, branch: str) -> str:
         """Return the base into which a branch of the user's own was merged, if it was."""
         found = self._find(branch)
-        if not found or found.state != "merged" or found.head not in ("", heads[branch]):
+        if not found or found.state != "merged" or found.head not in ("", self._heads[branch]):
             return ""
-        return "" if self._is_shared(branch, heads[branch], self.default) else found.base
+        return "" if self._is_shared(branch, self.default) else found.base
 
     def _find(self, branch: str) -> Found | None:
         return forge_for(self._command, self.programs, self.source, self.target, branch).find()
@@ -232,12 +231,12 @@ class Destination:
             return
         if is_named and (is_fork or local == self.remote_commit):  # no branch of the project changes
             return
-        commit = self._heads(self.target, [self.branch])[0].get(self.branch) if is_fork else self.remote_commit
-        if commit and (self.branch == self.default or self._is_shared(self.branch, commit, self.base)):
+        if self.branch == self.default or (self.branch in self._heads and self._is_shared(self.branch, self.base)):
             raise NameTaken(f"others share {self.branch}, so it is a base: name another branch for the pull request")
 
-    def _is_shared(self, branch: str, commit: str, base: str) -> bool:
-        below = self._heads(self.target, [base])[0].get(base, commit)
+    def _is_shared(self, branch: str, base: str) -> bool:
+        commit = self._heads[branch]
+        below = self._heads.get(base, commit)
         self._fetch(self.target, base, below)
         self._fetch(self.target, branch, commit)
         return is_shared(self.top, branch, commit, below, is_open=self.open is not None)
@@ -247,10 +246,9 @@ class Destination:
         if commit and not git.commit_of(self.top, commit):
             self.programs.git("fetch", *options, "--", remote.location, f"refs/heads/{branch}")
 
-    def _heads(self, remote: Remote, names: list[str]) -> tuple[dict[str, str], str]:
-        """Return the commits of some branches and of the default branch, and the name of that one."""
-        patterns = (f"refs/heads/{name}" for name in names)
-        lines = self.programs.git("ls-remote", "--symref", "--", remote.location, "HEAD", *patterns).splitlines()
+    def _list_heads(self, remote: Remote) -> tuple[dict[str, str], str]:
+        """Return the commit of each branch, and the name of the default branch."""
+        lines = self.programs.git("ls-remote", "--symref", "--", remote.location, "HEAD", "refs/heads/*").splitlines()
         heads, default = {}, ""
         for value, _, ref in (line.partition("\t") for line in lines):
             if not value.startswith("ref: "):

@@ -39,17 +39,20 @@ class Finder:
         self._current = git.branch_of(self._top)
 
     def current(self) -> Destination:
-        """Return the named branch, else her own, else the one that the conversation pushed last, else a new one."""
+        """Return the named branch, else her own or the conversation's if it has a pull request, else one for that."""
         if self._wishes.branch:
             return self._named(self._wishes.branch)
+        hers = None
         with suppress(NameTaken):
-            if self._current:
-                return self._her_branch()
+            hers = self._her_branch() if self._current else None
+        if hers and (hers.open or hers.ended):
+            return hers
         for name, pushed in list(Notes(self._top, self._owner).read().items())[-1:]:
             with suppress(NameTaken):
-                if pushed.url:
-                    return self._named(name)
-        return self._new()
+                if pushed.url and (hers is None or pushed.start == self._current):
+                    last = self._named(name)
+                    return last if last.open or hers is None else hers
+        return hers or self._new()
 
     def for_push(self) -> Destination:
         """Return a destination that takes work. After a merged pull request, that is a new branch."""

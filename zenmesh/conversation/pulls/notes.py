@@ -27,6 +27,7 @@ class Pushed:
     target: str = ""
     base: str = ""
     url: str = ""
+    start: str = ""  # the user's branch on which the work began
     tips: list[str] = field(default_factory=list)  # each version of the work, the oldest first
     commits: list[str] = field(default_factory=list)  # all that the remote got from zenmesh
     last: str = ""  # the last of `tips` that has arrived

@@ -76,6 +76,8 @@ class OwnBranch:
         self.news = self.pull.news()
         if edited:
             self.news.append(f"Your uncommitted changes stay here: {names_of(edited)}")
+        if to.base == self._current != to.default and not (wishes.branch or to.open):
+            self.news.append(f"Others share {to.base}, so it is the base")
         if not to.is_start:
             back = f", and {to.base} goes back to {self._fork[:8]}" if to.base == self._current else ""
             self.news.append(f"You and your commits move to the new branch {to.branch}{back}")

@@ -6,7 +6,7 @@ import os
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from zenmesh._text import clean, shortened
@@ -67,6 +67,10 @@ class Programs:
                 git.run(Path(empty), "init", "--quiet", "--template=", scratch=True)
                 git.run(Path(empty), "remote", "add", "--", "origin", remote, scratch=True)
             return self._run(os.path.basename(command[0]), self.find(command), Path(empty), stdin, FORGE_S)
+
+    def set_variables(self, variables: Mapping[str, str]) -> None:
+        """Add to the environment of the later programs."""
+        self._environment |= variables
 
     def git(self, *arguments: str, hooks: bool = False, stdin: bytes = b"") -> str:
         """Run a git command that reaches a remote. With `hooks`, a terminal shows its output: they may ask there."""

@@ -50,6 +50,7 @@ class Pull:
             to.remember()
         to.fetch()
         rebased = without_merged(to, work)
+        self._lacks_signature = rebased.lacks_signature
         copies = [copy for copy, original in rebased.originals.items() if original in work.made]
         self._work = work = replace(work, tip=rebased.tip, made={*work.made, *copies})
         self._push = push = Push(to, work.tip, work.made, work.is_hers)
@@ -139,8 +140,10 @@ class Pull:
         """Return sentences about what the push does, besides adding the work."""
         to, push, news = self.to, self._push, []
         if self.tip != self._original:
-            commits = counted(len(push.between(self.tip, to.base_commit)), "unsigned commit")
+            commits = counted(len(push.between(self.tip, to.base_commit)), "commit")
             news.append(f"{to.base} has the earlier work, so only the new work is put on top of it, as {commits}")
+        if self._lacks_signature:
+            news.append("these commits are not signed, since git could not use your key without asking")
         if push.merge:
             news.append(f"others have pushed to {to.branch}: the new work is merged with their commits")
         elif push.replaced:

@@ -12,12 +12,14 @@ from __future__ import annotations
 import os
 import tempfile
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from zenmesh.conversation.pulls.authorship import Change, words_of
 from zenmesh.conversation.pulls.destination import Destination
 from zenmesh.conversation.pulls.notes import Pushed
+from zenmesh.conversation.pulls.programs import SIGNING, Programs
 from zenmesh.conversation.pulls.work import Work
 from zenmesh.errors import OperationFailed
 from zenmesh.files.borrower.branch import LEFT
@@ -51,6 +53,7 @@ class Rebased:
 
     tip: str
     originals: dict[str, str] = field(default_factory=dict)
+    lacks_signature: bool = False  # git could not use her key
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +84,7 @@ class _Rebase:
         self._fork = fork
         self._scratch = scratch
         self._writer = self._writer_with({})
+        self._lacks_signature = False
 
     def run(self) -> Rebased:
         tip = self._work.tip
@@ -202,7 +206,7 @@ class _Rebase:
         for commit, tree in steps.items():
             tip = self._copy(commit, tree, tip)
             originals[tip] = commit
-        return Rebased(tip, originals)
+        return Rebased(tip, originals, self._lacks_signature)
 
     def _copy(self, commit: str, tree: str, parent: str) -> str:
         fields = "%x00".join([*_PEOPLE.values(), "%B"])
@@ -211,8 +215,17 @@ class _Rebase:
         message = text.decode(errors="replace").strip()
         if message.endswith(LEFT):  # these words were written about the merged work too
             message = f"{self._described(self._writer.tree_of(parent), tree)}\n\n{LEFT}"
-        writer = self._writer_with(dict(zip(_PEOPLE, map(os.fsdecode, people), strict=True)))
-        return writer.commit(tree, [parent], message)
+        variables = dict(zip(_PEOPLE, map(os.fsdecode, people), strict=True))
+        if self._work.is_hers and self._writer.ask("config", "--bool", "--default=false", "commit.gpgSign") == "true":
+            with suppress(OperationFailed):
+                return self._signed(tree, parent, message, variables)
+            self._lacks_signature = True
+        return self._writer_with(variables).commit(tree, [parent], message)
+
+    def _signed(self, tree: str, parent: str, message: str, people: dict[str, str]) -> str:
+        programs = Programs(self._to.top, prompts=False, guarded=SIGNING)
+        programs.set_variables(people)
+        return programs.git("commit-tree", "--gpg-sign", "-p", parent, tree, stdin=f"{message}\n".encode()).strip()
 
     def _described(self, old: str, new: str) -> str:
         draft = self._work.drafts.commit(old, new) if self._work.drafts else ""

@@ -22,10 +22,15 @@ def taken_from_her(
 ) -> list[bytes]:
     """Return the files that lose lines which neither her last commit has, nor an earlier apply wrote.
 
-    Only a file that she sent with changes can lose any: a merge keeps what she has added since.
+    Only a file that she sent untracked or changed can lose any: a merge keeps what she has added since.
     """
     record = GitData(conversation.root, store).sent() if conversation.sent.checkout else None
-    lost = {path: lines_of(tree.get(path)) for path in writes if record and digest_of(path) in record.dirty}
+    if record is None or conversation.survey is None:
+        return []
+    tracked = conversation.survey.known.tracked
+    lost = {
+        path: lines_of(tree.get(path)) for path in writes if path not in tracked or digest_of(path) in record.dirty
+    }
     if not any(lost.values()):
         return []
     kept = lines_of(*(blob for path, blob in writes.items() if tree.get(path) is None))  # as after a rename

@@ -1,0 +1,197 @@
+"""Which branch is the head and which the base, and what the next pull request has. Plain git is the oracle."""
+
+import pytest
+
+from tests.support.small_forge import WAYS, SmallForge
+from tests.support.trees import repository, sh, write
+from zenmesh import OperationFailed, UsageError
+from zenmesh.conversation.pulls.description import Facts
+from zenmesh.conversation.pulls.destination import Destination, Wishes
+from zenmesh.conversation.pulls.finding import Finder
+from zenmesh.conversation.pulls.programs import Programs
+from zenmesh.conversation.pulls.pull import NothingNew, Pull, publish
+from zenmesh.conversation.pulls.remotes import Remotes
+from zenmesh.conversation.pulls.work import Work
+from zenmesh.handover.masking import Secrets
+
+pytestmark = pytest.mark.long
+
+FACTS = Facts(agents=(), check=None, checker="", remarks=(), usage=None, cost=None)
+EVE = "git commit -q --allow-empty -m theirs --author 'Eve <eve>'"
+MINE = "echo mine >> b; git commit -qam Mine"
+FIRST = "sed -i s/^2$/first/ a; echo new > c; git add -A; git commit -qm First"
+SECOND = "sed -i s/^9$/second/ a; git commit -qam Second"
+
+
+@pytest.fixture
+def repo(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    top = repository(tmp_path / "shop", {"a": "".join(f"{line}\n" for line in range(20)), "b": "b\n"})
+    sh(top, "git config user.name bob; git config user.email bob; git branch -M main")
+    sh(top, "git clone -q --bare . ../origin; git remote add origin ../origin; git fetch -q")
+    return top
+
+
+@pytest.fixture
+def forge(repo):
+    return SmallForge(repo.parent)
+
+
+def found(repo, owner="talk", **wishes):
+    return Finder(repo, owner, Secrets(), Wishes(**wishes)).for_push()
+
+
+def hers(repo, script="true", owner="talk"):
+    sh(repo, script)
+    return Pull(found(repo, owner), Work(sh(repo, "git rev-parse HEAD").strip(), (), (), FACTS, is_hers=True))
+
+
+def built(repo, script, branch, start="main"):
+    """Make the commits anew from main, as `--pr` does."""
+    made = sh(repo, f"git switch -qC {branch} main; {script}; git rev-list main..; git switch -q {start}").split()
+    to = Destination(repo, "talk", start, branch, Wishes(branch))
+    return Pull(to, Work(made[0], made, (), FACTS, is_built=True))
+
+
+def changes(forge):
+    """Return the subjects and the changed lines of the last pull request."""
+    return forge.reviewer("git log --format=%s base..pull; git diff base...pull | grep '^[-+][a-z0-9]'").split()
+
+
+@pytest.mark.parametrize(
+    ("script", "expected"),
+    [
+        ("git push -qu origin work", "work main"),
+        (f"{EVE}; git push -qu origin work", "mine work"),
+        ("git push -q ../origin work", "mine work"),  # somebody else has made it, and it has no commit yet
+        (
+            f"{EVE}; git push -q origin work:develop; git commit -qm own --allow-empty; git push -q origin work",
+            "work main",
+        ),
+    ],
+)
+def test_a_branch_that_others_share_is_the_base(repo, forge, script, expected):
+    sh(repo, f"git switch -qc work; {script}; {MINE}")
+    to = found(repo)
+    assert f"{to.branch} {to.base}" == expected
+
+
+def test_a_shared_branch_is_no_head_by_name_or_by_its_own_pull_request(repo, forge):
+    sh(repo, f"git switch -qc develop; {EVE}; git push -qu origin develop; {MINE}")
+    with pytest.raises(UsageError, match="others share develop"):
+        found(repo, branch="develop")
+    forge.add(repository="../origin", head_repository="../origin", branch="develop", base="main")
+    assert found(repo).base == "develop"
+
+
+def test_her_branch_stays_hers_in_a_later_conversation_with_a_commit_of_a_reviewer(repo, forge):
+    publish([hers(repo, f"git switch -qc fix; {FIRST}")])
+    forge.teammate(EVE, "fix")
+    sh(repo, "git pull -q --ff-only origin fix")
+    assert found(repo, "later").open.number == 1
+
+
+@pytest.mark.parametrize("start", ["main", "own"])
+def test_the_pull_request_of_a_task_is_found_from_the_branch_it_began_on(repo, forge, start):
+    sh(repo, "git branch own")
+    publish([built(repo, FIRST, "one", start)])
+    assert Finder(repo, "talk", Secrets(), Wishes()).current().open.number == 1
+
+
+@pytest.mark.parametrize("remote", ["../fork", "carol"])
+def test_the_commits_for_a_contributors_pull_request_go_to_her_fork(repo, forge, remote):
+    sh(repo, f"git clone -q --bare . ../fork; git switch -qc fix; {EVE}; git push -q ../fork fix")
+    sh(repo, "git remote add carol ../fork" if remote == "carol" else "git branch -m carol/fix")
+    name = sh(repo, "git branch --show-current").strip()
+    sh(repo, f"git config branch.{name}.remote {remote}; git config branch.{name}.merge refs/heads/fix")
+    forge.add(repository="../origin", head_repository="../fork", branch="fix", base="main")
+    (saved,) = publish([hers(repo, MINE)])
+    assert (saved["number"], saved["opened"]) == (1, False)
+    assert sh(repo, "git -C ../fork rev-parse fix") == sh(repo, "git rev-parse HEAD")
+    assert sh(repo, "git -C ../origin branch") == "* main\n"
+
+
+def test_a_pull_request_that_takes_no_push_is_not_opened_again(repo, forge):
+    sh(repo, f"git switch -qc fix; {EVE}; git config branch.fix.remote origin")
+    sh(repo, "git config branch.fix.merge refs/pull/7/head")
+    with pytest.raises(UsageError, match="a fork that you cannot push to"):
+        found(repo)
+
+
+def test_git_and_the_users_own_ssh_say_where_a_push_goes(repo, tmp_path):
+    ssh = write(
+        tmp_path, {"ssh": '[ "$1 $2" = "--work -G" ] && echo "$*" | grep -q "2222 git@work" && echo hostname real'}
+    )
+    sh(
+        repo,
+        f"git config core.sshCommand \"sh '{ssh / 'ssh'}' --work\"; git config branch.main.pushRemote short:shop",
+    )
+    sh(repo, "git config url.ssh://git@work:2222/team/.pushInsteadOf short:")
+    source = Remotes(Programs(repo, prompts=False), "main", {"real"}).source()
+    assert (source.host, source.path, source.for_push) == ("real", "team/shop", "short:shop")
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_the_next_pull_request_of_a_task_has_only_the_new_work_and_an_update_adds_to_it(repo, forge, way):
+    publish([built(repo, FIRST, "one")])
+    forge.merge(way)
+    again = f"export GIT_AUTHOR_DATE='@1 +0000' GIT_COMMITTER_DATE='@1 +0000'; {FIRST}; {SECOND}"
+    with pytest.raises(NothingNew):
+        built(repo, again.removesuffix(f"; {SECOND}"), "two")
+    publish([built(repo, again, "two")])
+    assert changes(forge) == ["Second", "-9", "+second"]
+    forge.teammate("echo theirs > d; git add d; git commit -qm theirs")
+    publish([update := built(repo, f"{again}; {MINE}", "two")])
+    assert not any("replaces" in text for text in update.news())
+    assert changes(forge) == ["Mine", "Second", "-9", "+second", "+mine"]
+
+
+def test_a_line_that_a_reviewer_has_changed_before_the_squash_stays_changed(repo, forge):
+    publish([hers(repo, f"git switch -qc fix; {FIRST}")])
+    forge.teammate("sed -i s/first/better/ a; git commit -qam suggestion", "fix")
+    forge.merge("squash", delete=False)
+    publish([hers(repo, SECOND)])
+    assert (changes(forge), forge.pulls[-1]["base"]) == (["Second", "-9", "+second"], "main")
+
+
+def test_work_that_she_has_squashed_by_hand_is_found_without_a_note(repo, forge):
+    sh(repo, f"git switch -qc fix; {FIRST}; git push -q origin fix")
+    forge.add(repository="../origin", head_repository="../origin", branch="fix", base="main")
+    forge.merge("squash", delete=False)
+    publish([hers(repo, SECOND)])
+    assert changes(forge) == ["Second", "-9", "+second"]
+    assert (forge.pulls[-1]["branch"], forge.pulls[-1]["base"]) == ("second", "main")
+
+
+def test_work_that_lacks_the_merged_work_does_not_revert_it(repo, forge):
+    publish([built(repo, FIRST, "one")])
+    forge.merge("squash")
+    publish([built(repo, SECOND, "two")])
+    assert changes(forge) == ["Second", "-9", "+second"]
+
+
+def test_a_push_that_a_hook_has_stopped_does_not_count_as_merged(repo, forge):
+    publish([hers(repo, f"git switch -qc fix; {FIRST}")])
+    sh(repo, "mkdir -p .git/hooks; ln -s /bin/false .git/hooks/pre-push")
+    with pytest.raises(OperationFailed, match="pre-push hook"):
+        publish([hers(repo, SECOND)])
+    forge.merge("squash")
+    publish([hers(repo, "rm .git/hooks/pre-push")])
+    assert changes(forge) == ["Second", "-9", "+second"]
+
+
+def test_the_copies_of_her_commits_are_signed(repo, forge):
+    publish([hers(repo, f"git switch -qc fix; {FIRST}")])
+    forge.merge("squash")
+    signer = "#!/bin/sh\ncat >/dev/null; echo '\n[GNUPG:] SIG_CREATED ' >&2; echo made-up signature"
+    (write(repo.parent, {"signer": signer}) / "signer").chmod(0o755)
+    publish([hers(repo, f"{SECOND}; git config commit.gpgSign true; git config gpg.program '{repo.parent}/signer'")])
+    assert "gpgsig made-up signature" in forge.reviewer("git cat-file commit pull")
+
+
+def test_new_work_that_conflicts_with_later_commits_goes_right_after_the_squash(repo, forge):
+    publish([hers(repo, f"git switch -qc fix; {FIRST}")])
+    forge.merge("squash")
+    forge.teammate("sed -i s/^9$/theirs/ a; git commit -qam theirs")
+    publish([hers(repo, SECOND)])
+    assert changes(forge) == ["Second", "-9", "+second"]

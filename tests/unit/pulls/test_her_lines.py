@@ -1,0 +1,73 @@
+"""The user's own lines are told from the agent's: in the commits before a push, and in the files of an apply."""
+
+import pytest
+
+from tests.support.git_talk import Talk
+from tests.support.small_forge import SmallForge
+from tests.support.trees import repository, sh
+from zenmesh.conversation.pulls.authorship import Authorship
+from zenmesh.conversation.pulls.description import Facts
+from zenmesh.conversation.pulls.destination import Destination, Wishes
+from zenmesh.conversation.pulls.pull import Pull
+from zenmesh.conversation.pulls.work import Work
+
+pytestmark = pytest.mark.long
+
+FACTS = Facts(agents=(), check=None, checker="", remarks=(), usage=None, cost=None)
+COMMIT = "git add -A; git commit -qm work"
+
+
+@pytest.fixture
+def talk(tmp_path):
+    return Talk(repository(tmp_path / "shop", {"a": "one\ntwo\n", "b": "b\n", ".env": "KEY=\n"}))
+
+
+@pytest.mark.parametrize(
+    ("before", "agent", "after", "expected"),
+    [
+        ("true", "echo \"say('it')\" >> a", 'sed -i "s/\'/ \\"/g" a', []),  # as a formatting hook does
+        ("echo mine >> a", "echo agent >> a", "true", ["uncommitted"]),
+        ("echo mine >> a", "echo agent >> a", "sed -i /mine/d a", []),
+        ("echo mine > new", "echo agent >> new", "true", ["uncommitted"]),
+        ("sed -i /one/d a", "echo agent >> a", "true", ["uncommitted"]),
+        ("true", "echo FLAG=1 >> .env", "true", []),
+        ("true", "echo FLAG=1 >> .env", "sed -i s/KEY=/KEY=hers/ .env", ["private"]),
+        (f"echo mine >> a; {COMMIT}", "echo agent >> a", "true", ["unpushed"]),
+        ("true", "echo agent >> a", "echo mine >> b", ["unpushed"]),
+    ],
+)
+def test_the_concerns_come_from_the_finished_commit(talk, tmp_path, monkeypatch, before, agent, after, expected):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    talk.at_home("git branch -M main; git clone -q --bare . ../origin; git remote add origin ../origin")
+    SmallForge(tmp_path)
+    talk.at_home(f"git switch -qc fix; {before}")
+    talk.turn(agent)
+    talk.apply()
+    tip = talk.at_home(f"{after}; {COMMIT}; git rev-parse HEAD").strip()
+    authorship = Authorship(talk.home, [{"sent_files": talk.sent.hex(), "files": talk.result.hex()}], talk.store)
+    to = Destination(talk.home, "talk", "fix", "fix", Wishes())
+    pull = Pull(to, Work(tip, (), (), FACTS, is_hers=True, authorship=authorship))
+    assert [concern.kind for concern in pull.concerns] == expected
+
+
+@pytest.mark.parametrize(
+    ("agent", "expected"),
+    [
+        ("sed -i /mine/d a; rm notes", "a, notes"),
+        ("sed -i /one/d a; rm b; mv notes moved", ""),
+    ],
+)
+def test_an_apply_names_the_uncommitted_work_that_it_takes_away(talk, agent, expected):
+    sh(talk.home, "echo mine >> a; echo private > notes")
+    talk.turn(agent)
+    talk.apply()
+    told = [text.partition("uncommitted work in ")[2].partition(". ")[0] for text in talk.told]
+    assert "".join(told) == expected
+
+
+def test_the_applied_lines_of_an_earlier_turn_are_not_hers(talk):
+    talk.turn("echo agent >> a")
+    talk.apply()
+    talk.turn("sed -i s/agent/better/ a")
+    assert talk.apply() == ["a"]
+    assert not talk.heard("uncommitted work")
