@@ -144,7 +144,8 @@ class Ledger(Service):
         return not account.lent and account.swarm == self._context.me.swarm
 
     def _name(self, swarm: bytes, name: str) -> str:
-        return swarm.hex() if ambiguity(self._context.chain, name) else name
+        """Return a swarm's name, and its id too if others have had that name, as after a reinstallation."""
+        return f"{name} ({swarm.hex()})" if ambiguity(self._context.chain, name) else name
 
     def _book(
         self, account: Account, peer: PeerId, more: Usage, quota: Limits, out: Outbox, by_model: ByModel = ()

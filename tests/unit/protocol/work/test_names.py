@@ -92,7 +92,7 @@ def test_a_swarm_that_is_called_like_an_id_gets_nothing_of_that_swarm():
     assert not ask(sim, its_id, GetAgents())["offers"]
 
 
-def test_the_usage_of_namesakes_is_shown_by_their_ids(sim):
+def test_the_usage_of_namesakes_has_their_name_and_their_ids(sim):
     def spend():
         ledger = sim.node("alpha").services.find(Ledger)
         ledger.borrowed(sim["gamma"].peer, "indexer", Usage(5, 0), sim.world.now, Outbox())
@@ -100,4 +100,6 @@ def test_the_usage_of_namesakes_is_shown_by_their_ids(sim):
     spend()
     ids = replace_gamma(sim)
     spend()
-    assert [row["swarm"] for row in ask(sim, "alpha", GetUsage())["borrowed"]] == sorted(ids)
+    assert [row["swarm"] for row in ask(sim, "alpha", GetUsage())["borrowed"]] == [
+        f"gamma ({one})" for one in sorted(ids)
+    ]
