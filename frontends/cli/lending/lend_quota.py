@@ -62,6 +62,7 @@ def cache_warnings(prices: Iterable[str]) -> Iterator[str]:
         if price.input:
             yield (
                 f"{price.model} counts ${price.cache_read.normalize():f} for a million cache reads, and "
-                f"${price.cache_write.normalize():f} for cache writes. If your vendor bills other rates, use "
-                f"--price {price.model}={price.input},{price.output},CACHE_READ,CACHE_WRITE"
+                f"${price.cache_write.normalize():f} for cache writes, or ${price.cache_write_1h.normalize():f} "
+                "if they last an hour. If your vendor bills other rates, use "
+                f"--price {price.model}={price.input},{price.output},CACHE_READ,CACHE_WRITE,CACHE_WRITE_1H"
             )

@@ -43,6 +43,7 @@ class Prices:
                 output_mtok=one.output,
                 cache_read_mtok=one.cache_read,
                 cache_write_mtok=one.cache_write,
+                cache_write_1h_mtok=one.cache_write_1h,
             )
             for one in map(named_price, named)
         }

@@ -93,6 +93,15 @@ def test_each_kind_of_token_has_its_own_price(rates, answer, tokens):
     assert cost_of(rates.partition(",")[0], answer) == expected
 
 
+@pytest.mark.parametrize(
+    ("named", "usual", "for_an_hour"),
+    [("claude-new=3,15", 3.75, 6), ("*=3,15,0.3,4", 4, 6), ("*=3,15,0.3,4,5", 4, 5), ("*=0,0", 0, 0)],
+)
+def test_a_named_price_counts_the_cache_of_an_hour(named, usual, for_an_hour):
+    written, price = Usage(3000, cache_write_tokens=3000), Prices("", [named]).of("claude-new")
+    assert priced(written, price, 1000).micro_usd == 2000 * usual + 1000 * for_an_hour
+
+
 def test_the_cache_of_an_hour_and_a_fast_tier_cost_more():
     hour = {"usage": ANTHROPIC | {"cache_creation": {"ephemeral_1h_input_tokens": 400}}}
     assert cost_of("claude-haiku-4-5", hour).micro_usd == micro_usd_of(
@@ -192,7 +201,7 @@ def test_every_model_of_the_three_vendors_can_be_priced():
 
 
 @pytest.mark.parametrize(
-    "text", ["m", "m=1", "=1,2", "m=1,2,", "m=-1,2", "m=1,2,3,4,5", "m=$1,$2", "m=nan,1", "m=1,2\n"]
+    "text", ["m", "m=1", "=1,2", "m=1,2,", "m=-1,2", "m=1,2,3,4,5,6", "m=$1,$2", "m=nan,1", "m=1,2\n"]
 )
 def test_a_malformed_price_says_how_to_write_one(text):
     with pytest.raises(ValueError, match="MODEL=INPUT,OUTPUT"):
