@@ -273,7 +273,7 @@ def join(
     from bootstrap.identity.switching import root_for_switch
     from consensus.tickets import parse_ticket
     from frontends.cli.node.pairing import join_at
-    from frontends.cli.node.switching import announce_switch, standing_of, switch, switch_refusal
+    from frontends.cli.node.switching import announce_switch, standing_of, switch, switch_refusal, tell_who_pays
 
     if member is not None and (ticket is not None or peer is not None or lan or federation is not None):
         raise UsageError("--ask gets a ticket from a member: leave out TICKET, --peer, --lan and --federation")
@@ -306,15 +306,7 @@ def join(
         result = _after_switch(found)
     hand_over({"home": str(found.path), **result}, as_json, _show_join)
     if not as_json:
-        _tell_who_pays(found)
-
-
-def _tell_who_pays(home: Home) -> None:
-    from zenmesh._policy import payer_text
-
-    for pool in home.config().agents:
-        if pool.coding_agent:
-            say(f"In this team, {payer_text(pool.type)}.")
+        tell_who_pays(found)
 
 
 def _pair(home: Home, member: str, root_key: Path | None) -> str:

@@ -25,6 +25,7 @@ from consensus.certificates import year_from
 from consensus.genesis import Genesis, Params, make_genesis, parse_genesis
 from consensus.tickets import Ticket
 from frontends.cli.asking import client_of, warn
+from frontends.cli.console import say
 from frontends.cli.node.pairing import agrees_to_switch, pair_at
 from mesh.protocol.commands import Join
 from mesh.protocol.members.applicant import Applicant
@@ -32,6 +33,7 @@ from mesh.runtime import clock
 from wire.errors import NotRunning, Rejected, Unavailable, ZenmeshError
 from wire.ids import peer_id_of, swarm_id_of
 from wire.keys import SigningKey
+from zenmesh._policy import payer_text
 
 RESTART_S = 90.0
 _POLL_S = 0.1
@@ -98,6 +100,7 @@ def offer_switch(home: Home, leaving: Standing, to: Ticket | str, tell: Callable
         return False
     ticket = to if isinstance(to, Ticket) else pair_at(home, to)
     switch(home, leaving, ticket, root, tell)
+    tell_who_pays(home)
     return True
 
 
@@ -116,6 +119,13 @@ def announce_switch(home: Home, leaving: Standing) -> None:
         warn("this swarm's other nodes do not follow: stop them, and add new backups afterwards")
     if open_pools := [pool.type for pool in home.config().agents if "*" in pool.lend_to]:
         warn(f"all members can then use your {', '.join(open_pools)}: `zenmesh lend TYPE --to NAME` limits that")
+
+
+def tell_who_pays(home: Home) -> None:
+    """Say who pays for each of this swarm's coding agents, now that it has teammates."""
+    for pool in home.config().agents:
+        if pool.coding_agent:
+            say(f"In this team, {payer_text(pool.type)}.")
 
 
 def switch(home: Home, leaving: Standing, ticket: Ticket, root: SigningKey, tell: Callable[[str], None]) -> None:
