@@ -50,7 +50,7 @@ class Committing:
             return True
         if planned.rewrite and planned.rewrite.pushed:
             if not await self._may_rewrite(planned.rewrite.pushed):
-                user.tell("Nothing was committed. /undo takes the work back, and you can ask for a merge instead")
+                user.tell("Nothing was committed. /rewind takes that turn back, and you can ask for a merge")
                 return False
             commits.rewrites_pushed = True
         if (accepted := message or await self._message(planned)) is None or not await self._decide(known):

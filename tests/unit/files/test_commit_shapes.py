@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.git_talk import Committer
-from tests.support.trees import LINES, repository, sh
+from tests.support.trees import LINES, repository, sh, write
 from zenmesh import files
 from zenmesh.files.borrower import committing
 from zenmesh.files.borrower.own_merge import start_merge
@@ -15,6 +15,7 @@ GRAPH = "git log --graph --format='%s %T'"
 RESOLVE = "printf 'mine\\ntheirs\\n' > b"
 MERGE = f"git merge -q origin/main >&2; {RESOLVE}; git commit -qm 'Merge main' -i b"
 REBASE = f"git rebase -q origin/main >&2; {RESOLVE}; git add b; GIT_EDITOR=true git rebase --continue >&2"
+SIGNER = "#!/bin/sh\ncat >/dev/null; printf '\\n[GNUPG:] SIG_CREATED ' >&2; echo signed\n"
 SUBMODULE = "git update-index --add --cacheinfo 160000,$(git rev-parse HEAD),sub; echo '# sub' > .gitmodules"
 
 
@@ -49,8 +50,8 @@ def status(talk):
         f"echo 1 >> c; git commit -qam before; {MERGE}; git rm -q mate; git commit -qm after",
         f"{REBASE}; echo 1 >> c; git commit -qam after",
         "git switch -qc side; echo 1 > n; git add n; git commit -qm side; git switch -q -; git merge -q --no-ff side",
-        "git reset -q --soft HEAD~2; git commit -qm squashed",
-        "git merge -q -s ours origin/main",
+        pytest.param("git reset -q --soft HEAD~2; git commit -qm squashed", marks=pytest.mark.soak),
+        pytest.param("git merge -q -s ours origin/main", marks=pytest.mark.soak),
     ],
     ids=["merge", "rebase", "own branch", "squash", "ours"],
 )
@@ -110,15 +111,19 @@ def test_a_history_that_cannot_be_kept_is_refused(talk, script, then, why):
     assert talk.at_home(GRAPH) == before
 
 
-def test_a_rebase_keeps_authors_and_needs_consent_for_pushed_commits(talk):
+def test_a_rebase_keeps_authors_is_signed_and_needs_consent_for_pushed_commits(talk):
     authors = "git log -2 --format='%an %ae %ad %B'"
     before = talk.at_home(f"git push -q origin HEAD~:refs/heads/topic; {authors}")
     work(talk, REBASE)
+    signer = write(talk.home.parent, {"sign": SIGNER}) / "sign"
+    signer.chmod(0o755)
+    talk.at_home(f"git config gpg.program '{signer}'; git config commit.gpgSign true")
     assert committing.Commits(talk.turns, talk.store, talk.told.append).planned().rewrite == (2, 1)
     with pytest.raises(files.DirectoryError, match="1 commit that you have pushed"):
         talk.commit()
     assert talk.commit(rewrites_pushed=True) == ["first", "second"]
     assert talk.at_home(authors) == before
+    assert talk.at_home("git log -2 --format=raw").count("gpgsig signed") == 2
 
 
 def test_a_branch_is_moved_forward_as_the_agents_was(talk):

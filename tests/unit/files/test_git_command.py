@@ -86,8 +86,18 @@ def test_a_filter_is_off_while_its_script_has_uncommitted_changes(talk, command)
     talk.turn("true")
     assert git.run(talk.home, "diff", "--name-only").stdout == b"a\ntool\n"
     for land in (talk.commit, talk.branch):
-        with pytest.raises(files.DirectoryError, match="filter t would run the uncommitted changes to tool"):
+        with pytest.raises(files.DirectoryError, match=r"filter\.t\.clean would run the uncommitted changes to tool"):
             land()
+    assert not mark.exists()
+
+
+def test_a_changed_program_neither_signs_nor_logs_in(talk):
+    talk.at_home("git config gpg.program ./tool; git config commit.gpgSign true; git config core.sshCommand ./tool")
+    mark = change_the_tool(talk)
+    with pytest.raises(files.DirectoryError, match=r"gpg\.program would run"):
+        talk.commit()
+    with pytest.raises(files.DirectoryError, match=r"core\.sshcommand would run"):
+        Programs(talk.home, prompts=False).git("fetch", "localhost:shop")
     assert not mark.exists()
 
 

@@ -135,7 +135,7 @@ class Plan:
         for path in sorted(self.refused.keys() & self._merged_files()):  # one side's change would be lost
             raise DirectoryError(
                 f"nothing was committed: both branches have changed {shown(path)}, which {self.refused[path]}. "
-                "Take the work back, and merge with git yourself"
+                "Rewind that turn, and merge with git yourself"
             )
 
     def steps(self, message: str, strict: bool, tell: Tell) -> tuple[list[Step], Step]:
@@ -210,7 +210,7 @@ class Plan:
         elif has_moved:
             raise DirectoryError(
                 "nothing was committed: the agent has rebased your branch, and you have committed since. "
-                "Take its work back, and ask for the rebase again"
+                "Rewind that turn, and ask for the rebase again"
             )
         elif not self._work.head.startswith("refs/"):
             raise DirectoryError("nothing was committed: the agent is on no branch. Ask it to finish its rebase")

@@ -27,7 +27,7 @@ from zenmesh.files.borrower.working_tree import working_tree
 from zenmesh.files.git import git
 from zenmesh.files.git.building import Step, build
 from zenmesh.files.git.commit_writer import CommitWriter, variables_of
-from zenmesh.files.git.hooks import check_filters, commit_hooks
+from zenmesh.files.git.hooks import check_programs, commit_hooks
 from zenmesh.files.git.own_commit import CommitFailed, OwnGit
 from zenmesh.files.git.versions import changed_between
 from zenmesh.files.trees.blobs import Edit, Edits
@@ -45,7 +45,7 @@ def check_commit(place: Path, *, concludes_merge: bool = False) -> str:
         raise DirectoryError("nothing was committed: you are on no branch. `git switch -c NAME` makes one")
     if not is_merging and unmerged(place):
         raise DirectoryError("nothing was committed: resolve the conflicts that `git status` shows first")
-    check_filters(place)
+    check_programs(place, ("filter", "gpg"))
     return branch
 
 

@@ -16,7 +16,7 @@ from zenmesh.files.borrower.working_tree import WorkingTree
 from zenmesh.files.git import git
 from zenmesh.files.git.building import names_of
 from zenmesh.files.git.commit_writer import CommitWriter, missing_identity, plain_message
-from zenmesh.files.git.hooks import check_filters
+from zenmesh.files.git.hooks import check_programs
 from zenmesh.files.trees.errors import DirectoryError
 
 _OPTIONS = "--quiet", "--no-ff", "--no-commit", "--no-squash", "--no-autostash", "--no-overwrite-ignore"
@@ -30,7 +30,7 @@ def start_merge(top: Path, commit: str, name: str) -> list[str]:
     if merge_heads(top) != [commit]:
         if command := unfinished_command(top):
             raise DirectoryError(f"{name} was not merged: finish your {command} first, or abort it")
-        check_filters(top)
+        check_programs(top)
         message = f"Merge {name} into {git.branch_of(top) or 'HEAD'}"
         done = git.run(
             top, "merge", *_OPTIONS, "-m", message, commit, codes=(0, 1, 2, 128), variables=missing_identity(top)

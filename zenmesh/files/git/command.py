@@ -2,7 +2,8 @@
 
 A user's working tree has files that an agent wrote, and her settings can make git start them. So hooks, the file
 system monitor, and the drivers for diffs and merges are off. Her filters stay on, since a commit without Git LFS or
-git-crypt would be wrong. A filter is off only while a file that it names has uncommitted changes.
+git-crypt would be wrong. A filter is off only while a file that it names has uncommitted changes. A program
+that logs in is refused then.
 """
 
 from __future__ import annotations
@@ -10,7 +11,6 @@ from __future__ import annotations
 import os
 import re
 import subprocess
-from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -21,7 +21,12 @@ from zenmesh.files.trees.errors import DirectoryError
 _ALWAYS = {"core.fsmonitor": "", "log.showSignature": "false", "maintenance.auto": "false"}
 _NO_HOOKS = {"core.hooksPath": os.devnull}
 _TEXT_MERGE = "git merge-file --marker-size=%L %A %O %B"
-_NAMED_PROGRAMS = r"^(hook\..+\.(event|command)|filter\..+\.(clean|smudge|process)|merge\..+\.driver)$"
+_NAMED_PROGRAMS = (
+    r"^(hook\..+\.(event|command)|filter\..+\.(clean|smudge|process)|merge\..+\.driver"
+    r"|gpg\..*(program|defaultkeycommand)|credential\..*helper|core\.(sshcommand|askpass))$"
+)
+_OF_A_LOGIN = ("credential", "core")  # the sections of the last three
+_WITH_LOGIN = ("credential", "fetch", "lfs", "ls-remote", "push")
 _WITH_DIFF_DRIVERS = ("diff", "log", "show")
 # As zenmesh calls them, these commands write no ref and no index, and convert no file. So they start no program.
 _ONLY_READING = frozenset(
@@ -29,7 +34,7 @@ _ONLY_READING = frozenset(
     "rev-parse show show-ref var".split()
 )
 _VARIABLE = re.compile(r"\$\{?\w+\}?")
-_SHELL_WORD = re.compile(r"""[^\s"'`;|&()<>=]+""")
+_SHELL_WORD = re.compile(r"""[^\s"'`;|&()<>=!]+""")
 _QUOTED = re.compile(r""""([^"]+)"|'([^']+)'""")
 _PYTHON_MODULE = re.compile(r"\s-m\s*([\w.]+)")
 
@@ -57,8 +62,9 @@ def git_command(
     at = _position_of_command(words)
     if words[at] in _WITH_DIFF_DRIVERS:
         words[at + 1 : at + 1] = "--no-ext-diff", "--no-textconv"
-    if words[at] not in _ONLY_READING:
-        settings |= _named_programs_off(directory, environment)
+    reads_objects = words[at] == "cat-file" and "--filters" not in words
+    if not (reads_objects or words[at] in _ONLY_READING):
+        settings |= _named_programs_off(directory, words[at], environment)
     return _command(directory, settings, words)
 
 
@@ -68,7 +74,7 @@ def scratch_command(directory: Path, arguments: Sequence[str]) -> list[str]:
 
 
 def named_programs(directory: Path, environment: Mapping[str, str]) -> list[Setting]:
-    """Return the settings that define hooks, filters and merge drivers."""
+    """Return the settings that define hooks, filters, merge drivers, and programs that sign or log in."""
     rows = _read(directory, {}, ["config", "-z", "--show-origin", "--get-regexp", _NAMED_PROGRAMS], environment)
     fields, found = rows.split("\0")[:-1], []
     for origin, row in zip(fields[::2], fields[1::2], strict=True):
@@ -80,31 +86,47 @@ def named_programs(directory: Path, environment: Mapping[str, str]) -> list[Sett
     return found
 
 
-def changed_filters(directory: Path, settings: Iterable[Setting], environment: Mapping[str, str]) -> dict[str, str]:
-    """Return each filter that names a file with uncommitted changes, and that file."""
-    filters = [setting for setting in settings if setting.section == "filter"]
-    if not filters or not (top := _read(directory, {}, ["rev-parse", "--show-toplevel"], environment)[:-1]):
+def changed_files(directory: Path, settings: Sequence[Setting], environment: Mapping[str, str]) -> dict[Setting, str]:
+    """Return each setting that names a file with uncommitted changes, and that file."""
+    if not settings or not (top := _read(directory, {}, ["rev-parse", "--show-toplevel"], environment)[:-1]):
         return {}
-    files = defaultdict[str, set[str]](set)
-    for setting in filters:
-        files[setting.name] |= _files_named_by(setting, Path(top))
-    all_off, changed = _ALWAYS | _NO_HOOKS | _filters_off(files), {}
+    changed = {}
     status = "--no-optional-locks", "--literal-pathspecs", "status", "-z", "--untracked-files=all", "--"
-    for name, paths in files.items():
-        if paths and (rows := _read(Path(top), all_off, [*status, *sorted(paths)], environment)):
-            changed[name] = rows.split("\0")[0][3:]
+    for setting in settings:
+        paths = sorted(_files_named_by(setting, Path(top)))
+        if not paths:
+            continue
+        all_off = _ALWAYS | _NO_HOOKS | _filters_off(named_programs(directory, environment))
+        if rows := _read(Path(top), all_off, [*status, *paths], environment):
+            changed[setting] = rows.split("\0")[0][3:]
     return changed
 
 
-def _named_programs_off(directory: Path, environment: Mapping[str, str]) -> dict[str, str]:
+def refusal(setting: Setting, file: str) -> str:
+    """Say that a program would run a changed file, and how she goes on."""
+    variable = shown(os.fsencode(".".join(filter(None, setting[:3]))))
+    return (
+        f"git's {variable} would run the uncommitted changes to {shown(os.fsencode(file))}. "
+        "Read them, and commit that file with git or restore it"
+    )
+
+
+def _named_programs_off(directory: Path, command: str, environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the settings that switch her programs off. A login cannot be, so that raises DirectoryError."""
     found = named_programs(directory, environment)
+    sections = ("filter", *_OF_A_LOGIN) if command in _WITH_LOGIN else ("filter",)
+    changed = changed_files(directory, [one for one in found if one.section in sections], environment)
+    for setting, file in changed.items():
+        if setting.section in _OF_A_LOGIN:
+            raise DirectoryError(refusal(setting, file))
     # Git 2.54 has no switch for all hooks, and none for all hooks of an event.
     hooks = {f"hook.{one.name}.enabled": "false" for one in found if one.section == "hook"}
     drivers = {f"merge.{one.name}.driver": _TEXT_MERGE for one in found if one.section == "merge"}
-    return hooks | drivers | _filters_off(changed_filters(directory, found, environment))
+    return hooks | drivers | _filters_off(changed)
 
 
-def _filters_off(names: Iterable[str]) -> dict[str, str]:
+def _filters_off(settings: Iterable[Setting]) -> dict[str, str]:
+    names = [setting.name for setting in settings if setting.section == "filter"]
     return {f"filter.{name}.{key}": "" for name in names for key in ("clean", "smudge", "process", "required")}
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from zenmesh._manifest import MIB, Kind
 from zenmesh.files.git import git
 from zenmesh.files.git.commits import MODES
-from zenmesh.files.git.hooks import check_filters
+from zenmesh.files.git.hooks import check_programs
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.paths import file_name
 
@@ -127,7 +127,7 @@ class CommitWriter:
         if not self._exact:
             converted = git.filtered_among(self._top, [self._prefix + path for path in blobs])
             if converted:
-                check_filters(self._top)
+                check_programs(self._top)
             converted |= with_returns - self._committed_with_returns(sorted(with_returns))
         names = {}
         for path, blob in blobs.items():

@@ -1,14 +1,14 @@
-"""Lists the user's hooks, which stand in a directory or, since git 2.54, in her config. Checks her filters."""
+"""Lists the user's hooks, which stand in a directory or, since git 2.54, in her config. Checks her programs."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from pathlib import Path
 
 from zenmesh._manifest import shown
 from zenmesh.files.git import git
-from zenmesh.files.git.command import changed_filters, named_programs
+from zenmesh.files.git.command import changed_files, named_programs, refusal
 from zenmesh.files.trees.errors import DirectoryError
 
 OF_A_COMMIT = (
@@ -45,11 +45,12 @@ def configured_hooks(place: Path, events: Sequence[str]) -> dict[str, str]:
     return {name: command for name, command in commands.items() if name in listed}
 
 
-def check_filters(place: Path) -> None:
-    """Raise DirectoryError if a filter is off. A commit would then have files that she has git encrypt or strip."""
+def check_programs(place: Path, sections: Container[str] = ("filter",)) -> None:
+    """Raise DirectoryError if a program in these sections of her config names a file with uncommitted changes.
+
+    Such a filter is off, so a commit would have files that she has git encrypt or strip.
+    """
     environment = git.environment()
-    for name, file in changed_filters(place, named_programs(place, environment), environment).items():
-        raise DirectoryError(
-            f"nothing was committed: your git filter {shown(os.fsencode(name))} would run the uncommitted changes to "
-            f"{shown(os.fsencode(file))}. Read them, and commit that file with git or restore it"
-        )
+    settings = [one for one in named_programs(place, environment) if one.section in sections]
+    for setting, file in changed_files(place, settings, environment).items():
+        raise DirectoryError(f"nothing was committed: {refusal(setting, file)}")
