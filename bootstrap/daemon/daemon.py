@@ -61,9 +61,8 @@ from mesh.protocol.commands import (
 )
 from mesh.protocol.config import PROFILES, NodeConfig
 from mesh.protocol.core.context import WallReading
-from mesh.protocol.discovery.clones import CloneHeard
 from mesh.protocol.effects import Effect, Joined
-from mesh.protocol.events import CpuLoad, DamageFound, FreeMemory, Notice, PeerFound
+from mesh.protocol.events import CloneHeard, CpuLoad, DamageFound, FreeMemory, Notice, PeerFound
 from mesh.protocol.machine import Machine
 from mesh.protocol.members.applicant import Applicant
 from mesh.protocol.members.fleet.election import last_choice
@@ -425,7 +424,7 @@ class Daemon:
     # discovery
 
     def _clone_heard(self, address: str) -> None:
-        self._notice(CloneHeard(address))
+        self._notice(CloneHeard(address=address))
 
     def _mdns_interfaces(self) -> tuple[InterfaceAddress, ...]:
         """Return where mDNS is spoken. A node on loopback stays off the LAN, unless it must find a member there."""

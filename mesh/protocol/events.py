@@ -92,6 +92,12 @@ class CpuLoad(msgspec.Struct, frozen=True, kw_only=True):
     permille: int
 
 
+class CloneHeard(msgspec.Struct, frozen=True, kw_only=True):
+    """The body of a `Notice`: another process at `address` announces this node's peer id by mDNS."""
+
+    address: str
+
+
 class FreeMemory(msgspec.Struct, frozen=True, kw_only=True):
     """The body of a `Notice`: the machine has `size` bytes of memory available."""
 

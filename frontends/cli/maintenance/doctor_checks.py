@@ -45,6 +45,7 @@ from mesh.agents.sandbox.images.store import stored_in
 from mesh.agents.sandbox.processes import obstacle
 from mesh.protocol.agent_io import WAITS, Engine, Pool
 from mesh.protocol.discovery.clones import CLONE_ADVICE
+from mesh.protocol.discovery.wall_clock import is_measured
 from mesh.runtime.interfaces import Scope, interface_addresses
 from mesh.storage.slow_syncs import SLOW_DISK_ADVICE, SLOW_S
 from wire.errors import ConfigError, NotRunning, ZenmeshError
@@ -342,7 +343,11 @@ def _models(subject: _Subject) -> Iterator[Check]:
 
 def _clock(subject: _Subject) -> Iterator[Check]:
     peers = subject.status["peers"] if subject.status else []
-    offsets = {peer["swarm"]: peer["clock_offset_ms"] for peer in peers if peer["clock_offset_ms"] is not None}
+    offsets = {
+        peer["swarm"]: peer["clock_offset_ms"]
+        for peer in peers
+        if peer["clock_offset_ms"] is not None and is_measured(peer["clock_offset_ms"], peer.get("rtt_ms") or 0)
+    }
     if not offsets:
         yield Check(name="clock", state=State.WARNING, found="no linked peer to compare it with")
         return

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 from frontends.text.times import duration_text
@@ -24,7 +25,7 @@ def health_text(health: dict[str, Any] | None, now_ms: float) -> str | None:
     return words
 
 
-def quorum_remedy(status: dict[str, Any]) -> str:
+def quorum_remedy(status: Mapping[str, Any]) -> str:
     """Return what brings the quorum back. A node with a slow disk misses answers that its network has delivered."""
     if status.get("slow_sync_s"):
         return "begin with this node's slow disk"

@@ -13,11 +13,10 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
-from msgspec import Struct
-
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import HelloHeard
 from mesh.protocol.core.service import Inbound, OnNotice, Service
+from mesh.protocol.events import CloneHeard
 from mesh.protocol.messages import Cloned
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -35,12 +34,6 @@ CLONE_ADVICE = (
 _BOOTS = 8  # remembered for each peer
 _MAX_ADDRESS = 255
 _MULTIADDR = re.compile(r"/[A-Za-z0-9/.:_-]+")  # another member's text must not pass for a part of the advice
-
-
-class CloneHeard(Struct, frozen=True):
-    """Another process announces this node's peer id by mDNS."""
-
-    address: str
 
 
 @dataclass(frozen=True, slots=True)

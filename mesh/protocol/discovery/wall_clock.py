@@ -12,6 +12,12 @@ from mesh.protocol.outbox import Outbox
 from wire.time import Instant
 
 WARNING_MS = 1_000
+_ROUND_TRIPS = 3  # the offset is a median and the round trip an average, which hides some slow answers
+
+
+def is_measured(offset_ms: int, round_trip_ms: float) -> bool:
+    """Return False if slow answers can explain a clock's offset, as when one of the two nodes waits for its disk."""
+    return abs(offset_ms) <= WARNING_MS or abs(offset_ms) > _ROUND_TRIPS * round_trip_ms
 
 
 class Clock(Service):
@@ -34,6 +40,6 @@ class Clock(Service):
     def warnings(self, now: Instant) -> Iterator[str]:
         for link in self._context.links.members():
             offset = link.clock_offset_ms
-            if offset is not None and abs(offset) > WARNING_MS:
+            if offset is not None and abs(offset) > WARNING_MS and is_measured(offset, (link.rtt or 0) / 1000):
                 name = self._context.name_of_peer(link.peer)
                 yield f"the clock of {name} differs from ours by {offset / 1000:+.1f} s: check NTP on both machines"

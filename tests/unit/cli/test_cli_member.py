@@ -11,6 +11,7 @@ import pytest
 from consensus.tickets import parse_ticket
 from frontends.cli.node.nodes import show_status
 from frontends.cli.node.status_text import Activity
+from mesh.storage.slow_syncs import slow_disk_warning
 from tests.support.commands import Machine, street
 
 
@@ -242,3 +243,13 @@ def test_joining_twice_is_refused(beta: Machine, alpha: Machine, monkeypatch: py
     ran = beta("join", alpha("invite").out.strip())
     assert ran.code != 0
     assert "already" in ran.err
+
+
+def test_status_begins_with_a_slow_disk(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
+    status = alpha.json("status")
+    quorum = {**status["quorum"], "can": ["own"], "remedy": "repair the network"}
+    show_status({**status, "quorum": quorum, "slow_sync_s": 4.0, "warnings": [slow_disk_warning(4.0)]})
+    told = capsys.readouterr().out
+    assert "Needs attention:\n- this node's disk took up to 4.0 s" in told
+    assert told.count("4.0 s") == 1
+    assert "repair the network" not in told

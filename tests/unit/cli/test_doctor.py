@@ -198,3 +198,9 @@ def test_the_way_out_of_a_lost_quorum_works_as_printed(home: Path, monkeypatch: 
     printed = re.findall(r"`zenmesh (federation create[^`]*)`", check.advice)[0]
     filled = [{"NAME": "anew", "FILE": str(stick)}.get(word, word) for word in shlex.split(printed)]
     assert command(*filled, "--json").json["federation_name"] == "anew"
+
+
+def test_slow_answers_are_not_taken_for_a_wrong_clock(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    slow = LINK | {"clock_offset_ms": 2000, "rtt_ms": 4000.0}
+    assert found(home, "clock", monkeypatch, peers=[slow, LINK | {"swarm": "gamma"}]).state is State.OK
+    assert found(home, "clock", monkeypatch, peers=[slow | {"rtt_ms": 4.0}]).state is State.FAILED

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from mesh.protocol.discovery.clones import LASTS, CloneHeard
-from mesh.protocol.events import Notice
+from mesh.protocol.discovery.clones import LASTS
+from mesh.protocol.events import CloneHeard, Notice
 from mesh.protocol.trace import TraceKind
 from tests.support.governed import put, sim_of, status
 from tests.support.lenders import traced
@@ -61,7 +61,7 @@ def test_an_earlier_process_that_returns_is_named_by_both_ends(sim: SimFederatio
 
 @pytest.mark.long
 def test_the_warning_ends_after_the_last_sign(sim: SimFederation) -> None:
-    sim.world.deliver(sim["beta"], Notice(body=CloneHeard("/ip4/10.0.0.9/tcp/4150")))
+    sim.world.deliver(sim["beta"], Notice(body=CloneHeard(address="/ip4/10.0.0.9/tcp/4150")))
     assert "mDNS shows the other one at /ip4/10.0.0.9/tcp/4150" in status(sim, "beta")["warnings"][0]
     sim.world.run(LASTS)
     assert status(sim, "beta")["warnings"] == clones(sim, "beta") == []
