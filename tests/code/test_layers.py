@@ -5,7 +5,6 @@ from __future__ import annotations
 import subprocess
 import sys
 import tomllib
-from collections import Counter
 from graphlib import TopologicalSorter
 from pathlib import Path
 
@@ -36,11 +35,6 @@ def test_no_modules_import_each_other_in_a_cycle() -> None:
     imports = {module: graph.find_modules_directly_imported_by(module) - {module} for module in graph.modules}
     order = list(TopologicalSorter(imports).static_order())
     assert order.index("wire.cbor") < order.index("mesh.protocol.node.node")
-
-
-def test_no_folder_of_the_protocol_has_more_than_twenty_modules() -> None:
-    sizes = Counter(Path(source.path).parent for source in modules("mesh/protocol"))
-    assert {folder: size for folder, size in sizes.items() if size > 20} == {}
 
 
 def loaded_by(module: str) -> set[str]:

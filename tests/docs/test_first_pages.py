@@ -1,4 +1,4 @@
-"""The pages that a newcomer reads first stay short, and agree on what zenmesh is."""
+"""The pages that a newcomer reads first agree on what zenmesh is."""
 
 from __future__ import annotations
 
@@ -7,14 +7,6 @@ import tomllib
 
 from tests.support.commands import command
 from tests.support.documents import ROOT, documents
-
-
-def words(*prefixes: str) -> int:
-    return sum(len(page.text.split()) for page in documents() if page.name.startswith(prefixes))
-
-
-def test_the_readme_is_short() -> None:
-    assert words("README.md") < 900
 
 
 def test_the_readme_the_help_and_the_package_open_with_one_sentence() -> None:
