@@ -85,7 +85,6 @@ class FleetAdmission(Service):
         if not self._holder.is_proven(link, request.proof):
             self._context.counters["fleet_wrong_secrets"] += 1
             out.send(link.peer, Channel.PRIORITY, MessageType.REFUSAL, OTHER_SECRET)
-            out.disconnect(link.peer, OTHER_SECRET.code)
             return
         answer = replace(self._holder.answer_to(link.peer), contacts=self._voters())
         if request.wants_ticket and answer.votes:

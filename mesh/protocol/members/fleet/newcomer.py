@@ -193,6 +193,7 @@ class FleetNewcomer:
         code, payload = unpack_message(event.message)
         if code == MessageType.REFUSAL and cbor.decode_as(payload, Refusal).code == OTHER_SECRET.code:
             self._contacts.known[peer].has_other_secret = True
+            out.disconnect(peer, OTHER_SECRET.reason)
         elif code == MessageType.FLEET_REQUEST:
             self._hear(peer, cbor.decode_as(payload, FleetRequest, REGISTRY[MessageType(code)].limit), now, out)
         elif code == MessageType.FLEET_ANSWER:
@@ -203,7 +204,6 @@ class FleetNewcomer:
         if not self._secret.proves(said.proof, peer, self._applicant.peer):
             known.has_other_secret = True
             out.send(peer, Channel.PRIORITY, MessageType.REFUSAL, OTHER_SECRET)
-            out.disconnect(peer, OTHER_SECRET.code)
             return
         is_new = known.said is None
         self._contacts.hear(peer, said, now)

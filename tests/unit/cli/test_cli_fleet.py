@@ -1,0 +1,99 @@
+"""The secret's file and the fleet's options: ordinary files and hosts work, and a mistake makes no home."""
+
+from __future__ import annotations
+
+import stat
+from pathlib import Path
+
+import pytest
+
+from bootstrap.daemon.pools import sandbox_of
+from bootstrap.daemon.secret_watch import SecretFile
+from bootstrap.home.config import override, seed_host
+from bootstrap.home.secret_file import read_secret
+from bootstrap.identity.founding import found_home
+from frontends.cli.main import main
+
+
+def test_a_secret_is_private_and_is_replaced_only_on_request(tmp_path: Path, capsys) -> None:
+    file = tmp_path / "secret"
+    assert main(["federation", "secret", str(file)]) == 0
+    first = read_secret(file)
+    assert stat.S_IMODE(file.stat().st_mode) == 0o600
+    assert first.text not in capsys.readouterr().out
+    assert main(["federation", "secret", str(file)]) == 2
+    assert read_secret(file) == first
+    file.chmod(0o640)
+    assert main(["federation", "secret", str(file), "--replace"]) == 0
+    assert read_secret(file) != first
+    assert stat.S_IMODE(file.stat().st_mode) == 0o640
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_printed_secret_works_as_a_shell_saves_it(tmp_path: Path, capsys, encoding: str) -> None:
+    assert main(["federation", "secret", "-"]) == 0
+    printed = capsys.readouterr().out
+    (tmp_path / "secret").write_text(printed, encoding, newline="\r\n")
+    assert read_secret(tmp_path / "secret").text == printed.strip()
+
+
+@pytest.mark.parametrize(
+    ("content", "options", "said"),
+    [
+        (None, ["--expect", "3"], "--expect needs --secret-file"),
+        (None, ["--secret-file", "FILE"], "no such file"),
+        (b"hunter2\n", ["--secret-file", "FILE"], "easy to guess"),
+        (b"\xff\x00\xfe", ["--secret-file", "FILE"], "cannot be used"),
+        ("good", ["--secret-file", "FILE", "--bootstrap", "http://seed"], "HOST:PORT"),
+        ("good", ["--secret-file", "FILE", "--federation", "My Lab"], "federation"),
+        ("good", ["--secret-file", "FILE", "--join", "-"], "give only one"),
+    ],
+)
+def test_a_wrong_line_is_refused_before_a_home_is_made(tmp_path: Path, capsys, content, options, said) -> None:
+    file = tmp_path / "secret"
+    if content == "good":
+        main(["federation", "secret", str(file)])
+    elif content:
+        file.write_bytes(content)
+    assert main(["up", "--home", str(tmp_path / "home"), *(one.replace("FILE", str(file)) for one in options)]) == 2
+    error = " ".join(capsys.readouterr().err.split())
+    assert said in error
+    assert "hunter2" not in error
+    assert not (tmp_path / "home").exists()
+
+
+@pytest.mark.parametrize(
+    ("typed", "multiaddr"),
+    [
+        ("seed", "/dns/seed/tcp/4150"),
+        ("mesh.default.svc.cluster.local.:9", "/dns/mesh.default.svc.cluster.local./tcp/9"),
+        ("192.0.2.1", "/ip4/192.0.2.1/tcp/4150"),
+        ("192.0.2.1:9", "/ip4/192.0.2.1/tcp/9"),
+        ("2001:db8::1", "/ip6/2001:db8::1/tcp/4150"),
+        ("[2001:db8::1]:9", "/ip6/2001:db8::1/tcp/9"),
+        ("/dns4/seed/tcp/9", "/dns4/seed/tcp/9"),
+    ],
+)
+def test_a_seed_host_is_read_as_people_write_it(typed: str, multiaddr: str) -> None:
+    assert seed_host(typed) == multiaddr
+
+
+@pytest.mark.parametrize("typed", ["", "a b", "seed:0", "seed:70000", "192.0.2.300", "/dnsaddr/seed", "[seed]"])
+def test_what_names_no_host_is_refused(typed: str) -> None:
+    with pytest.raises(ValueError, match=r"HOST|port|address"):
+        seed_host(typed)
+
+
+def test_a_member_whose_secret_file_is_gone_says_so(tmp_path: Path) -> None:
+    gone = SecretFile(str(tmp_path / "secret"))
+    assert gone.secret is None
+    assert "admits nobody" in gone.warnings()[0]
+    assert SecretFile("").warnings() == []
+
+
+@pytest.mark.sandbox
+def test_the_sandbox_hides_the_secret_file(tmp_path: Path) -> None:
+    home = found_home(tmp_path / "home", "alpha", "demo", "lan", ())
+    main(["federation", "secret", str(tmp_path / "secret")])
+    config = override(home.config(), secret_file=str(tmp_path / "secret"))
+    assert (tmp_path / "secret").resolve() in sandbox_of(home, config).hidden
