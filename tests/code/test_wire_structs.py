@@ -32,6 +32,7 @@ SEAM = tuple(
         "archive_io",
         "call_io",
         "peers.relay_io",
+        "members.fleet.notices",
         "members.pairing.orders",
         "work.check_io",
         "work.commands",

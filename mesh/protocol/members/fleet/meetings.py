@@ -10,30 +10,22 @@ import shlex
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
-from msgspec import Struct
-
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.effects import Dial
 from mesh.protocol.events import PeerFound, PeerUp
 from mesh.protocol.members.fleet.holder import Holder
 from mesh.protocol.members.fleet.messages import ADVERTISED, FleetAnswer
-from mesh.protocol.members.fleet.notices import SecretChanged
+from mesh.protocol.members.fleet.notices import SecretChanged, WouldVote
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
-from wire.ids import PeerId, SwarmId
+from wire.ids import PeerId
 from wire.time import Instant, seconds
 from wire.types import Channel, MessageType
 
 MEET_AGAIN = seconds(30)
 REMEMBERED = seconds(300)  # discovery names a running machine again within this time
 MAX_MET = 64
-
-
-class WouldVote(Struct, frozen=True):
-    """A member has proven the secret, and its line says how many vote."""
-
-    swarm: SwarmId
 
 
 class _Met(NamedTuple):

@@ -1,4 +1,4 @@
-"""The notices about a fleet that the runtime hands to a node, with or without a federation."""
+"""The notices about a fleet. The runtime sends the first two, also to a node without a federation."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from msgspec import Struct
 
 from consensus.secret import Secret
+from wire.ids import SwarmId
 
 
 class SecretChanged(Struct, frozen=True):
@@ -19,3 +20,9 @@ class HostsTried(Struct, frozen=True):
     """The seed hosts were tried. `silent` has the cause for each at which no peer was found."""
 
     silent: Mapping[str, str]
+
+
+class WouldVote(Struct, frozen=True):
+    """A member has proven the secret, and its line says how many vote."""
+
+    swarm: SwarmId

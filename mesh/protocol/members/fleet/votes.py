@@ -24,7 +24,7 @@ from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.members.fleet.holder import Holder
-from mesh.protocol.members.fleet.meetings import WouldVote
+from mesh.protocol.members.fleet.notices import WouldVote
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire import cbor
