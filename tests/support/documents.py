@@ -30,7 +30,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 
 SHOWN = ("console", "sh")
-OTHER = ("text", "json", "python", "toml", "mermaid", "layout")
+OTHER = ("text", "json", "python", "toml", "ini", "yaml", "mermaid", "layout")
 # commands that run until they are stopped
 SERVERS = ("zenmesh run ", "zenmesh up ", "zenmesh web ", "zenmesh relay ")
 
