@@ -22,7 +22,7 @@ FIRST_SCREEN = {
 # The sections of `zenmesh help --all`. A command that is in no section is listed last.
 SECTIONS = {
     "Get started": FIRST_SCREEN["Get started"],
-    "Get work done": (*FIRST_SCREEN["Get work done"], "project", "notify", "request", "release", "leases"),
+    "Get work done": (*FIRST_SCREEN["Get work done"], "pr", "project", "notify", "request", "release", "leases"),
     "Lend agents": (*FIRST_SCREEN["Lend agents"], "reload", "drain", "migrate", "migration"),
     "Use other programs": (*FIRST_SCREEN["Use other programs"], "hive", "access"),
     "Decide together": ("members", "propose", "proposals", "vote", "decisions", "verify", "expel", "reinstate"),

@@ -15,6 +15,7 @@ from frontends.cli.lending.blocking import Blocked
 from frontends.cli.lending.lend_change import Lent
 from frontends.cli.lending.update_steps import Updated
 from frontends.cli.programs.hive import Attached
+from frontends.cli.work.pull_feedback import NothingToFix, PullStanding
 from mesh.api.routes import OPERATIONS
 from mesh.api.schemas import Schema, request_schema, result_schema, schema_of
 from tests.support.command_results import LOCAL_RESULTS, Failed
@@ -177,6 +178,8 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     "task cancel": (results.TaskInfo, results.CancelledBatch),
     "task diff": (Changes,),
     "task apply": (Changes, Branched, Undone),
+    "pr show": (PullStanding,),
+    "pr fix": (Delivered, NothingToFix),
     "plan run": (RanPlan,),
     **dict.fromkeys(("plan status", "plan cancel"), (results.PlanInfo,)),
     "plan list": (results.PlanList,),

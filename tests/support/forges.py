@@ -19,7 +19,9 @@ import httpx
 
 from bootstrap.live_chaos.relays import free_port
 from tests.support import npm
+from tests.support.forge_reviews import BLOB, Reviews
 from tests.support.processes import patiently
+from tests.support.trees import sh
 
 PROGRAMS = npm.CACHE / "forges" / "bin"
 TOKEN = "made-up-token-of-the-user"
@@ -84,6 +86,15 @@ class MockForge:
 
     def __init__(self) -> None:
         self.pulls: list[dict[str, Any]] = []
+        self.reviews = Reviews()
+        self.origin: Path | None = None  # with this repository, a pull request has the commit of its head
+
+    def head_of(self, pull: dict[str, Any]) -> str:
+        """Return the head of a pull request. That of an open one follows its branch."""
+        if self.origin and pull["state"] in ("open", "opened"):
+            branch = pull.get("source_branch") or pull["head"]["label"].partition(":")[2]
+            (pull if "iid" in pull else pull["head"])["sha"] = sh(self.origin, f"git rev-parse '{branch}'").strip()
+        return str(pull.get("head", pull).get("sha", ""))
 
     @contextmanager
     def serving(self) -> Iterator[MockForge]:
@@ -96,16 +107,20 @@ class MockForge:
                     sent += self.rfile.read(size + 2)[:size]
                 if self.headers.get("Transfer-Encoding"):
                     self.rfile.readline()
-                if TOKEN not in self.headers.get("Authorization", "") + self.headers.get("Private-Token", ""):
+                if self.path == BLOB:
+                    status, value = answer(self.command, self.path, {})
+                elif TOKEN not in self.headers.get("Authorization", "") + self.headers.get("Private-Token", ""):
                     status, value = 401, {"message": "Bad credentials"}
                 elif sent and "application/json" not in self.headers.get("Content-Type", ""):
                     status, value = 415, {"message": "Unsupported Media Type"}
                 else:
                     status, value = answer(self.command, self.path, json.loads(sent or "{}"))
                 self.send_response(status)
-                self.send_header("Content-Type", "application/json")
+                self.send_header("Content-Type", "text/plain" if isinstance(value, str) else "application/json")
+                if status == 302:
+                    self.send_header("Location", value)
                 self.end_headers()
-                self.wfile.write(json.dumps(value).encode())
+                self.wfile.write((value if isinstance(value, str) else json.dumps(value)).encode())
 
             do_GET = do_POST = do_PUT = do_PATCH = reply
 
@@ -126,6 +141,12 @@ class MockForge:
         query = dict(parse_qsl(url.query))
         if len(fields.get("body", "")) > 65_536 or len(fields.get("title", "")) > 255:
             return 422, {"message": "too long"}
+        for pull in self.pulls:
+            self.head_of(pull)
+        if url.path == BLOB:
+            return 200, self.reviews.log
+        if url.path == "/graphql":
+            return self.reviews.graphql(fields)
         if found := re.fullmatch(r"/repos/([^/]+/[^/]+)(/pulls)?(?:/(\d+))?", url.path):
             if not found[2]:
                 return 200, {"full_name": self.RENAMED[1] if found[1] == self.RENAMED[0] else found[1]}
@@ -136,6 +157,10 @@ class MockForge:
                 return self._gitlab(method, int(found[1]), found[3], query, fields)
             if unquote(found[1]) in self.PROJECTS:
                 return 200, {"id": self.PROJECTS.index(unquote(found[1]))}
+        if found := re.fullmatch(r"/repos/team/shop/(.+)", url.path):
+            return self.reviews.github(found[1], query)
+        if found := re.fullmatch(r"/api/v4/projects/0/(.+)", url.path):
+            return self.reviews.gitlab(found[1], query)
         return 404, {"message": "Not Found"}
 
     def _github(self, method: str, repo: str, number: str | None, query: Any, fields: Any) -> tuple[int, Any]:
@@ -158,6 +183,9 @@ class MockForge:
 
     def _gitlab(self, method: str, project: int, number: str | None, query: Any, fields: Any) -> tuple[int, Any]:
         ours = [one for one in self.pulls if one["target_project_id"] == project]
+        if method == "GET" and number:
+            pull = self.pulls[int(number) - 1]
+            return 200, pull | {"head_pipeline": self.reviews.pipeline(self.head_of(pull))}
         if method == "GET":
             return 200, [one for one in ours if one["source_branch"] == query["source_branch"]]
         if method == "POST":

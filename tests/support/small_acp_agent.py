@@ -12,6 +12,7 @@ It runs each line of a message that begins with `$ ` in a shell. The last word o
     refuse    refuse
 
 Asked for a draft, it names the files of the diff, with the prefix of the newest subject and the template's headings.
+Asked to mend a pull request, it keeps both sides of each conflict, and adds a line to the file `mended`.
 
 In plan mode it proposes "# Plan" and the history, and runs the commands once that is approved. It begins in plan mode
 if its directory has a file `.plan`. With the argument `--plain` it has no steering, modes, choices, images
@@ -104,6 +105,8 @@ def ask():
 
 
 def run(text):
+    if "Mend my pull request" in text:
+        text += "\n$ sed -i '/^[<=>]\\{7\\}/d' *; echo mended >> mended"
     for line in text.splitlines():
         if line.startswith("$ "):
             subprocess.run(line[2:], shell=True, stdin=subprocess.DEVNULL, stdout=sys.stderr, check=False)

@@ -6,6 +6,7 @@ mentions.py       asks about files that a prompt names, or that hold instruction
 commands.py       the slash commands of chat and editor, which reach the user through user.py
 committing.py     `/commit`, with the agent's draft (drafts.py) and the user's hooks (hooks.py)
 publishing.py     `/pr`. Like `--pr`, it goes through pulls/
+feedback.py       `/pr fix`. Like the output of a hook, its message travels as a value of words.py
 
 Only `zenmesh.Conversation` is stable: see docs/reference/stability.md.
 """

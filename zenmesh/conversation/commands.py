@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
 from zenmesh._text import counted, shortened
@@ -14,7 +14,7 @@ from zenmesh.conversation.conversation import Conversation
 from zenmesh.conversation.offers import coding_offers
 from zenmesh.conversation.user import User, waiting
 from zenmesh.conversation.words import Words
-from zenmesh.errors import OperationFailed, UsageError
+from zenmesh.errors import OperationFailed, UsageError, ZenmeshError
 from zenmesh.files import Conflict
 
 PROMPT = 100  # characters of a prompt in the list of /rewind
@@ -117,16 +117,25 @@ async def _branch(user: User, conversation: Conversation, name: str) -> None:
 
 
 async def _pr(user: User, conversation: Conversation, line: str) -> Words | None:
+    from zenmesh.conversation import feedback
     from zenmesh.conversation.publishing import publish
     from zenmesh.conversation.pulls.destination import Wishes
 
+    if line.split() in (["fix"], ["fix", "--again"]):  # a branch of that name needs its base too
+        return await feedback.hand_over(user, conversation, again=line != "fix")
     words, draft = _words(line, "--draft", "--title")
     title = ""
     if "--title" in words[:-1]:
         at = words.index("--title")
         title, words = words[at + 1], words[:at] + words[at + 2 :]
     if len(words) > 2 or any(word.startswith("-") for word in words):
-        raise UsageError('write /pr [BRANCH [BASE]] [--draft] [--title "TITLE"]')
+        raise UsageError('write /pr [BRANCH [BASE]] [--draft] [--title "TITLE"], or /pr fix [--again]')
+    if not words and not await waiting(user, "Comparing", conversation.last_work):
+        await feedback.show(user, conversation)
+        return None
+    if not words:
+        with suppress(ZenmeshError):  # there is no pull request yet, or the push meets the same error
+            await feedback.show(user, conversation)
     wishes = Wishes("".join(words[:1]) or None, "".join(words[1:]) or None, draft=draft)
     with _advising("/apply"):
         prompt = await publish(user, conversation, wishes, title)
@@ -141,7 +150,7 @@ COMMANDS = {
     "commit": Command(_commit, "[MESSAGE]", "apply the changes, and commit them on your branch"),
     "rewind": Command(_rewind, "[N]", "take back the last turns, with their changes"),
     "branch": Command(_branch, "NAME", "put the agent's commits on a git branch"),
-    "pr": Command(_pr, "[--draft]", "push your branch, and open or update its pull request"),
+    "pr": Command(_pr, "[fix]", "show your pull request and push to it, or have the agent fix it"),
 }
 
 

@@ -16,13 +16,10 @@ class Words:
 
     text: str
     is_typed: bool = False
-    merge: str | None = None  # as for `Conversation.send`
     on_sent: Callable[[Task], None] | None = None
 
     def send(self, conversation: Conversation, attach: Sequence[StrPath] = (), plan: bool = False) -> Task:
         """Raises ZenmeshError."""
-        if self.merge:
-            conversation.options["history"] = True
         task = conversation.send(self.text, attach=attach, plan=plan)
         if self.on_sent:
             self.on_sent(task)

@@ -100,7 +100,7 @@ def chat(
     settings = user_settings(warn, ignored=no_settings)
     types, completed = with_defaults(settings, [type_] if type_ else [], options, None)
     only_words = bool(types) and _takes_only_words(home, credentials, types[0], several(completed.get("to")))
-    directory = _directory(repo, needed=not (last or resume or only_words))
+    directory = directory_of(repo, needed=not (last or resume or only_words))
     is_interactive = sys.stdin.isatty() and sys.stdout.isatty() and not (print_ or as_json)
     if resume and id_ is None and (dry_run or not is_interactive):
         raise UsageError("--resume needs an id here: see `zenmesh conversation list`")
@@ -163,7 +163,7 @@ def _takes_only_words(home: str | None, credentials: str | None, type_: str, to:
     return False
 
 
-def _directory(repo: str | None, *, needed: bool) -> Path:
+def directory_of(repo: str | None, *, needed: bool) -> Path:
     """Return `repo` if given, else the top of the current git repository. A resumed conversation needs none."""
     from zenmesh.files import DirectoryError
     from zenmesh.files.git import git
@@ -213,23 +213,30 @@ def _with_piped(text: str) -> str:
 
 def _send(node: Client, wishes: Wishes, id_: str | None, typed: str) -> str:
     """Send `typed` and the piped input as a turn, and return its id. Without any, return that of the last turn."""
-    from zenmesh.conversation.offers import coding_offers
-
+    if typed.split() in (["/pr"], ["/pr", "fix"]):
+        raise UsageError("a script has commands for that: `zenmesh pr show` and `zenmesh pr fix`")
     text = _with_piped(typed)
     if id_ is not None:
         conversation = wishes.resumed(node, id_)
     elif not text:
         raise UsageError("the prompt is missing: `zenmesh chat -p TEXT`. The chat itself needs a terminal")
     else:
-        types = sorted({offer.type for offer in coding_offers(node, wishes.type, several(wishes.options.get("to")))})
-        if len(types) > 1:
-            raise UsageError(f"several coding agents are on offer: add --type with one of {', '.join(types)}")
-        conversation = wishes.new(node, types[0])
+        conversation = begin(node, wishes)
     if text and not wishes.only_words:
         _name_what_stays(conversation, wishes, typed)
     task = conversation.send(text, attach=wishes.attach, plan=wishes.plan) if text else conversation.task
     assert task is not None
     return task.id
+
+
+def begin(node: Client, wishes: Wishes) -> Conversation:
+    """Return a new conversation with the only coding agent that fits. Nobody can be asked here."""
+    from zenmesh.conversation.offers import coding_offers
+
+    types = sorted({offer.type for offer in coding_offers(node, wishes.type, several(wishes.options.get("to")))})
+    if len(types) > 1:
+        raise UsageError(f"several coding agents are on offer: add --type with one of {', '.join(types)}")
+    return wishes.new(node, types[0])
 
 
 def _name_what_stays(conversation: Conversation, wishes: Wishes, typed: str) -> None:

@@ -224,6 +224,15 @@ def _deliver_review(node: Client, turn: Task, delivery: _Delivery, bar: Bar) -> 
     return 0 if is_good else int(FailureKind.REJECTED)
 
 
+def deliver(turn: Task, *, apply: bool, publisher: pulls.Publisher | None, as_json: bool) -> int:
+    """Wait for a turn that another command has sent, and take its work. Return the exit code."""
+    delivery = _Delivery(
+        out=None, apply=apply, branch=None, raw=False, quiet=False, as_json=as_json, publisher=publisher
+    )
+    with Bar() as bar:
+        return _deliver(turn, delivery, bar, None)
+
+
 def deliver_turns(node: Client, turn: Task, as_json: bool) -> int:
     """Print the turn that got a message, and the next turn if the message came too late. Return the exit code."""
     delivery = _Delivery(out=None, apply=False, branch=None, raw=False, quiet=False, as_json=as_json)

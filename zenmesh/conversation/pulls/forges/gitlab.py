@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import cached_property
@@ -73,12 +74,10 @@ class GitLab(Forge):
         request = self._get(f"projects/{self._projects[1]}/merge_requests/{found.number}")
         if not (pipeline := request["head_pipeline"]):
             return []
-        # A pipeline of merged results runs on a commit of its own, whose last parent is the head.
-        if pipeline["sha"] != head:
-            commit = self._get(f"projects/{pipeline['project_id']}/repository/commits/{pipeline['sha']}")
-            if not pipeline["ref"].startswith("refs/merge-requests/") or commit["parent_ids"][1:] != [head]:
-                return []
-        return self._jobs(pipeline)
+        tested = pipeline["sha"]
+        if re.fullmatch(r"refs/merge-requests/\d+/(merge|train)", pipeline["ref"]):  # it runs on a merge of the head
+            tested = self._get(f"projects/{pipeline['project_id']}/repository/commits/{tested}")["parent_ids"][-1]
+        return self._jobs(pipeline) if tested == head else []
 
     def _jobs(self, pipeline: Mapping[str, Any]) -> list[Check]:
         """Return the jobs of a pipeline, and of the failed ones that it has triggered."""

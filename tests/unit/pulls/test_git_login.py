@@ -1,0 +1,76 @@
+"""A Gitea is recognized without a login, and is then called with the one that git has. The server is a mock."""
+
+import base64
+import json
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import pytest
+
+from tests.support.trees import repository, sh
+from zenmesh import OperationFailed, UsageError
+from zenmesh.conversation.pulls.forges import forge_for, setting_for
+from zenmesh.conversation.pulls.programs import Programs
+from zenmesh.conversation.pulls.remotes import Remotes
+
+pytestmark = pytest.mark.long
+
+
+class Handler(BaseHTTPRequestHandler):
+    """A server below /git. It notes the login of each request."""
+
+    def do_GET(self):
+        login = base64.b64decode(self.headers.get("Authorization", "").removeprefix("Basic ")).decode()
+        self.server.logins.append(login)
+        if self.path == "/git/api/v1/version":
+            status, value = self.server.version
+        elif login != "bob:made-up":
+            status, value = 401, {"message": "wrong"}
+        elif self.path == "/git/api/v1/repos/team/shop":
+            status, value = 200, {"id": 1, "full_name": "team/shop"}
+        else:
+            status, value = 200, []
+        self.send_response(status)
+        self.end_headers()
+        self.wfile.write(json.dumps(value).encode())
+
+    def log_message(self, *_): ...
+
+
+@pytest.fixture
+def server():
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        server.logins, server.version = [], (200, {"version": "1.25.5"})
+        threading.Thread(target=server.serve_forever, args=[0.02], daemon=True).start()
+        yield server
+        server.shutdown()
+
+
+def find(server, directory, user="", password=""):
+    top = repository(directory / "shop", {"a": "a\n"})
+    sh(top, f"git remote add origin http://{user}127.0.0.1:{server.server_port}/git/team/shop.git")
+    if password:
+        sh(top, f"git config credential.helper '!f() {{ echo username=bob; echo password={password}; }}; f'")
+    programs = Programs(top, prompts=False)
+    remote = Remotes(programs, "", ()).source()
+    return forge_for(setting_for(programs, remote), programs, remote, remote, "topic").find()
+
+
+@pytest.mark.parametrize("login", [{"password": "made-up"}, {"user": "bob:made-up@"}])
+def test_the_login_comes_from_a_helper_or_from_the_url(server, tmp_path, login):
+    server.version = 403, {"message": "Only signed in user is allowed to call APIs."}
+    assert find(server, tmp_path, **login) is None
+    assert (server.logins[0], set(server.logins[1:])) == ("", {"bob:made-up"})
+
+
+@pytest.mark.parametrize(("password", "words"), [("", "git has no login"), ("old", "refuses git's login")])
+def test_a_missing_or_wrong_login_names_the_page_for_tokens(server, tmp_path, password, words):
+    with pytest.raises(OperationFailed, match=f"{words}.*/git/user/settings/applications"):
+        find(server, tmp_path, password=password)
+
+
+def test_another_kind_of_server_gets_no_login(server, tmp_path):
+    server.version = 404, {"message": "Not Found"}
+    with pytest.raises(UsageError, match="whose forge is not known"):
+        find(server, tmp_path, user="bob:made-up@")
+    assert server.logins == [""]
