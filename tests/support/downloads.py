@@ -13,5 +13,6 @@ if __name__ == "__main__":
         claude_flow.install(program)
     pypi.ray()
     pypi.pre_commit()
+    pypi.litellm()
     registry.tools()
     small_model.weights()

@@ -48,3 +48,8 @@ def pre_commit() -> Path:
 def ray() -> Path:
     """Return a Python with Ray. Run it with `loopback_only`: Ray contacts a public address to learn its own."""
     return installed("ray", "ray==2.61.0")
+
+
+def litellm() -> Path:
+    """Return a Python with LiteLLM's proxy. `tests.support.litellm` runs it."""
+    return installed("litellm", "litellm[proxy]==1.115.1")
