@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from hashlib import sha256
-from pathlib import Path
 
 MAX_NEEDS = 24  # of each kind
 MAX_NAME = 100  # characters of a host or a tool
@@ -45,16 +43,9 @@ def lend_options(hosts: Sequence[str], tools: Sequence[str] = ()) -> str:
     return " ".join([*(f"--add-host {host}" for host in hosts), *(f"--add-tool {tool}" for tool in tools)])
 
 
-def consent_file(agents: Path, hosts: Sequence[str], tools: Sequence[str]) -> Path:
-    """Return the file in a home's `agents` that exists once the user allows these needs for her own checks.
-
-    She allows them as a whole, so no project can pair the tool of another one with a host of its own.
-    """
-    return agents / ".allowed" / sha256(lend_options(sorted(hosts), sorted(tools)).encode()).hexdigest()
-
-
 def effect_of(hosts: Sequence[str], tools: Sequence[str], who: str = "all tasks of that pool") -> str:
     """Say what `lend_options` opens."""
     opened = {"exchange any data with": hosts, "read and run the installed": tools}
     rights = (f"{right} {', '.join(names)}" for right, names in opened.items() if names)
-    return f"Then {who} can {', and '.join(rights)}"
+    effect = f"Then {who} can {', and '.join(rights)}"
+    return f"{effect}, with all packages in the same environment" if tools else effect

@@ -31,9 +31,10 @@ from mesh.agents.gateway.control import Gateway, uses_gateway
 from mesh.agents.gateway.private.tokens import trust_variables
 from mesh.agents.log import AgentLog
 from mesh.agents.presets import PRESETS
+from mesh.agents.sandbox import consent
 from mesh.agents.sandbox.images import store
 from mesh.agents.sandbox.launch import GATEWAY_DIR
-from mesh.agents.sandbox.needs import equipped, lack_in, request_text
+from mesh.agents.sandbox.needs import equipped, explained, lack_in, request_text
 from mesh.agents.sandbox.processes import READ_BYTES, Launcher, Process
 from mesh.agents.sandbox.program import Setup, write_shared_files
 from mesh.agents.sandbox.sandbox import Sandbox
@@ -53,7 +54,7 @@ from mesh.storage.chunks import ChunkStore
 from wire.errors import ZenmeshError
 from zenmesh import files
 from zenmesh._checker import CHECKER
-from zenmesh._needs import consent_file
+from zenmesh._manifest import read_root
 
 LOGGER = logging.getLogger("zenmesh.agents")
 
@@ -203,23 +204,30 @@ class AgentContext:
         """The variables by which its processes trust the gateway's certificates."""
         return trust_variables(self.pool.index_tokens, GATEWAY_DIR, self.setup.pool.indexes)
 
-    def awaits_consent(self, project: Project) -> bool:
-        """Return True if this is the user's own sandbox, and she has not allowed what `project` needs."""
-        file = consent_file(self.host.directory, project.hosts, project.tools)
-        return self.pool.type == CHECKER and not os.path.exists(file)
+    async def meet_needs(self, project: Project, sent: bytes | None) -> tuple[Lack, str] | None:
+        """Give all later processes what `project` needs, until `leave_image`. `sent` is the root of its files.
 
-    async def meet_needs(self, project: Project) -> Lack | None:
-        """Give all later processes what `project` needs, until `leave_image`, or return what the pool lacks."""
+        If the pool lacks something, return that and the error for the borrower.
+        """
         setup = self.shared.setup
         if project.hosts or project.tools:
-            if self.pool.type == CHECKER and not self.awaits_consent(project):
-                setup = replace(setup, pool=await in_thread(equipped, self.pool, project))
+            is_own = self.pool.type == CHECKER
+            allowed = await in_thread(self._consent, project, sent) if is_own else None
+            if allowed is not None:
+                setup = replace(setup, pool=await in_thread(equipped, self.pool, project, allowed.programs))
             if (lack := await in_thread(lack_in, setup, project)) is not None:
-                if not self.awaits_consent(project):
+                awaits_consent = is_own and allowed is None
+                if not awaits_consent:
                     self.shared.note_request(lack)
-                return lack
+                return lack, explained(self.pool.type, lack, awaits_consent)
         self.setup = replace(setup, env=project.env) if project.env else setup
         return None
+
+    def _consent(self, project: Project, sent: bytes | None) -> consent.Consent | None:
+        """Return what the user has allowed for the repository that she has sent. An image brings its own tools."""
+        origin = read_root(self.host.chunks.get(sent)).origin if sent else b""
+        tools = () if project.image else project.tools
+        return consent.given(consent.consent_file(self.host.directory, origin, project.hosts, tools))
 
     async def use_image(self, name: str, tell: Callable[[str], None]) -> None:
         """Start all later processes on this image, until `leave_image`. Raises ZenmeshError and OSError."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 
@@ -50,9 +51,13 @@ def advised(text):
 
 def test_the_own_sandbox_opens_what_she_has_allowed_once_and_nothing_else(swarms, tmp_path):
     shop = repository(tmp_path / "shop", {".zenmesh.toml": SETTINGS})
-    assert "project check --allow`" in typed(swarms[1], "project", "check", shop, check=False).err
+    asked = typed(swarms[1], "project", "check", shop, check=False).err
+    assert "project check --allow`" in asked
+    assert os.path.realpath(shutil.which("fetch-it")) in asked
     assert "the check has passed" in typed(swarms[1], "project", "check", shop, "--allow").out
     assert "the check has passed" in typed(swarms[1], "project", "check", shop).out
+    cloned = repository(tmp_path / "cloned", {".zenmesh.toml": SETTINGS})
+    assert "project check --allow`" in typed(swarms[1], "project", "check", cloned, check=False).err
     (shop / ".zenmesh.toml").write_text(SETTINGS.replace("tools = [", 'tools = ["real", '))
     assert "project check --allow`" in typed(swarms[1], "project", "check", shop, check=False).err
     (shop / ".zenmesh.toml").write_text('check = "! command -v fetch-it; test -z $EDITION$HTTPS_PROXY"')

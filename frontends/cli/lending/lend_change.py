@@ -19,7 +19,7 @@ from frontends.cli.lending.lend_indexes import index_hints, token_entry
 from frontends.cli.lending.lend_program import find_command, find_preset
 from frontends.cli.lending.lend_project import project_fields, project_warnings
 from frontends.cli.lending.lend_quota import cache_warnings, price_warnings, with_quota
-from frontends.cli.lending.lend_tools import read_warnings, try_tools
+from frontends.cli.lending.lend_tools import environment_warnings, read_warnings, try_tools
 from frontends.cli.lending.lend_trial import try_pool
 from frontends.cli.lending.model_trial import try_model
 from mesh.agents.gateway.apis import APIS
@@ -134,6 +134,7 @@ def change_pool(
         sandbox = sandbox_of(home, config)
         pools_of(home, config, sandbox)  # raises if the node could not start with this configuration
         warnings = list(_warnings(pool, sandbox))
+        warnings += environment_warnings(pool, before.get("tools", ()))
         if pool.engine is Engine.LOCAL and given.keys() != {"lend_to"}:  # a broken agent must not keep a borrower in
             warnings += try_pool(home, config, pool)
         warnings += read_warnings(table.get("readable", ()) if "readable" in given else ())

@@ -8,9 +8,10 @@ from pathlib import Path
 
 from bootstrap.home.config import Config
 from bootstrap.home.home import Home
+from frontends.cli.console import agrees, can_ask
 from frontends.cli.lending.lend_trial import MISSING, run_in_sandbox
 from mesh.agents.sandbox.sandbox import wants_closed
-from mesh.agents.sandbox.tools import rustup_home
+from mesh.agents.sandbox.tools import is_environment, needs_of, rustup_home
 from mesh.protocol.agent_io import Pool
 from wire.errors import UsageError
 
@@ -32,6 +33,19 @@ def try_tools(home: Home, config: Config, pool: Pool) -> Iterator[str]:
             raise UsageError(f"--tool {name} does not work in the sandbox: {ran.complaint}. {advice}")
         if ran.status != 0:
             yield f"{name} starts in the sandbox, but does not tell its version: {ran.complaint}"
+
+
+def environment_warnings(pool: Pool, earlier: Sequence[str]) -> Iterator[str]:
+    """Name each environment that new tools open. On a terminal, ask instead. Raises UsageError if she says no."""
+    known = needs_of(map(os.path.expanduser, earlier)).places
+    for place in needs_of(map(os.path.expanduser, pool.tools)).places:
+        if place in known or not is_environment(place):
+            continue
+        opened = f"--tool opens {place}: all tasks of {pool.type} can read every package in it"
+        if not can_ask():
+            yield opened
+        elif not agrees(f"{opened}. Go on?"):
+            raise UsageError("nothing was changed. `uv tool install NAME` gives a tool an environment of its own")
 
 
 def read_warnings(paths: Sequence[str]) -> Iterator[str]:

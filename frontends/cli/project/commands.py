@@ -12,9 +12,10 @@ from typing import Annotated
 
 import typer
 
-from frontends.cli.asking import Result, hand_over, home_of, node_of, warn, write_new
+from frontends.cli.asking import Result, hand_over, node_of, warn, write_new
 from frontends.cli.console import say, show_text
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.project import allowing
 from frontends.cli.project.managers import Directory, has_version_from_git
 from frontends.cli.project.proposal import propose
 from frontends.cli.work import task_options as shared
@@ -24,11 +25,10 @@ from frontends.cli.work.tasks import SILENT_S
 from wire.errors import FailureKind
 from zenmesh import Client, NotRunning, Task, UsageError
 from zenmesh._checker import CHECKER
-from zenmesh._needs import consent_file, lend_options
+from zenmesh._needs import lend_options
 from zenmesh._project import FILE, project_fields
 from zenmesh._session import given
 from zenmesh._settings import TaskOptions
-from zenmesh._target import is_home
 from zenmesh.conversation.offers import STARTING_S, offline_members
 from zenmesh.conversation.trial import submit_trial
 from zenmesh.images.names import parse
@@ -83,7 +83,7 @@ def check(
     to: Annotated[str | None, typer.Option("--to", metavar="SWARM", help="Try it at this lender.")] = None,
     history: shared.HistoryOption = False,
     allow: Annotated[
-        bool, typer.Option("--allow", help="Open the project's hosts and tools to your own checks, from now on.")
+        bool, typer.Option("--allow", help="Open its hosts and tools to your own checks of this repository.")
     ] = False,
 ) -> int:
     """Try the project's set-up and check without a model.
@@ -96,7 +96,7 @@ def check(
     if not any(settings.get(name) for name in ("setup", "check", "services", "image")):
         raise UsageError(f"{top} has no set-up and no check: `zenmesh project init` proposes a {FILE}")
     if allow:
-        _allow(home, settings)
+        allowing.allow(home, top, settings)
     with Bar() as bar:
         node = node_of(home, credentials, bar.transfer)
         options: TaskOptions = {"repo": top, "setup": setup, "check": command, "to": to or (), "history": history}
@@ -114,27 +114,14 @@ def check(
     proposal = propose(top)
     unnamed = [name for name in ("hosts", "tools") if name not in settings and getattr(proposal, name)]
     check_ran = (outcome := task.info["check"]) and outcome["exit_status"] not in (None, *CANNOT_START)
+    if type_ == CHECKER and not (allow or as_json or check_ran):
+        allowing.tell_what_it_would_open(home, top, settings)
     if unnamed and not (as_json or check_ran):
         lines = " and ".join(f"{name} = {json.dumps(getattr(proposal, name))}" for name in unnamed)
         warn(f"{FILE} does not say what the project needs. It may be {lines}")
     if not (as_json or history) and has_version_from_git(Directory(top)):
         warn("its version comes from git's tags. Only --history sends them, with all commits, here and in a task")
     return int(FailureKind.REJECTED)
-
-
-def _allow(home: str | None, settings: Result) -> None:
-    hosts, tools = settings.get("hosts", ()), settings.get("tools", ())
-    if not (hosts or tools):
-        return
-    if not is_home(home):
-        raise UsageError(
-            f"only the node's machine can allow that: `zenmesh lend {CHECKER} {lend_options(hosts, tools)}`"
-        )
-    file = consent_file(home_of(home).agents, hosts, tools)
-    file.parent.mkdir(parents=True, exist_ok=True)
-    file.write_text(f"{lend_options(hosts, tools)}\n")
-    needs = ", ".join([*hosts, *tools])
-    warn(f"your own checks of any project with just these needs may use {needs}. To end that, remove {file}")
 
 
 def _directory(name: str) -> Path:

@@ -35,7 +35,6 @@ from mesh.agents.run.states import NEXT, RunState, Start
 from mesh.agents.run.talk import Talk
 from mesh.agents.sandbox.images.lender import mismatch_in
 from mesh.agents.sandbox.images.manifests import BadImage
-from mesh.agents.sandbox.needs import explained
 from mesh.agents.sandbox.processes import Ended, Process
 from mesh.agents.sandbox.program import TASK_SOCKET
 from mesh.agents.threads import in_thread
@@ -225,9 +224,9 @@ class Run:
         if self.outcome is None and context.setup is context.shared.setup:
             try:
                 project = (await self._complete_order()).project
-                if project is not None and (lack := await context.meet_needs(project)) is not None:
-                    error = explained(context.pool.type, lack, context.awaits_consent(project))[:MAX_ERROR]
-                    self.end(RunEnded(run=self.order.run, error=error, lack=lack))
+                if project is not None and (unmet := await context.meet_needs(project, self.order.files)):
+                    lack, error = unmet
+                    self.end(RunEnded(run=self.order.run, error=error[:MAX_ERROR], lack=lack))
                 elif project is not None and project.image:
                     await self._until_stopped(
                         partial(enter_image, self._context, self.order, project.image, self._say)

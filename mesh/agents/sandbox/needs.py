@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Sequence
 from dataclasses import replace
 from urllib.parse import urlsplit
 
@@ -11,9 +11,7 @@ from mesh.agents.gateway.mirrors.names import mirrors_in, public_hosts, replaced
 from mesh.agents.sandbox.own_indexes import own_indexes
 from mesh.agents.sandbox.packages import index_host
 from mesh.agents.sandbox.program import Setup
-from mesh.agents.sandbox.tool_search import find_tools
 from mesh.protocol.agent_io import Lack, Pool, Project
-from wire.errors import UsageError
 from zenmesh._checker import CHECKER
 from zenmesh._needs import effect_of, lend_options
 
@@ -50,16 +48,14 @@ def explained(type_: str, lack: Lack, awaits_consent: bool = False) -> str:
     return f"the project needs {lack}, which {whose} lacks. {who} can run {remedy_for(type_, lack)}"
 
 
-def equipped(pool: Pool, project: Project) -> Pool:
-    """Return the checker's pool with the project's tools and hosts, and the user's own mirrors. This blocks.
+def equipped(pool: Pool, project: Project, programs: Sequence[str] = ()) -> Pool:
+    """Return the checker's pool with these programs, the project's hosts, and the user's own mirrors. This blocks.
 
     A cloned project must not reach her machine or her network. So addresses are left out, and the gateway refuses a
     name that leads there. The host of a mirror for which the gateway answers stays closed too.
     """
-    tools, wanted = list(pool.tools), set(_closed_hosts(pool, project))
-    for name in () if project.image else project.tools:
-        with suppress(UsageError):  # `lack_in` names it
-            tools += find_tools([name])
+    tools = [*pool.tools, *programs]
+    wanted = set(_closed_hosts(pool, project))
     mirrors = [f"{kind}={url}" for kind, url in own_indexes().items() if wanted.intersection(public_hosts(kind))]
     pool = replace(pool, tools=tuple(dict.fromkeys(tools)), indexes=(*pool.indexes, *mirrors))
     direct = (index_host(mirror) for mirror in mirrors if not mirrors_in([mirror]))

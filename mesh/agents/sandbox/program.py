@@ -35,7 +35,7 @@ from mesh.agents.sandbox.processes import Program, obstacle
 from mesh.agents.sandbox.sandbox import Isolation, Mount, Sandbox, is_below, read_only
 from mesh.agents.sandbox.seccomp import closed_filter
 from mesh.agents.sandbox.system import SYSTEM, closed_path
-from mesh.agents.sandbox.tools import ToolMounts, needs_of
+from mesh.agents.sandbox.tools import ToolMounts, activation_scripts, needs_of
 from mesh.agents.workspaces.workspace import Retention, Workspace
 from mesh.protocol.agent_io import Mode, Pool
 
@@ -156,8 +156,11 @@ class Setup:
         real, seen = (space.task, view.task) if pool.mode is Mode.ONCE else (space.work, view.work)
         mounts, environment = self._mounts(space, view), {**self._environment(space, view), **variables}
         chosen = self._chosen(environment)
+        sandbox = self.sandbox
+        if self._closed:
+            sandbox = replace(sandbox, hidden=(*sandbox.hidden, *activation_scripts(self._readable)))
         if self.image is None:
-            around = self.sandbox.around(pool, [*read_only(self._readable), *mounts], seen, variables=chosen)
+            around = sandbox.around(pool, [*read_only(self._readable), *mounts], seen, variables=chosen)
         else:
             mounts += lender.mounts(self._readable)
             of_image = self._of_image(self.image, environment, view) | chosen
@@ -165,7 +168,7 @@ class Setup:
                 mounts += lacking
                 libraries = of_image.get("LD_LIBRARY_PATH"), lender.LIBRARY_DIR
                 of_image["LD_LIBRARY_PATH"] = os.pathsep.join(filter(None, libraries))
-            around = self.sandbox.around(pool, mounts, seen, self.image.mounts(mounts), of_image)
+            around = sandbox.around(pool, mounts, seen, self.image.mounts(mounts), of_image)
         return Program(
             command=(*around, *(command or launch.command)),
             directory=real,

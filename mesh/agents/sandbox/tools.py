@@ -5,6 +5,7 @@ A pool names each tool by its path. The rest follows from the files around it, a
 - A program in the `bin` of an installation of its own, such as a Rust toolchain, one Python of pyenv or one Node.js
   of nvm, comes with the parts of that installation that hold code. Its `etc`, its rc files and all above it stay
   hidden: that is where package managers keep tokens.
+- A venv's `activate` scripts stay hidden too: people add their keys to them.
 - A program in a directory that many share, such as ~/.local/bin or ~/.cargo/bin, comes alone.
 - The target of a link, the interpreter of a script and the Python of a venv are found by the same rules.
 """
@@ -35,6 +36,7 @@ _CODE = (
     "Cellar", "opt",  # Homebrew
 )  # fmt: skip
 _GO = ("VERSION", "api", "go.env", "misc", "pkg", "src")
+_ACTIVATES = re.compile(r"activate|^\.env", re.IGNORECASE)  # also `postactivate` of virtualenvwrapper
 _LINKS = Path("/run/tools")
 _FIRST_LINE = re.compile(rb"#![ \t]*(?:\S*/env[ \t]+(?:-S[ \t]+)?)?([^\r\n\0]+)")
 _VENV_HOME = re.compile(r"^home *= *(/.*)$", re.MULTILINE)
@@ -48,6 +50,7 @@ class ToolMounts:
     links: dict[Path, Path] = field(default_factory=dict)
     path: list[str] = field(default_factory=list)
     variables: dict[str, str] = field(default_factory=dict)
+    places: list[str] = field(default_factory=list)  # for people: the installations and single files of `readable`
 
 
 def needs_of(tools: Iterable[str], readable: Iterable[str] = ()) -> ToolMounts:
@@ -67,7 +70,21 @@ def needs_of(tools: Iterable[str], readable: Iterable[str] = ()) -> ToolMounts:
             needs.variables.setdefault("JAVA_HOME", str(tool.parent.parent))
     if home := rustup_home(readable):  # rustup would look in the agent's home
         needs.variables["RUSTUP_HOME"] = home
+    needs.places = list(dict.fromkeys(needs.places))
     return needs
+
+
+def is_environment(directory: str | Path) -> bool:
+    """Return True for a venv or a conda environment. It has the packages of some project, which may be private."""
+    return any(os.path.exists(Path(directory, mark)) for mark in ("pyvenv.cfg", "conda-meta"))
+
+
+def activation_scripts(readable: Iterable[str]) -> Iterator[Path]:
+    """Yield the scripts in the bin/ of each venv among these paths."""
+    for directory in map(Path, readable):
+        if directory.name == "bin" and os.path.exists(directory.with_name("pyvenv.cfg")):
+            with suppress(OSError):
+                yield from (directory / name for name in os.listdir(directory) if _ACTIVATES.search(name))
 
 
 def rustup_home(paths: Iterable[str]) -> str:
@@ -93,10 +110,12 @@ def _add(program: Path, needs: ToolMounts, seen: set[Path]) -> None:
     if not is_below(program, SYSTEM):
         if parts := list(_installation(program)):
             needs.readable += map(str, parts)
+            needs.places.append(str(parts[0] if parts[0].name == "node_modules" else parts[0].parent))
         elif program.is_symlink():  # keep it a link, because programs find their files through its target
             needs.links[program] = program.resolve()
         else:
             needs.readable.append(str(program))
+            needs.places.append(str(program))
     for other in _leads_to(program):
         _add(other, needs, seen)
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from frontends.cli.lending.lend_tools import find_tools, read_warnings
+from frontends.cli.lending.lend_tools import environment_warnings, find_tools, read_warnings
 from mesh.agents.acp import background
-from mesh.agents.sandbox import system
+from mesh.agents.sandbox import consent, system
 from mesh.agents.sandbox.tools import needs_of
 from tests.support.agents import bubblewrap, python, shell, working
 from wire.errors import UsageError
@@ -37,6 +37,7 @@ HOME = {  # "-> " makes a link, and ~ is this home
     ".local/bin/lint": f"-> ~/{VENV}/bin/lint",
     f"{VENV}/bin/lint": f"#!~/{VENV}/bin/python\necho lint\n",
     f"{VENV}/bin/python": "-> ~/pythons/3.13.0/bin/python3",
+    **dict.fromkeys((f"{VENV}/bin/{name}" for name in ("activate", "Activate.ps1", "postactivate")), SECRET),
     f"{VENV}/pyvenv.cfg": "home = ~/pythons/3.13.0/bin\n",
     "pythons/3.13.0/bin/python3": "-> /bin/sh",
     ".local/bin/bundle": "-> ../lib/node_modules/bundle/cli.js",
@@ -80,7 +81,7 @@ async def test_tools_of_each_kind_run_and_show_no_token(home, tmp_path, monkeypa
     async with working(tmp_path / "node", pool, sandbox=bubblewrap()) as driver:
         printed = await driver.printed(f"for tool in {' '.join(TOOLS)}; do echo $($tool 2>&1); done")
         assert tuple(printed.splitlines()) == TOOLS
-        assert await driver.printed(f"grep -rl '{SECRET}' {home}; echo $?") == "1"
+        assert await driver.printed(f"grep -rls '{SECRET}' {home} | wc -l") == "0"
 
 
 @pytest.mark.parametrize(("name", "why"), [("absent", "no such program"), ("inactive", "pyenv does not run")])
@@ -94,6 +95,22 @@ def test_a_jdk_becomes_java_home_and_a_system_directory_hides_no_tool(tmp_path):
     needs = needs_of(["/bin/sh", f"{tmp_path}/jdk/bin/java"])
     assert (needs.path, needs.variables) == ([f"{tmp_path}/jdk/bin"], {"JAVA_HOME": f"{tmp_path}/jdk"})
     assert {Path(path).name for path in needs.readable} == {"bin", "lib", "release"}
+
+
+def test_a_consent_names_the_real_directories_and_ends_when_a_tool_leads_elsewhere(home, tmp_path):
+    consent.save(file := tmp_path / "consent", shown := consent.proposed(["lint", "absent"]))
+    assert shown.places == (f"{home}/{VENV}", f"{home}/pythons/3.13.0")
+    assert consent.given(file) == shown
+    (home / ".local/bin/lint").unlink()
+    (home / ".local/bin/lint").symlink_to(home / "conda/bin/solve")
+    assert consent.given(file) is None
+
+
+def test_a_lender_is_told_once_of_the_environment_that_a_tool_opens(home):
+    pool = shell(closed=True, tools=tuple(find_tools(["lint", "cargo"])))
+    (warning,) = environment_warnings(pool, ())
+    assert f"opens {home}/{VENV}:" in warning
+    assert list(environment_warnings(pool, pool.tools)) == []
 
 
 def test_reading_the_directory_of_a_version_manager_is_warned_of(home):

@@ -1,0 +1,58 @@
+"""`project check --allow`: show what a repository's needs open, and store the user's consent."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from frontends.cli.asking import Result, home_of, warn
+from frontends.cli.console import agrees, can_ask
+from zenmesh import UsageError
+from zenmesh._checker import CHECKER
+from zenmesh._needs import lend_options
+from zenmesh._target import is_home
+
+
+def allow(home: str | None, top: Path, settings: Result) -> None:
+    """Let her own checks of the repository `top` use its hosts and tools. Raises UsageError."""
+    from mesh.agents.sandbox import consent
+
+    hosts, tools = settings.get("hosts", ()), _tools(settings)
+    if not (hosts or tools):
+        return
+    if not is_home(home):
+        command = f"zenmesh lend {CHECKER} {lend_options(hosts, tools)}"
+        raise UsageError(f"only the node's machine can allow that: `{command}`")
+    file, wanted = _file(home, top, settings), consent.proposed(tools)
+    opened = f"your own checks of {top.resolve()} may use {', '.join([*hosts, *tools])}"
+    if wanted.places:
+        opened += f", and read {_described(wanted.places)}"
+        if can_ask() and consent.given(file) != wanted and not agrees(f"With --allow, {opened}. Go on?"):
+            raise UsageError("nothing was allowed")
+    consent.save(file, wanted)
+    warn(f"{opened}. To end that, remove {file}")
+
+
+def tell_what_it_would_open(home: str | None, top: Path, settings: Result) -> None:
+    """Name the directories that `--allow` would open in this shell, unless she has allowed the repository's needs."""
+    from mesh.agents.sandbox import consent
+
+    if is_home(home) and consent.given(_file(home, top, settings)) is None:
+        places = consent.proposed(_tools(settings)).places
+        if places:
+            warn(f"with --allow, its checks could read {_described(places)}")
+
+
+def _tools(settings: Result) -> list[str]:
+    """Return the tools that must come from this machine. An image brings its own."""
+    return [] if settings.get("image") else list(settings.get("tools", ()))
+
+
+def _file(home: str | None, top: Path, settings: Result) -> Path:
+    from mesh.agents.sandbox.consent import consent_file
+    from zenmesh.files.borrower.origins import name_of
+
+    return consent_file(home_of(home).agents, name_of(top.resolve()), settings.get("hosts", ()), _tools(settings))
+
+
+def _described(places: tuple[str, ...]) -> str:
+    return f"all code in {', '.join(places)}"

@@ -1,0 +1,56 @@
+"""The user's consent to what one repository needs in her own checks: its hosts, and its tools as she has seen them.
+
+`project check --allow` finds the tools in her shell, and stores their paths with the directories that come with them.
+The node takes these paths, and never searches its own PATH. The needs count as a whole, so a project cannot pair a
+tool that she has allowed with a host of its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from hashlib import sha256
+from pathlib import Path
+
+import msgspec
+
+from mesh.agents.sandbox.tool_search import find_tools
+from mesh.agents.sandbox.tools import needs_of
+from wire.errors import UsageError
+from zenmesh._needs import lend_options
+
+
+class Consent(msgspec.Struct, frozen=True):
+    """The programs that a project gets, and the files and directories outside of the system that they open."""
+
+    programs: tuple[str, ...]
+    places: tuple[str, ...]
+
+
+def consent_file(agents: Path, origin: bytes, hosts: Sequence[str], tools: Sequence[str]) -> Path:
+    """Return the file in a home's `agents` for these needs of the repository with this `Root.origin`."""
+    needs = sha256(lend_options(sorted(hosts), sorted(tools)).encode()).hexdigest()[:32]
+    return agents / ".allowed" / f"{origin.hex()}-{needs}"
+
+
+def proposed(tools: Sequence[str]) -> Consent:
+    """Return what these tools would open, as this process finds them. A missing one is left out. This blocks."""
+    programs: list[str] = []
+    for name in tools:
+        with suppress(UsageError):
+            programs += find_tools([name])
+    return Consent(tuple(dict.fromkeys(programs)), tuple(needs_of(programs).places))
+
+
+def save(file: Path, consent: Consent) -> None:
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_bytes(msgspec.json.encode(consent))
+
+
+def given(file: Path) -> Consent | None:
+    """Return the stored consent, unless its programs now lead to other places than she has seen. This blocks."""
+    try:
+        consent = msgspec.json.decode(file.read_bytes(), type=Consent)
+    except (OSError, msgspec.DecodeError):
+        return None
+    return consent if set(needs_of(consent.programs).places) == set(consent.places) else None
