@@ -52,4 +52,4 @@ def ray() -> Path:
 
 def litellm() -> Path:
     """Return a Python with LiteLLM's proxy. `tests.support.litellm` runs it."""
-    return installed("litellm", "litellm[proxy]==1.114.3")
+    return installed("litellm", "litellm[proxy]==1.108.22")
