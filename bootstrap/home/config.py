@@ -26,9 +26,10 @@ from consensus.governance.actions import ACTIONS
 from consensus.governance.proposals import Choice
 from mesh.agents.gateway.apis import APIS
 from mesh.agents.gateway.named_prices import named_price
+from mesh.agents.gateway.own_settings import INDEXES
 from mesh.agents.gateway.private.tokens import IndexToken
 from mesh.agents.presets import PRESETS
-from mesh.agents.sandbox.packages import INDEXES, index_host
+from mesh.agents.sandbox.packages import index_host
 from mesh.protocol.agent_io import (
     IMAGES_MIB,
     KEEP_MIB,

@@ -201,8 +201,9 @@ class AgentContext:
 
     @property
     def trust(self) -> dict[str, str]:
-        """The variables by which its processes trust the gateway's certificates."""
-        return trust_variables(self.pool.index_tokens, GATEWAY_DIR, self.setup.pool.indexes)
+        """The variables by which its processes trust the lender's and the gateway's certificates."""
+        pool = self.setup.pool
+        return trust_variables(self.pool.index_tokens, GATEWAY_DIR, pool.indexes, pool.allow_hosts)
 
     async def meet_needs(self, project: Project, sent: bytes | None) -> tuple[Lack, str] | None:
         """Give all later processes what `project` needs, until `leave_image`. `sent` is the root of its files.

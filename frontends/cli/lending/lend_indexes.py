@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from urllib.parse import urlsplit
 
 from mesh.agents.gateway.mirrors.names import public_hosts
-from mesh.agents.sandbox.own_indexes import own_indexes
+from mesh.agents.gateway.own_settings import own_indexes
 from mesh.agents.sandbox.packages import index_host
 from mesh.protocol.agent_io import Pool
 from wire.errors import UsageError

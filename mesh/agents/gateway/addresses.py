@@ -33,6 +33,10 @@ def is_loopback(entry: str) -> bool:
     return host == "localhost"
 
 
+def joined(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
 def is_bedrock(url: str) -> bool:
     """Return True if `url` is a server of Amazon Bedrock."""
     return _BEDROCK.fullmatch(urlsplit(url).hostname or "") is not None

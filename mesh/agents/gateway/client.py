@@ -16,6 +16,7 @@ import httpx
 import truststore
 from msgspec.structs import replace
 
+from mesh.agents.gateway.authorities import named_authorities
 from mesh.agents.gateway.failures import BAD_CERTIFICATE, CUT, NO_PROXY, UNREACHABLE, words_of
 from mesh.agents.gateway.messages import UpstreamError
 
@@ -27,12 +28,13 @@ _PROXY_SCHEMES = {"http": "http", "https": "https", "socks": "socks5", "socks5":
 
 
 @cache
-def client_for(url: str) -> httpx.AsyncClient:
-    """Return the shared client for a model server. Raises ValueError if the environment's settings are wrong."""
-    tls = _tls_context() if url.startswith("https:") else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+def client_for(url: str, proxy: str | None = None) -> httpx.AsyncClient:
+    """Return the shared client for a server, by default with the proxy of a model server. Raises ValueError."""
+    tls = tls_context() if url.startswith("https:") else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    proxy = proxy_for(url) if proxy is None else proxy
     return httpx.AsyncClient(
         verify=tls,
-        proxy=_checked(proxy, tls) if (proxy := proxy_for(url)) else None,
+        proxy=parsed_proxy(proxy) if proxy else None,
         trust_env=False,  # httpx would fail for any proxy that it cannot use, also if this server needs none
         timeout=httpx.Timeout(SILENCE_S, connect=CONNECT_S),
         limits=httpx.Limits(max_connections=None, keepalive_expiry=KEEP_ALIVE_S),
@@ -42,10 +44,14 @@ def client_for(url: str) -> httpx.AsyncClient:
 def proxy_for(url: str) -> str:
     """Return the environment's proxy for `url`, or "". Plain HTTP gets none, because a proxy would see the key."""
     proxies = getproxies_environment()
-    exempt = proxies.get("no", "").replace(",", " ").split()
-    if not url.startswith("https:") or any(_exempts(entry, url) for entry in exempt):
+    if not url.startswith("https:") or is_exempt(url, proxies.get("no", "")):
         return ""
     return (proxies.get("https") or proxies.get("all", "")).strip()
+
+
+def is_exempt(url: str, no_proxy: str) -> bool:
+    """Return True if a list in the form of NO_PROXY covers `url`."""
+    return any(_exempts(entry, url) for entry in no_proxy.replace(",", " ").split())
 
 
 def failure_of_transport(error: httpx.HTTPError, url: str, key: str) -> UpstreamError:
@@ -61,8 +67,8 @@ def failure_of_transport(error: httpx.HTTPError, url: str, key: str) -> Upstream
     return replace(NO_PROXY if proxy_for(url) else UNREACHABLE, words=words)
 
 
-def _tls_context() -> ssl.SSLContext:
-    """Trust only the authorities that the environment names. If it names none, trust the system's and certifi's.
+def tls_context() -> ssl.SSLContext:
+    """Trust the authorities that the user names. Without OpenSSL's variables, trust the system's and certifi's too.
 
     Unlike the default context of Python 3.13, this one is not strict about extensions: many companies' CAs lack some.
     """
@@ -76,10 +82,13 @@ def _tls_context() -> ssl.SSLContext:
             context.load_verify_locations(file or certifi.where())
     except OSError as error:
         raise ValueError(f"SSL_CERT_FILE must name certificates in PEM format: {file}: {error.strerror}") from None
+    for certificate in named_authorities():
+        with suppress(ssl.SSLError, UnicodeDecodeError):
+            context.load_verify_locations(cadata=certificate.decode("ascii"))
     return context
 
 
-def _checked(proxy: str, tls: ssl.SSLContext) -> httpx.Proxy:
+def parsed_proxy(proxy: str) -> httpx.Proxy:
     """Parse a proxy's address. Its password may have any character, and the error does not quote it."""
     scheme, _, rest = proxy.partition("://") if "://" in proxy else ("http", "", proxy)
     login, _, address = rest.rpartition("@")
@@ -89,7 +98,7 @@ def _checked(proxy: str, tls: ssl.SSLContext) -> httpx.Proxy:
         return httpx.Proxy(
             f"{scheme}://{address}",
             auth=(user, password) if login else None,
-            ssl_context=tls if scheme == "https" else None,
+            ssl_context=tls_context() if scheme == "https" else None,
         )
     raise ValueError("HTTPS_PROXY or ALL_PROXY must be HOST:PORT after http://, https:// or socks5://")
 

@@ -8,12 +8,14 @@ import socket
 import sys
 from collections import defaultdict
 from contextlib import chdir, suppress
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import msgspec
 import trio
 from msgspec.structs import asdict, replace
 
+from mesh.agents.gateway.authorities import bundle
 from mesh.agents.gateway.billing import OutputRate
 from mesh.agents.gateway.budget import Account, Budget
 from mesh.agents.gateway.client import client_for
@@ -39,6 +41,7 @@ from mesh.agents.gateway.messages import (
 )
 from mesh.agents.gateway.model_server import KeyHeader
 from mesh.agents.gateway.omissions import Omission, Omissions
+from mesh.agents.gateway.private.tokens import BUNDLE
 from mesh.protocol.spending import Limits, Quota, Usage
 
 if TYPE_CHECKING:
@@ -128,6 +131,7 @@ async def _serve_run(state: _Run, pace: OutputRate, key_header: KeyHeader) -> No
     try:
         client = client_for(order.access.url)
         relay = _relay_for(state, proxy)
+        _write_certificates(order, relay)
         listener = _listen(order.directory)
     except (OSError, ValueError) as error:
         LOGGER.error("the gateway cannot open: %s", error)
@@ -160,7 +164,12 @@ def _relay_for(state: _Run, proxy: Proxy) -> Relay | None:
         return None
     from mesh.agents.gateway.private.relay import Relay  # few pools need it, and its libraries take memory
 
-    return Relay(state.order.access, state.order.directory, proxy, state.reached)
+    return Relay(state.order.access, proxy, state.reached)
+
+
+def _write_certificates(order: Open, relay: Relay | None) -> None:
+    if order.access.hosts or relay:
+        Path(os.fsdecode(order.directory), BUNDLE).write_bytes(bundle(relay.authority if relay else b""))
 
 
 def _listen(directory: bytes) -> trio.SocketListener:

@@ -58,7 +58,7 @@ class RemoteRun(Run):
                 await self._open_gateway()
                 if self.outcome is not None:
                     raise RemoteError(self.outcome.error.removeprefix("it cannot begin: "))
-                with suppress(FileNotFoundError):  # only a gateway that answers for an index has certificates
+                with suppress(FileNotFoundError):  # only a gateway with hosts or indexes has certificates
                     return (sockets / BUNDLE).read_bytes()
             case Close() if shared.gateway:
                 return await shared.gateway.close(self.order.run)

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from mesh.agents.gateway.hosts import names_for
 from mesh.agents.gateway.mirrors.names import mirrors_in, public_hosts, replaced_by
-from mesh.agents.sandbox.own_indexes import own_indexes
+from mesh.agents.gateway.own_settings import own_indexes
 from mesh.agents.sandbox.packages import index_host
 from mesh.agents.sandbox.program import Setup
 from mesh.protocol.agent_io import Lack, Pool, Project

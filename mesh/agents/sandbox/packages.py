@@ -7,7 +7,7 @@ conversation, and never travels with its history.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from string import Template
@@ -50,16 +50,10 @@ _LOCATIONS = {
     "CONDA_ENVS_PATH": "$share/conda/envs",
     "MAMBA_ROOT_PREFIX": "$share/conda",
 }
-_PROGRAMS = ("$local/bin", "$share/go/bin", "$share/gem/bin")
+_PROGRAMS = ("$local/bin", "$local/bin/bin", "$share/go/bin", "$share/gem/bin")  # pnpm 11 has the second
 _INSTALLS = (b"conda/envs", b"gem", b"go/bin", b"pipx/venvs", b"pnpm/global", b"uv/tools")  # the rest are downloads
 _SHARED = {"uv", "pipx", "pnpm", "mise", "rustup", "virtualenv", "man", "doc"} | {
     path.split("/")[1] for path in _LOCATIONS.values() if path.startswith("$share/")
-}
-
-INDEXES: Mapping[str, tuple[str, ...]] = {  # the variables that name an index of each kind
-    "pypi": ("PIP_INDEX_URL", "UV_DEFAULT_INDEX"),
-    "npm": ("npm_config_registry", "YARN_REGISTRY", "YARN_NPM_REGISTRY_SERVER", "COREPACK_NPM_REGISTRY"),
-    "go": ("GOPROXY",),
 }
 
 

@@ -3,31 +3,27 @@
 from __future__ import annotations
 
 import os
-import re
 import ssl
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import cache
 from ipaddress import ip_address
-from pathlib import Path
 from typing import NamedTuple
 
-import certifi
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 _SIGNS_CERTIFICATES = x509.KeyUsage(False, False, False, False, False, True, False, False, False)
 
 
 class Identity(NamedTuple):
-    """The gateway's side of TLS, and all that a sandbox is to trust."""
+    """The gateway's side of TLS, and the certificate that a sandbox is to trust for it."""
 
     context: ssl.SSLContext
-    bundle: bytes
+    authority: bytes
 
 
 @cache
@@ -55,7 +51,7 @@ def identity_for(hosts: frozenset[str]) -> Identity:
         file.write(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
         file.write(leaf.public_bytes(Encoding.PEM))
         context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
-    return Identity(context, b"\n".join([*_usual_authorities(), authority.public_bytes(Encoding.PEM)]))
+    return Identity(context, authority.public_bytes(Encoding.PEM))
 
 
 def _draft(name: str, key: ec.EllipticCurvePrivateKey) -> x509.CertificateBuilder:
@@ -74,12 +70,3 @@ def _name_of(host: str) -> x509.GeneralName:
     with suppress(ValueError):
         return x509.IPAddress(ip_address(host))
     return x509.DNSName(host)
-
-
-def _usual_authorities() -> list[bytes]:
-    """Return the certificates for all other hosts, since most variables replace a program's own list."""
-    found: list[bytes] = []
-    for path in filter(None, (ssl.get_default_verify_paths().cafile, certifi.where())):  # follows SSL_CERT_FILE
-        with suppress(OSError):
-            found += _CERTIFICATE.findall(Path(path).read_bytes())  # such a file may hold a key too
-    return list(dict.fromkeys(found))

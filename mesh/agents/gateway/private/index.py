@@ -13,12 +13,12 @@ from urllib.parse import quote, unquote
 import httpx
 import trio
 
-from mesh.agents.gateway.client import client_for
 from mesh.agents.gateway.connection import Refused
 from mesh.agents.gateway.hosts import Proxy, joined
 from mesh.agents.gateway.messages import PrivateIndex
 from mesh.agents.gateway.mirrors.pages import Page
 from mesh.agents.gateway.private.routes import KINDS, file_of
+from mesh.agents.gateway.way_out import package_client
 
 LOGGER = logging.getLogger("zenmesh.gateway")
 
@@ -39,7 +39,7 @@ class Index:
     def __init__(self, index: PrivateIndex, blank: Callable[[bytes], bytes], proxy: Proxy) -> None:
         self.url = httpx.URL(index.url.rstrip("/") + "/")
         self.address = address_of(self.url)
-        client_for(_server_of(self.url))  # wrong settings of TLS or of a proxy show when the run opens
+        package_client(self.url)  # wrong settings of TLS or of a proxy show when the run opens
         user = "__token__" if index.user is None else index.user
         basic = base64.b64encode(f"{user}:{index.secret}".encode())
         is_bearer = index.kind == "npm" and index.user is None
@@ -145,7 +145,7 @@ def _port_of(url: httpx.URL) -> int:
 async def send(method: str, url: httpx.URL, headers: Headers) -> httpx.Response:
     """Send one request. It is built here, because the client would add the cookies of earlier answers."""
     request = httpx.Request(method, url, headers={b"accept-encoding": b"identity", **dict(headers)})
-    response = await client_for(_server_of(url)).send(request, stream=True)
+    response = await package_client(url).send(request, stream=True)
     if response.status_code == httpx.codes.UNAUTHORIZED and "authorization" in request.headers:
         await response.aclose()
         LOGGER.warning("the index %s refuses your token", _server_of(url))

@@ -6,11 +6,9 @@ It adds the lender's token, and takes it out of the answers.
 from __future__ import annotations
 
 import logging
-import os
 import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing, suppress
-from pathlib import Path
 
 import h11
 import httpx
@@ -25,7 +23,6 @@ from mesh.agents.gateway.mirrors.names import ANSWERED
 from mesh.agents.gateway.mirrors.pages import Mirror, Page
 from mesh.agents.gateway.private.certificates import identity_for
 from mesh.agents.gateway.private.index import MAX_REDIRECTS, Headers, Index, address_of, send
-from mesh.agents.gateway.private.tokens import BUNDLE
 
 LOGGER = logging.getLogger("zenmesh.gateway")
 
@@ -40,9 +37,9 @@ _MIRRORS: dict[str, Mirror] = {"pypi": pypi.answers, "npm": npm.answers}
 
 
 class Relay:
-    """The indexes of one run, whose socket is in `directory`. Raises OSError and ValueError."""
+    """The indexes of one run. Raises OSError and ValueError."""
 
-    def __init__(self, access: Access, directory: bytes, proxy: Proxy, on_reached: Callable[[str], None]) -> None:
+    def __init__(self, access: Access, proxy: Proxy, on_reached: Callable[[str], None]) -> None:
         self._indexes = [Index(index, self._blank, proxy) for index in access.indexes]
         self._secrets = sorted({secret for index in self._indexes for secret in index.secrets}, key=len, reverse=True)
         self._proxy, self._on_reached = proxy, on_reached
@@ -54,9 +51,9 @@ class Relay:
         self._servers = {address: httpx.URL(f"https://{address}") for address in self._mirrors}
         self._servers |= {index.address: index.url for index in self._indexes}
         self._tls: ssl.SSLContext | None = None
+        self.authority = b""  # the certificate by which a sandbox trusts it
         if hosts := frozenset(url.host for url in self._servers.values() if url.scheme == "https"):
-            self._tls, bundle = identity_for(hosts)
-            Path(os.fsdecode(directory), BUNDLE).write_bytes(bundle)
+            self._tls, self.authority = identity_for(hosts)
 
     def takes(self, request: h11.Request) -> bool:
         """Return True if `request` asks for a tunnel to a host for which the gateway answers."""

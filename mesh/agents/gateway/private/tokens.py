@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from mesh.agents.gateway.addresses import is_loopback
+from mesh.agents.gateway.authorities import has_own_authorities
 from mesh.agents.gateway.keys import MAX_KEY_BYTES
 from mesh.agents.gateway.messages import PrivateIndex
 from mesh.agents.gateway.mirrors.names import mirrors_in
@@ -26,6 +27,8 @@ _TRUST = (
     "NODE_EXTRA_CA_CERTS",  # npm, pnpm, Yarn
     "npm_config_cafile",  # the same, if an npmrc of the system names other certificates
     "CURL_CA_BUNDLE",
+    "GIT_SSL_CAINFO",
+    "CARGO_HTTP_CAINFO",
     "DENO_CERT",
 )
 
@@ -77,7 +80,10 @@ def token_problem(entries: Iterable[str]) -> str:
     return ""
 
 
-def trust_variables(entries: Iterable[str], directory: str, indexes: Iterable[str] = ()) -> dict[str, str]:
-    """Return the variables that make package managers trust the gateway, whose socket is in `directory`."""
+def trust_variables(
+    entries: Iterable[str], directory: str, indexes: Iterable[str] = (), hosts: Collection[str] = ()
+) -> dict[str, str]:
+    """Return the variables that make programs trust the lender's certificates, and the gateway's in `directory`."""
     has_tls = mirrors_in(indexes) or any(IndexToken.parse(entry).url.startswith("https:") for entry in entries)
-    return dict.fromkeys(_TRUST, f"{directory}/{BUNDLE}") if has_tls else {}
+    is_needed = has_tls or (hosts and has_own_authorities())
+    return dict.fromkeys(_TRUST, f"{directory}/{BUNDLE}") if is_needed else {}

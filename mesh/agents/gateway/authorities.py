@@ -1,0 +1,53 @@
+"""The certificates that the user's own programs trust. A company that inspects TLS adds its own to them.
+
+uv and Node.js bring their own lists, and an image has its own store. So a sandbox gets all of them in one file.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import ssl
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+
+import certifi
+
+from mesh.agents.gateway.own_settings import values_of
+
+_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
+_ADDED = (  # by an administrator to the system's store: on Debian, Red Hat, SUSE and Arch
+    "/usr/local/share/ca-certificates",
+    "/etc/pki/ca-trust/source/anchors",
+    "/etc/pki/trust/anchors",
+    "/etc/ca-certificates/trust-source/anchors",
+)
+
+
+def named_authorities() -> list[bytes]:
+    """Return the certificates that the user's variables and package settings name."""
+    return _certificates_in(values_of("certificates"))
+
+
+def has_own_authorities() -> bool:
+    """Return True if the user or her administrator has added to the usual certificates."""
+    is_added = any(files for directory in _ADDED for _, _, files in os.walk(directory))
+    return is_added or bool(os.environ.get("SSL_CERT_DIR") or values_of("certificates"))
+
+
+def bundle(more: bytes = b"") -> bytes:
+    """Return all certificates as one file, also the usual ones: most variables replace a program's own list."""
+    own = [*values_of("certificates"), *os.environ.get("SSL_CERT_DIR", "").split(os.pathsep), *_ADDED]
+    usual = [ssl.get_default_verify_paths().openssl_cafile, "/etc/ssl/certs/ca-certificates.crt", certifi.where()]
+    return b"\n".join([*_certificates_in([*own, *usual]), more])
+
+
+def _certificates_in(places: Iterable[str]) -> list[bytes]:
+    """Return the certificates in these files and directories. Such a file may hold a key too, which is left out."""
+    found: list[bytes] = []
+    for place in dict.fromkeys(map(os.path.expanduser, filter(None, places))):
+        for file in sorted(Path(place).rglob("*")) if os.path.isdir(place) else [Path(place)]:
+            with suppress(OSError):
+                found += _CERTIFICATE.findall(file.read_bytes().replace(b"\r", b""))
+    return list(dict.fromkeys(found))

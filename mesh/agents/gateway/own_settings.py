@@ -1,0 +1,160 @@
+"""Reads what the user has told her own package managers: indexes, a proxy and certificates.
+
+Each program has its own files and names, so all become rows with common names. A missing or broken file has no rows.
+A value may hold a password: only `without_login` makes one fit for a sandbox, a config file or a message.
+"""
+
+from __future__ import annotations
+
+import configparser
+import os
+import re
+import tomllib
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import urlsplit
+
+from mesh.agents.gateway.mirrors.names import public_hosts
+
+INDEXES = {"pypi": ("pip", "uv"), "npm": ("npm", "pnpm", "yarn"), "go": ("go",)}  # the programs of each kind of index
+
+_VARIABLES = {  # the program that reads each, and its common name
+    "PIP_INDEX_URL": ("pip", "index"),
+    "PIP_EXTRA_INDEX_URL": ("pip", "extra"),
+    "PIP_PROXY": ("pip", "proxy"),
+    "PIP_CERT": ("pip", "certificates"),
+    "UV_DEFAULT_INDEX": ("uv", "index"),
+    "UV_INDEX_URL": ("uv", "index"),
+    "NPM_CONFIG_REGISTRY": ("npm", "index"),
+    "NPM_CONFIG_HTTPS_PROXY": ("npm", "proxy"),
+    "NPM_CONFIG_PROXY": ("npm", "proxy"),
+    "NPM_CONFIG_CAFILE": ("npm", "certificates"),
+    "YARN_REGISTRY": ("yarn", "index"),
+    "YARN_NPM_REGISTRY_SERVER": ("yarn", "index"),
+    "COREPACK_NPM_REGISTRY": ("yarn", "index"),
+    "GOPROXY": ("go", "index"),
+    "CONDA_CHANNEL_ALIAS": ("conda", "index"),
+    "SSL_CERT_FILE": ("", "certificates"),
+    "REQUESTS_CA_BUNDLE": ("", "certificates"),
+    "CURL_CA_BUNDLE": ("", "certificates"),
+    "NODE_EXTRA_CA_CERTS": ("", "certificates"),
+    "GIT_SSL_CAINFO": ("", "certificates"),
+    "CARGO_HTTP_CAINFO": ("", "certificates"),
+    "DENO_CERT": ("", "certificates"),
+}
+_FILES = (  # the user's own come first
+    ("pip", "$PIP_CONFIG_FILE"),
+    ("uv", "$UV_CONFIG_FILE"),
+    ("npm", "$NPM_CONFIG_USERCONFIG"),
+    ("pip", "$XDG_CONFIG_HOME/pip/pip.conf"),
+    ("pip", "~/.pip/pip.conf"),
+    ("uv", "$XDG_CONFIG_HOME/uv/uv.toml"),
+    ("npm", "~/.npmrc"),
+    ("pnpm", "$XDG_CONFIG_HOME/pnpm/config.yaml"),
+    ("pnpm", "$XDG_CONFIG_HOME/pnpm/rc"),
+    ("yarn", "~/.yarnrc.yml"),
+    ("yarn", "~/.yarnrc"),
+    ("go", "$XDG_CONFIG_HOME/go/env"),
+    ("conda", "~/.condarc"),
+    ("pip", "/etc/pip.conf"),
+    ("pip", "/etc/xdg/pip/pip.conf"),
+    ("uv", "/etc/uv/uv.toml"),
+    ("npm", "/etc/npmrc"),
+    ("npm", "/usr/local/etc/npmrc"),
+)
+_NAMES = {  # the common name of each setting in a file
+    **dict.fromkeys(("index-url", "registry", "npmRegistryServer", "GOPROXY", "channel-alias"), "index"),
+    **dict.fromkeys(("proxy", "https-proxy", "httpsProxy"), "proxy"),
+    **dict.fromkeys(("cert", "cafile", "httpsCaFilePath"), "certificates"),
+    "extra-index-url": "extra",
+    "noproxy": "no-proxy",
+}
+_LINE = re.compile(r"""^(@[\w.-]+:registry|[\w-]+)(?: *[=:] *| +)["']?([^\s"']+)""", re.MULTILINE | re.ASCII)
+_URL = re.compile(r"(https?://)(?:[^/\s]*@)?([^\s,|?#\"']+)")
+
+_UPPER = (*_VARIABLES, "PIP_CONFIG_FILE", "UV_CONFIG_FILE", "NPM_CONFIG_USERCONFIG", "XDG_CONFIG_HOME")
+VARIABLES = (*_UPPER, *(name.lower() for name in _UPPER if name.startswith("NPM_")))  # all that are read here
+
+
+class Setting(NamedTuple):
+    """One setting. Its name is "index", "extra", "proxy", "no-proxy", "certificates" or npm's "@SCOPE:registry"."""
+
+    program: str  # empty for a variable that many programs read
+    name: str
+    value: str
+
+
+def own_settings() -> list[Setting]:
+    """Return all settings, the strongest first."""
+    variables = {name.upper(): value for name in VARIABLES if (value := os.environ.get(name, "").strip())}
+    found = [Setting(*meaning, variables[name]) for name, meaning in _VARIABLES.items() if name in variables]
+    variables.setdefault("XDG_CONFIG_HOME", "~/.config")
+    for program, place in _FILES:
+        with suppress(KeyError, OSError, ValueError, RuntimeError, configparser.Error):
+            text = Path(_expanded(place, variables)).expanduser().read_text("utf-8-sig")
+            for key, value in _pairs(program, text):
+                if name := key if key.startswith("@") else _NAMES.get(key.replace("_", "-")):
+                    found.append(Setting(program, name, os.path.expandvars(value)))
+    return found
+
+
+def values_of(name: str, *programs: str) -> list[str]:
+    """Return what these programs, or else all, have for one setting, the strongest first."""
+    return [one.value for one in own_settings() if one.name == name and (one.program in programs or not programs)]
+
+
+def own_indexes() -> dict[str, str]:
+    """Return the address of each index that is not the public one, by its kind, without its password."""
+    found = {}
+    for kind, programs in INDEXES.items():
+        urls = filter(None, map(without_login, values_of("index", *programs)))
+        if own := [url for url in urls if url.split("/")[2] not in public_hosts(kind)]:
+            found[kind] = own[0]
+    return found
+
+
+def own_proxy(host: str) -> tuple[str, str]:
+    """Return the proxy of the package manager that downloads from `host`, and the hosts that it exempts."""
+    for kind, programs in INDEXES.items():
+        settings = [one for one in own_settings() if one.program in programs]
+        proxies = [one.value for one in settings if one.name == "proxy" and one.value not in ("null", "false")]
+        indexes = [without_login(url) for one in settings if one.name != "proxy" for url in one.value.split()]
+        if proxies and host in (*public_hosts(kind), *map(_host_of, indexes)):
+            return proxies[0], ",".join(one.value for one in settings if one.name == "no-proxy")
+    return "", ""
+
+
+def without_login(url: str) -> str:
+    """Return an address without its password and its query, or "" if it is no address of the web."""
+    found = _URL.match(url)
+    return found[1] + found[2] if found else ""
+
+
+def _host_of(url: str) -> str | None:
+    with suppress(ValueError):
+        return urlsplit(url).hostname
+    return None
+
+
+def _expanded(place: str, variables: Mapping[str, str]) -> str:
+    """Put in the variable with which a path begins. Raises KeyError."""
+    return re.sub(r"\$(\w+)", lambda name: variables[name[1]], place)
+
+
+def _pairs(program: str, text: str) -> Iterator[tuple[str, str]]:
+    """Yield the keys and values of a file. Raises ValueError and configparser.Error."""
+    if program == "pip":
+        parser = configparser.RawConfigParser()
+        parser.read_string(text)
+        for section in filter(parser.has_section, ("install", "global")):
+            yield from parser.items(section)
+    elif program == "uv":
+        table = tomllib.loads(text)
+        places = table, table.get("pip", {})
+        with suppress(TypeError, AttributeError):
+            yield from (("index-url", str(one.get("url"))) for one in table.get("index", ()) if one.get("default"))
+            yield from (("index-url", str(one["index-url"])) for one in places if "index-url" in one)
+    else:
+        yield from _LINE.findall(text)
