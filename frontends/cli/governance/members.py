@@ -36,10 +36,6 @@ from zenmesh import Client
 GONE = ("LEFT", "EXPELLED")
 BELONGS = ("LEARNER", "ACTIVE", "SUSPENDED", "QUARANTINED", "TAKING_OVER", "EXPIRED")
 RETURNS = ("SUSPENDED", "QUARANTINED", "EXPELLED")
-_DONE = {
-    "expel": "{name} is expelled. `zenmesh reinstate {name} --reason TEXT` takes it back.",
-    "reinstate": "{name} is a member again.",
-}
 
 Swarm = Annotated[str, typer.Argument(metavar="SWARM", help="Its name, or its id.")]
 Reason = Annotated[
@@ -194,8 +190,16 @@ def _ask(
         _confirm_loss_of_reviews(node, name)
     asked = Asked.of(home, POLICY, action, {"swarm": whom, "reason": reason, **(more or {})}, deadline_s, credentials)
     if is_only_voter:
-        return decide_alone(asked, as_json, _DONE[action].format(name=name))
+        return decide_alone(asked, as_json, _done_text(action, name, with_invited=bool(more)))
     return tell_decision(asked, wait, as_json)
+
+
+def _done_text(action: str, name: str, *, with_invited: bool) -> str:
+    if action == "reinstate":
+        return f"{name} is a member again."
+    if with_invited:
+        return f"{name} and all whom it brought in are out: `zenmesh members` shows them."
+    return f"{name} is expelled. `zenmesh reinstate {name} --reason TEXT` takes it back."
 
 
 def _confirm_loss_of_reviews(node: Client, name: str) -> None:

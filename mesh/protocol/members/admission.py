@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from consensus import invitations
 from consensus.admission import JoinRequest, JoinStatus
 from consensus.certificates import parse_member_cert
-from consensus.governance.state import unknown_rules
+from consensus.governance.state import NON_VOTERS, RULES_SINCE, unknown_rules
 from consensus.tickets import Anchor, make_ticket
 from mesh.protocol.commands import Admit, Failure, FailureKind, Invite, Join, Outcome, Success, not_now
 from mesh.protocol.core.context import Context
@@ -101,6 +101,7 @@ class Admission(Service):
         if not addresses:
             message = "this node has no address that others could dial: give one with --listen or `announce`"
             return Failure(kind=FailureKind.FAILED, message=message)
+        rules = context.chain.standing.protocol_version
         if command.no_vote and (failure := self._authority.allow_non_voters("no ticket was made", now, out)):
             return failure
         expires_ms = context.chain_ms(now) + command.expires_s * 1000
@@ -124,6 +125,8 @@ class Admission(Service):
         )
         self._tickets.add(Issued(ticket_id, context.me.term, context.chain_ms(now), expires_ms, no_vote), out)
         bound = self._guest_note(no_vote)
+        if chain.standing.protocol_version > rules:
+            bound += f". From now on, all nodes and relays need zenmesh {RULES_SINCE[NON_VOTERS]} or newer"
         result = {
             "ticket": ticket,
             "id": ticket_id.hex(),

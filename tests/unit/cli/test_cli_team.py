@@ -9,15 +9,19 @@ from pathlib import Path
 
 import pytest
 
+from chaos.coding import MAINTAINER
 from consensus.genesis import Params
 from consensus.tickets import parse_ticket, peek_grant
 from mesh.protocol.commands import Invite
+from tests.support.borrower import submit
 from tests.support.commands import serving_sim
 from tests.support.governed import proposals, put, result, sim_of, status
+from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
 
 pytestmark = pytest.mark.long
+
 
 JARGON = re.compile("weight|LEARNER|height|MINORITY")
 Type = Callable[[str], None]
@@ -68,6 +72,11 @@ def test_a_script_gives_a_vote_and_a_missing_answer_gives_nothing(tmp_path: Path
         assert gives_a_vote(alpha.json("invite")["ticket"])
         ran = alpha("invite")
         assert (ran.code, "zm1" in ran.out) == (2, False)
+
+
+def test_the_only_voter_says_once_that_it_has_raised_the_rules(tmp_path: Path) -> None:
+    with serving_sim(sim_of(1, None), tmp_path, "alpha") as (alpha,):
+        assert ["need zenmesh 0.6" in alpha("invite", "--no-vote").err for _ in range(2)] == [True, False]
 
 
 def test_the_only_voter_does_not_raise_the_rules_over_an_old_member(
@@ -123,6 +132,18 @@ def test_the_only_voter_expels_and_reinstates_with_one_command(tmp_path: Path) -
         assert server("reinstate", "ana", "--reason", "found").out == "ana is a member again.\n"
         proposal = server.json("expel", "ben", "--reason", "gone")["proposal"]
         assert server("vote", proposal, "approve").code == 0, "a script may still cast its vote"
+
+
+def test_an_expulsion_asks_before_it_deletes_a_waiting_change(tmp_path: Path, type_: Type) -> None:
+    sim = SimFederation("server", "ana", params=Params(max_unvouched_per_inviter=0))
+    SimulatedAgents(sim, {"server": (MAINTAINER,)})
+    sim.form()
+    submit(sim, "ana", type=MAINTAINER.type, data=b"add a field", wait_s=30)
+    with serving_sim(sim, tmp_path, "server") as (server,):
+        type_("\ny\n")
+        ran = server("expel", "ana", "--reason", "gone")
+        assert (ran.code, "This deletes 1 change of ana" in ran.out, proposals(sim, "server")) == (6, True, [])
+        assert "ana is expelled" in server("expel", "ana", "--reason", "gone").out
 
 
 def test_a_laptop_reads_that_the_server_is_offline(tmp_path: Path) -> None:
