@@ -81,6 +81,12 @@ def test_a_slip_in_the_file_is_named(home, text, error):
         settings_of(home, text)
 
 
+def test_the_lenders_in_the_file_pass_no_block(home):
+    settings = settings_of(home, 'to = ["alice"]')
+    assert with_defaults(settings, [], {}, None)[1]["despite_block"] == ()
+    assert "despite_block" not in with_defaults(settings, [], {"to": "alice"}, None)[1]
+
+
 def test_an_option_and_a_conversation_win_over_the_file(home, monkeypatch):
     settings = settings_of(home, 'type = "coder"\nmodel = "big"\nhistory = true\nmax_usd = 5\n[personal]')
     own = {"model": "big", "history": True, "max_usd": 5, "personal": {}}
