@@ -27,7 +27,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
 FILES = ("cart", "order", "price")
 COMMIT = "git add -A; git commit -qm work"
 FORMATTER = """#!/bin/sh
-for file in $(git diff --cached --name-only --diff-filter=d); do sed -i 's/;$//' "$file"; git add "$file"; done
+for file in $(git grep --cached -l ';$'); do sed -i 's/;$//' "$file"; git add "$file"; done
 """
 STEPS = ("work", "rework", "teammate", "update")
 

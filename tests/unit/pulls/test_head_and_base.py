@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.small_forge import WAYS, SmallForge
+from tests.support.small_forge import SmallForge
 from tests.support.trees import repository, sh, write
 from zenmesh import OperationFailed, UsageError
 from zenmesh.conversation.pulls.description import Facts
@@ -131,7 +131,9 @@ def test_git_and_the_users_own_ssh_say_where_a_push_goes(repo, tmp_path):
     assert (source.host, source.path, source.for_push) == ("real", "team/shop", "short:shop")
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize(
+    "way", ["squash", *(pytest.param(way, marks=pytest.mark.soak) for way in ("merge", "rebase"))]
+)
 def test_the_next_pull_request_of_a_task_has_only_the_new_work_and_an_update_adds_to_it(repo, forge, way):
     publish([built(repo, FIRST, "one")])
     forge.merge(way)
