@@ -126,7 +126,9 @@ class Authorship:
         return files.get(path) if files else None
 
     def _has(self, change: Change, hers: Change, path: bytes) -> bool:
-        if path not in self._agents or change.after == hers.after or git.filtered_among(self._top, [path]):
+        if path not in self._agents or git.filtered_among(self._top, [path]):
+            return True
+        if change.after == hers.after and not hers.added & self.added(path):  # such as her spaces, or a mode
             return True
         added = change.added & (hers.added - self.added(path))
         removed = change.removed & (hers.removed - self.removed(path))
