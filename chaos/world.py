@@ -71,7 +71,7 @@ class World(Simulation):
     colony: SimulatedFederation
     ledger: Ledger
 
-    processes = Process
+    processes: type[Process] = Process
 
     def __init__(
         self,
