@@ -18,6 +18,7 @@ from mesh.agents.sandbox.tool_search import find_tools
 from mesh.agents.sandbox.tools import needs_of
 from wire.errors import UsageError
 from zenmesh._needs import lend_options
+from zenmesh._structs import prepare
 
 
 class Consent(msgspec.Struct, frozen=True):
@@ -25,6 +26,9 @@ class Consent(msgspec.Struct, frozen=True):
 
     programs: tuple[str, ...]
     places: tuple[str, ...]
+
+
+prepare(Consent)
 
 
 def consent_file(agents: Path, origin: bytes, hosts: Sequence[str], tools: Sequence[str]) -> Path:
