@@ -80,7 +80,7 @@ def test_five_commands_lend_and_three_borrow(users, model):
 
 
 def test_the_libraries_have_the_locked_versions(users):
-    (packages,) = users[0].files.glob(".local/share/zenmesh/current/zenmesh/lib/*/site-packages")
+    (packages,) = users[0].files.glob(".local/share/zenmesh/versions/*/zenmesh/lib/*/site-packages")
     have = {re.sub("[_.]", "-", name).lower() + f"=={version}" for name, version in distributions(packages)}
     locked = set(re.findall(r"^\S+==\S+", (ROOT / "requirements-dev.lock").read_text(), re.MULTILINE))
     assert {one for one in have - locked if not one.endswith("+zenmesh.shim")} == {f"zenmesh=={VERSION}"}

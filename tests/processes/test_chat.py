@@ -467,6 +467,21 @@ def test_a_removed_conversation_leaves_no_names_of_files(bob: Home, shop: Path) 
     assert not has_chunk(bob, b"okapi-merger")
 
 
+def test_a_block_holds_in_a_chat_that_has_named_the_lender(bob: Home, shop: Path) -> None:
+    git(shop, "config", "user.name", "Bob")
+    git(shop, "config", "user.email", "bob@example.org")
+    with Terminal(bob, shop, "chat", "--to", "alice", columns=200) as chat:
+        chat.shows("small at alice")
+        first = turn(chat, bob, "$ echo 'y = 2' >> cart.py")
+        typed(bob, "lent", "block", "alice")
+        try:
+            chat.enter("/commit")
+            chat.shows("the agent gave no draft: alice is blocked")
+            assert last_task(bob)["id"] == first["id"]
+        finally:
+            typed(bob, "lent", "unblock", "alice")
+
+
 def test_a_blocked_borrower_is_told(swarms: list[Home], bob: Home, shop: Path) -> None:
     told = "alice no longer lends small to you"
     with Terminal(bob, shop, "chat") as chat:
