@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 
 from zenmesh.files.borrower import journal
 from zenmesh.files.borrower.conversation import Conversation
+from zenmesh.files.borrower.own_merge import merge_heads
 from zenmesh.files.borrower.working_tree import WorkingTree
 from zenmesh.files.git.building import lines_of
 from zenmesh.files.git.commits import GitData, digest_of
@@ -16,11 +18,13 @@ from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.errors import DirectoryError
 from zenmesh.files.trees.store import Chunks
 
+_MARKER = re.compile(rb"<{7}|={7}|>{7}|\|{7}")
+
 
 def taken_from_her(
     conversation: Conversation, store: Chunks, tree: WorkingTree, writes: Mapping[bytes, Blob | None]
 ) -> list[bytes]:
-    """Return the files that lose lines which neither her last commit has, nor an earlier apply wrote.
+    """Return the files that lose lines which no commit that she is on or merges has, and no earlier apply wrote.
 
     Only a file that she sent untracked or changed can lose any: a merge keeps what she has added since.
     """
@@ -36,14 +40,17 @@ def taken_from_her(
     kept = lines_of(*(blob for path, blob in writes.items() if tree.get(path) is None))  # as after a rename
     lost = {path: lines - kept - lines_of(writes[path]) for path, lines in lost.items()}
     paths = [path for path, lines in lost.items() if lines]
-    committed = _committed(conversation.place, paths)
+    merged = merge_heads(conversation.place) if paths else []
+    if merged:  # git has written the markers
+        lost = {path: {line for line in lost[path] if not _MARKER.match(line)} for path in paths}
+    committed = [_committed(conversation.place, commit, paths) for commit in ("HEAD", *merged)]
     applied = _applied(conversation.place, paths)
-    return [path for path in paths if lost[path] - lines_of(committed.get(path)) - applied[path]]
+    return [path for path in paths if lost[path] - lines_of(*(one.get(path) for one in committed)) - applied[path]]
 
 
-def _committed(place: Path, paths: Collection[bytes]) -> dict[bytes, Blob]:
+def _committed(place: Path, commit: str, paths: Collection[bytes]) -> dict[bytes, Blob]:
     with suppress(DirectoryError):  # there is no commit yet
-        return versions_in(place, "HEAD", paths)
+        return versions_in(place, commit, paths)
     return {}
 
 
