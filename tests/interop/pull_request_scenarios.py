@@ -7,6 +7,7 @@ import socket
 import subprocess
 import sys
 
+import httpx
 import pytest
 
 import zenmesh
@@ -477,6 +478,7 @@ def test_the_whole_life_of_a_pull_request(nodes, shop):
 
         chat.enter("/commit Follow the review")
         chat.shows(" on add-my-line")
+        assert "takes away" not in chat.text
         chat.enter("/pr")
         choose("Push, and update")
         chat.shows("Updated the pull request")
@@ -497,15 +499,26 @@ def test_the_whole_life_of_a_pull_request(nodes, shop):
     assert sh(team.clone, f"git log --format=%s --name-only main..{team.head(2)}") == "Add the second\n\nsecond"
 
 
-def test_a_script_and_an_editor_hand_over_each_comment_once(cli, nodes, server, project, tmp_path):
-    repo, path = project("scripted")
-    team = GiteaTeam(server, path, tmp_path / "carol")
+@pytest.fixture
+def carols(server):
+    with httpx.Client(base_url=server.base_url, auth=("carol", PASSWORD), timeout=120) as api:
+        yield api
+
+
+def test_a_script_and_an_editor_hand_over_each_comment_once(cli, nodes, carols, project, tmp_path):
+    """Bob does not administer this repository, so Gitea tells him less."""
+    repo, path = project("scripted", "carol")
+    team = GiteaTeam(carols, path, tmp_path / "carol")
+    sh(write(team.clone, {".gitea/workflows/ci.yml": WORKFLOW}), "git add -A; git commit -qm CI; git push -q")
+    sh(repo, "git pull -q origin main")
     first = cli.json("task", "submit", "--type", "small", "--repo", str(repo), "--text", "$ echo mine >> a", "--pr")
     team.say(1, Said("carol", "Name it better.", 2), Said("eve", "Mind the rounding."))
+    team.fail(1, "make: Error 1")
     team.status(1, "jenkins", "failure", "2 tests failed")
     sh(team.clone, "echo theirs >> a; git commit -qam Theirs; git push -q")
     shown = cli.json("pr", "show", first["id"])
-    assert (shown["conflicts"], shown["warnings"], shown["checks"][0]["log"]) == (["a"], [], "2 tests failed")
+    assert (shown["conflicts"], shown["warnings"]) == (["a"], [])
+    assert {one["log"] for one in shown["checks"]} == {"", "2 tests failed", "make: Error 1"}
     assert [(one["can_write"], one["line"], one["sent"]) for one in shown["comments"]] == [(1, 2, 0), (0, 0, 0)]
 
     fixed = cli.json("pr", "fix", first["id"], "--pr")

@@ -16,14 +16,15 @@ WORKFLOW = "on: pull_request\njobs:\n  tests:\n    runs-on: any\n    steps:\n   
 
 
 class GiteaTeam:
-    """The team of the repository at `path` of a real Gitea, which Bob owns. `clone` is Carol's."""
+    """The team of the repository at `path` of a real Gitea. `server` has the owner's login. `clone` is Carol's."""
 
     def __init__(self, server: httpx.Client, path: str, clone: Path) -> None:
         self._server = server
         self._path = path
         self.clone = clone
-        for user, permission in ("carol", "write"), ("eve", "read"):
-            server.put(f"{path}/collaborators/{user}", json={"permission": permission}).raise_for_status()
+        for user, permission in ("bob", "write"), ("carol", "write"), ("eve", "read"):
+            if not path.startswith(f"/repos/{user}/"):
+                server.put(f"{path}/collaborators/{user}", json={"permission": permission}).raise_for_status()
         url = server.get(path).json()["clone_url"].replace("//", f"//carol:{PASSWORD}@")
         sh(clone.parent, f"GIT_ALLOW_PROTOCOL=http git clone -q -c credential.helper= {url} {clone.name}")
 

@@ -94,7 +94,7 @@ async def show(user: User, conversation: Conversation) -> None:
     """Show the open pull request. Raises ZenmeshError."""
     fix = await waiting(user, "Asking the forge", lambda: look(conversation))
     _show(user, fix)
-    if fix.parts(fix.comments, bool(fix.standing.conflicts)):
+    if fix.parts(fix.comments, bool(fix.standing.conflicts)) and not fix.standing.unpushed:
         user.tell("/pr fix hands that to the agent")
 
 

@@ -2,16 +2,19 @@
 
 import base64
 import json
+import ssl
 import threading
+from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
+from frontends.web.certificates import issue_server, new_authority
 from tests.support.trees import repository, sh
 from zenmesh import OperationFailed, UsageError
 from zenmesh.conversation.pulls.forges import forge_for, setting_for
 from zenmesh.conversation.pulls.programs import Programs
-from zenmesh.conversation.pulls.remotes import Remotes
+from zenmesh.conversation.pulls.remotes import Remote, Remotes
 
 pytestmark = pytest.mark.long
 
@@ -37,13 +40,21 @@ class Handler(BaseHTTPRequestHandler):
     def log_message(self, *_): ...
 
 
-@pytest.fixture
-def server():
+@contextmanager
+def serving(tls=None):
     with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        if tls:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
         server.logins, server.version = [], (200, {"version": "1.25.5"})
         threading.Thread(target=server.serve_forever, args=[0.02], daemon=True).start()
         yield server
         server.shutdown()
+
+
+@pytest.fixture
+def server():
+    with serving() as server:
+        yield server
 
 
 def find(server, directory, user="", password=""):
@@ -74,3 +85,19 @@ def test_another_kind_of_server_gets_no_login(server, tmp_path):
     with pytest.raises(UsageError, match="whose forge is not known"):
         find(server, tmp_path, user="bob:made-up@")
     assert server.logins == [""]
+
+
+def test_a_server_with_its_own_authority_is_trusted_as_git_trusts_it(tmp_path, monkeypatch):
+    for name in ("GIT_SSL_CAINFO", "GIT_SSL_NO_VERIFY"):  # they win over git's settings
+        monkeypatch.delenv(name, raising=False)
+    top, authority = repository(tmp_path / "shop", {"a": "a\n"}), new_authority("shop")
+    (tmp_path / "certificate").write_bytes(authority.public_pem())
+    (tmp_path / "key").write_bytes(issue_server(authority, ["127.0.0.1"]).pem())
+    (tls := ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)).load_cert_chain(tmp_path / "key")
+    with serving(tls) as server:
+        url = f"https://127.0.0.1:{server.server_port}/git"
+        remote, programs = Remote("origin", "127.0.0.1", "", "", f"{url}/team/shop.git"), Programs(top, prompts=False)
+        with pytest.raises(UsageError, match="certificate"):
+            setting_for(programs, remote)
+        sh(top, f"git config http.{url}.sslCAInfo ../certificate")
+        assert setting_for(programs, remote) == url

@@ -75,7 +75,8 @@ class GitLogin:
         try:
             return self._programs.git("credential", "fill", stdin=os.fsencode(f"url={self._url}\n"))
         except OperationFailed:
-            raise OperationFailed(f"git has no login for {self._server}. {self._advice}") from None
+            how = "On a terminal, `zenmesh pr show` asks for it"
+            raise OperationFailed(f"git has no login for {self._server}. {self._advice}. {how}") from None
 
     @cached_property
     def _tls(self) -> ssl.SSLContext | bool:
