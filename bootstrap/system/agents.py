@@ -19,8 +19,13 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
+from urllib.request import getproxies_environment
 
+from mesh.agents.gateway.authorities import bundle, has_own_authorities
+from mesh.agents.gateway.mirrors.names import NPM, PYPI
+from mesh.agents.gateway.own_settings import INDEXES, own_proxy, values_of
 from mesh.agents.gateway.price_table import PACKAGE, version_in
+from mesh.agents.gateway.private.tokens import BUNDLE, TRUST
 from mesh.agents.presets import Preset
 from mesh.agents.sandbox.tools import interpreter_of
 from wire.errors import ZenmeshError
@@ -41,7 +46,7 @@ sys.path.insert(0, scratch + "/python")
 import rattler
 async def fetch():
     gateway, machine = rattler.Gateway(cache_dir=scratch + "/index"), rattler.VirtualPackage.detect()
-    packages = await rattler.solve(["conda-forge"], [wanted], gateway=gateway, virtual_packages=machine)
+    packages = await rattler.solve([os.environ["CHANNEL"]], [wanted], gateway=gateway, virtual_packages=machine)
     await rattler.install(packages, prefix, cache_dir=scratch + "/packages", show_progress=False)
 try:
     asyncio.run(fetch())
@@ -131,13 +136,19 @@ def is_newer(version: str, other: str) -> bool:
 
 
 def latest_version(preset: Preset, tell: Tell) -> str:
-    """Ask npm for the latest version of an agent. Raises ZenmeshError."""
+    """Return the newest version of an agent that npm would install. Raises ZenmeshError.
+
+    `npm view` ignores settings such as min-release-age, so npm makes a lock file instead.
+    """
     node, failure = _install_node(preset, tell), f"npm did not name the latest version of {preset.package}"
     with tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
-        command = ["npm", "view", f"{preset.package}@latest", "version", "--json=false"]
-        lines = _run(command, Path(scratch), failure, _npm_variables(node, Path(scratch)))
-    for version in filter(VERSION.fullmatch, lines):
-        return version
+        options = ["--prefix", scratch, "--no-audit", "--ignore-scripts", "--package-lock-only", "--package-lock"]
+        command = ["npm", "install", *options, "--save", "--save-prod", "--save-exact", f"{preset.package}@latest"]
+        _run(command, Path(scratch), failure, _npm_variables(node, Path(scratch)))
+        with suppress(OSError, ValueError, LookupError, TypeError):
+            version = json.loads(Path(scratch, "package.json").read_bytes())["dependencies"][preset.package]
+            if VERSION.fullmatch(version):
+                return str(version)
     raise ZenmeshError(failure)
 
 
@@ -211,14 +222,17 @@ def _pip_install(scratch: Path, failure: str, *arguments: str) -> Path:
     uv = shutil.which("uv", path=os.pathsep.join([str(data_directory() / "uv" / "bin"), *os.get_exec_path()]))
     pip = [uv, "pip", "install", "--python", sys.executable] if uv else [sys.executable, "-I", "-m", "pip", "install"]
     options = ["--quiet", "--no-cache-dir", "--only-binary", ":all:", "--target", str(scratch / "python")]
-    _run([*pip, *options, *arguments], scratch, failure)
+    variables = _index_for("uv", "UV_DEFAULT_INDEX", "pypi") if uv else _index_for("pip", "PIP_INDEX_URL", "pypi")
+    _run([*pip, *options, *arguments], scratch, failure, variables | _way_out(PYPI, scratch))
     return scratch / "python"
 
 
 def _fetch_node(place: Path, scratch: Path) -> None:
     failure = "Node.js was not fetched. You can install it yourself (with nvm: `nvm install --lts`) and try again"
     _pip_install(scratch, failure, RATTLER)
-    _run([sys.executable, "-I", "-c", _FETCH_NODE, str(scratch), f"nodejs={NODE}", str(place)], scratch, failure)
+    channel = "".join(f"{alias.rstrip('/')}/" for alias in values_of("index", "conda")[:1]) + "conda-forge"
+    command = [sys.executable, "-I", "-c", _FETCH_NODE, str(scratch), f"nodejs={NODE}", str(place)]
+    _run(command, scratch, failure, {"CHANNEL": channel, **_way_out(PYPI, scratch)})
     _run([str(place / "bin" / "node"), "--version"], scratch, failure)
 
 
@@ -239,7 +253,28 @@ def _npm_variables(node: Path, cache: Path) -> dict[str, str]:
         "PATH": os.pathsep.join([str(node.parent), *os.get_exec_path()]),
         "npm_config_cache": str(cache),
         "npm_config_update_notifier": "false",
+        **_index_for("npm", "npm_config_registry", "npm"),
+        **_way_out(NPM, cache),
     }
+
+
+def _index_for(program: str, variable: str, kind: str) -> dict[str, str]:
+    """Return the variable that gives `program` the index of the user's other package manager, if it has none."""
+    others = values_of("index", *INDEXES[kind])
+    return {variable: others[0]} if others and not values_of("index", program) else {}
+
+
+def _way_out(host: str, scratch: Path) -> dict[str, str]:
+    """Return the variables for the proxy and the certificates, which the user may have told only another program."""
+    variables = {}
+    proxy, exempt = own_proxy(host)
+    if proxy and not getproxies_environment().keys() - {"no"}:
+        exempt = ",".join(filter(None, (getproxies_environment().get("no"), exempt)))
+        variables |= {"https_proxy": proxy, "http_proxy": proxy, "no_proxy": exempt}
+    if has_own_authorities():
+        (scratch / BUNDLE).write_bytes(bundle())
+        variables |= dict.fromkeys(TRUST, str(scratch / BUNDLE))
+    return variables
 
 
 def _run(

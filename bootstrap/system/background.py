@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from bootstrap.home.format import holder_of
+from bootstrap.system.service_variables import for_any_directory
 from wire.errors import ZenmeshError
 from zenmesh import _launch
 
@@ -25,6 +26,7 @@ def start(home: Path, variables: Mapping[str, str] | None = None) -> subprocess.
     with suppress(FileNotFoundError):
         (home / LOG).replace(home / f"{LOG}.1")
     (home / LOG).touch(0o600)
+    variables = for_any_directory() if variables is None else variables
     command = _launch.command("frontends.cli", "run", "--home", str(home), "--log-format", "text")
     with (home / LOG).open("ab") as log:
         return subprocess.Popen(

@@ -11,13 +11,16 @@ import shlex
 from pathlib import Path
 
 from bootstrap.home.config import Config
+from mesh.agents.gateway import own_settings
 from mesh.storage.files import replace_file
 from wire.errors import UsageError
 
 FILE = "service.env"
 _PROXIES = ("HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY")
 _NETWORK = ("SSL_CERT_FILE", "SSL_CERT_DIR", *_PROXIES, *map(str.lower, _PROXIES))
-_ALWAYS = ("PATH", "LANG", *_NETWORK)
+_IMAGES = ("REGISTRY_AUTH_FILE", "DOCKER_CONFIG", "CONTAINERS_REGISTRIES_CONF")  # skopeo's logins and mirrors
+_WAY_OUT = (*_NETWORK, *own_settings.VARIABLES, *_IMAGES)
+_ALWAYS = ("PATH", "LANG", *_WAY_OUT)
 _HEAD = "# Variables for the service, as NAME='value'. `zenmesh service install` updates those that your shell has."
 
 
@@ -35,7 +38,25 @@ def other_in_service(home: Path, key_env: str) -> list[str]:
     """Name the variables by which a gateway of the service reaches its model otherwise than one of this process."""
     saved = {_name(line): line.partition("=")[2] for line in _lines(home)}
     names = filter(None, (*_NETWORK, key_env) if saved else ())
-    return [name for name in names if _unquoted(saved.get(name, "")) != os.environ.get(name, "")]
+    return [name for name in names if _unquoted(saved.get(name, "")) != for_any_directory().get(name, "")]
+
+
+def variables_of_service(home: Path) -> dict[str, str]:
+    """Return this process's variables, but with the service's proxy and package settings if the home has those."""
+    saved = {_name(line): _unquoted(line.partition("=")[2]) for line in _lines(home)}
+    if not saved:
+        return dict(os.environ)
+    own = {name: value for name, value in os.environ.items() if name not in _WAY_OUT}
+    return own | {name: saved[name] for name in _WAY_OUT if name in saved}
+
+
+def for_any_directory() -> dict[str, str]:
+    """Return this process's variables, with absolute paths of certificates and settings. A node runs in /."""
+    variables = dict(os.environ)
+    for name in _WAY_OUT:
+        if not name.upper().endswith("PROXY") and os.path.exists(variables.get(name, "")):
+            variables[name] = os.path.abspath(variables[name])
+    return variables
 
 
 def _unquoted(text: str) -> str:
@@ -47,7 +68,8 @@ def _unquoted(text: str) -> str:
 
 def save_variables(home: Path, config: Config) -> None:
     """Write this process's values of the needed variables to `service.env`; keep other lines. Raises UsageError."""
-    values = {name: os.environ[name] for name in (*_ALWAYS, *named_by_pools(config)) if name in os.environ}
+    own = for_any_directory()
+    values = {name: own[name] for name in (*_ALWAYS, *named_by_pools(config)) if name in own}
     values["PATH"] = os.pathsep.join(dict.fromkeys(filter(os.path.isabs, os.get_exec_path())))
     for name, value in values.items():
         if "\n" in value:

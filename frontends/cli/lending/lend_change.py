@@ -15,7 +15,7 @@ from bootstrap.home.home import Home
 from bootstrap.system.agents import newest_of
 from frontends.cli.asking import Result, ask, warn
 from frontends.cli.lending.borrowers import Members, access_warnings, edited, losing
-from frontends.cli.lending.lend_indexes import index_hints, token_entry
+from frontends.cli.lending.lend_indexes import allowed_indexes, index_hints, token_entry
 from frontends.cli.lending.lend_program import find_command, find_preset
 from frontends.cli.lending.lend_project import project_fields, project_warnings
 from frontends.cli.lending.lend_quota import cache_warnings, price_warnings, with_quota
@@ -106,6 +106,9 @@ def change_pool(
             if added:
                 given = {**given, name: list(dict.fromkeys([*given.get(name, before.get(name, ())), *added]))}
         table = with_quota(_merged(before or new, given), before, given)
+        new_hosts = set(table.get("allow_hosts", ())).difference(before.get("allow_hosts", ()))
+        if "indexes" not in given and (own := allowed_indexes(new_hosts, table.get("indexes", ()))):
+            table["indexes"] = [*table.get("indexes", ()), *own]
         if "tools" in given and "tools" in table:
             table["tools"] = find_tools(filter(None, given["tools"]))
         if "index_tokens" in given and "index_tokens" in table:

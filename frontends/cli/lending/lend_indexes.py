@@ -1,13 +1,14 @@
-"""A lender's package indexes: the option for a token, and a hint if the sandbox is not told of her own index."""
+"""A lender's package indexes: the option for a token, and those that her own package managers use."""
 
 from __future__ import annotations
 
 import os
 import re
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from urllib.parse import urlsplit
 
+from mesh.agents.gateway.hosts import allows_url
 from mesh.agents.gateway.mirrors.names import public_hosts
 from mesh.agents.gateway.own_settings import own_indexes
 from mesh.agents.sandbox.packages import index_host
@@ -28,6 +29,12 @@ def token_entry(given: str, indexes: Iterable[str]) -> str:
     if not (index and os.path.isfile(path)):  # the value is not quoted, because it may be the token itself
         raise UsageError("--index-token takes KIND=FILE beside --index, or KIND=URL,FILE. The file must exist")
     return f"{index},{path}"
+
+
+def allowed_indexes(hosts: Collection[str], indexes: Collection[str]) -> list[str]:
+    """Return the user's own indexes that lie on these `hosts`, except for the kinds that `indexes` has."""
+    named = {index.partition("=")[0] for index in indexes}
+    return [f"{kind}={url}" for kind, url in own_indexes().items() if kind not in named and allows_url(url, hosts)]
 
 
 def index_hints(pool: Pool) -> Iterator[str]:

@@ -30,6 +30,7 @@ from bootstrap.home.ownership import make_private, out_of_reach
 from bootstrap.identity.identity import Outsider, load_membership
 from frontends.cli.asking import client_of
 from frontends.cli.lending.model_trial import try_model
+from frontends.cli.maintenance.doctor_hosts import host_findings
 from frontends.cli.maintenance.doctor_lending import lending_findings
 from frontends.cli.maintenance.doctor_machine import Finding, platform_findings, service_findings
 from frontends.cli.maintenance.doctor_reach import reach_finding, relay_findings
@@ -330,6 +331,11 @@ def _lending(subject: _Subject) -> Iterator[Check]:
     return (_check_of("lending", one) for one in lending_findings(subject.home.config(), subject.status or {}))
 
 
+def _hosts(subject: _Subject) -> Iterator[Check]:
+    findings = host_findings(subject.home.path, subject.home.config().agents, (subject.status or {}).get("pid"))
+    return (_check_of("hosts", one) for one in findings)
+
+
 def _models(subject: _Subject) -> Iterator[Check]:
     config = subject.home.config()
     pools = [pool for pool in config.agents if pool.model_api]
@@ -452,6 +458,7 @@ EXAMINATIONS: tuple[Callable[[_Subject], Iterator[Check]], ...] = (
     _agents,
     _images,
     _lending,
+    _hosts,
     _clock,
     _ports,
     _reach,

@@ -1,13 +1,14 @@
 """Recognises the package managers of a directory by their files, and knows their usual commands.
 
 The files are only read, and any of them may be broken. Nothing of their text gets into a command, except for names
-that are plain words.
+that are plain words, and for versions.
 """
 
 from __future__ import annotations
 
 import json
 import re
+import shlex
 import tomllib
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -25,6 +26,12 @@ _GRADLE = (  # the wrapper's download is redirected to GitHub
     *("services.gradle.org", "github.com", "release-assets.githubusercontent.com"),
     *("plugins.gradle.org", "plugins-artifacts.gradle.org"),
 )
+_RANGE = re.compile(r"[\^~<>=]* ?\d[\w.^~<>=|* -]{0,60}", re.ASCII)
+_LOCKED_PNPM = re.compile(
+    r"packageManagerDependencies:\s(?: {6}.*\s)*? {6}pnpm:\s+specifier: .*\s+version: (\d[\w.-]*)"
+)
+_PNPMS = {"5": "7", "6": "8"}  # by the version of the lock file that each writes
+_YARNS = {"4": "2", "5": "3", "6": "3"}
 _REQUIREMENTS = ("", "-dev", "_dev", "-test", "_test", "-tests")  # after "requirements"
 
 
@@ -129,7 +136,8 @@ def _node(here: Directory) -> Manager | None:
     ):
         if here.has(file):
             if package := _package_of(here, tool, is_classic):
-                setup = f"npm install -g {package} && {setup}"
+                forget = "hash -r && " if tool == "npm" else ""  # the shell remembers where the old npm is
+                setup = f"npm install -g {package} && {forget}{setup}"
             hosts = ("registry.yarnpkg.com",) * (tool == "yarn")
             return Manager(
                 file, setup, f"{tool} run test" * has_tests, ("bun",) if tool == "bun" else ("node", "npm"), hosts
@@ -138,18 +146,34 @@ def _node(here: Directory) -> Manager | None:
 
 
 def _package_of(here: Directory, tool: str, is_classic: bool) -> str:
-    """Return the package with the project's version of pnpm or Yarn. Since version 25, Node.js has no Corepack."""
-    named = re.match(
-        rf"{tool}@(\d+\.\d+\.\d+)(\+|$)", str(here.table("package.json").get("packageManager")), re.ASCII
-    )
+    """Return the package with the project's version of its manager. Since version 25, Node.js has no Corepack."""
+    pinned = _pinned(here, tool)
     if tool == "pnpm":
-        form = re.search(r"lockfileVersion: '?(\d+)", here.text("pnpm-lock.yaml"))
-        return f"pnpm@{named[1] if named else {'5': 7, '6': 8}.get(form[1] if form else '', 10)}"
+        lock = here.text("pnpm-lock.yaml")
+        if locked := _LOCKED_PNPM.search(lock):
+            return f"pnpm@{locked[1]}"
+        form = re.search(r"lockfileVersion: '?(\d+)", lock)
+        newest = "11" if lock.startswith("---") else "10"  # version 10 would drop the first of its two documents
+        return shlex.quote(f"pnpm@{pinned or _PNPMS.get(form[1] if form else '', newest)}")
+    if tool == "npm":
+        return pinned and shlex.quote(f"npm@{pinned}")
     if tool != "yarn":
         return ""
     if is_classic or "yarnPath:" in here.text(".yarnrc.yml"):  # Yarn 1 starts the version in the repository
         return "yarn@1"
-    return f"@yarnpkg/cli-dist@{named[1] if named else 4}"
+    form = re.search(r"^__metadata:\s+version: (\d+)", here.text("yarn.lock"), re.MULTILINE)
+    return shlex.quote(f"@yarnpkg/cli-dist@{pinned or _YARNS.get(form[1] if form else '', '4')}")
+
+
+def _pinned(here: Directory, tool: str) -> str:
+    """Return the version or the range that package.json names for this manager, or ""."""
+    name, _, version = str(here.table("package.json").get("packageManager")).partition("@")
+    named = here.table("package.json", "devEngines").get("packageManager")
+    for engine in ({"name": name, "version": version}, *(named if isinstance(named, list) else [named])):
+        is_for_tool = isinstance(engine, dict) and engine.get("name") == tool
+        if is_for_tool and (found := _RANGE.fullmatch(str(engine.get("version")).partition("+")[0])):
+            return found[0]
+    return ""
 
 
 def _rust(here: Directory) -> Manager | None:

@@ -21,6 +21,11 @@ _DOWNLOAD = re.compile(  # the addresses of packages and indexes in lock files, 
     r"""\bgit\+)"?https?://([a-z0-9][a-z0-9.:-]*)(?![^/"\s])""",
     re.MULTILINE,
 )
+_FROM_GIT = re.compile(  # a dependency in a repository. The sandbox fetches one of SSH with HTTPS
+    r"""(?:\bgit\+|\bgit ?= ?["'])https?://(?:[\w.-]+@)?([a-z0-9][a-z0-9.:-]*)/"""
+    r"""|(?:ssh://|["'])git@([a-z0-9][a-z0-9.-]*)(?:/|:(?!\d+/))"""
+)
+_OWN_PAGES = re.compile(r'^\[project\.urls][^[]*|"repository": *("[^"]*"|{[^}]*})|^repository *=.*', re.MULTILINE)
 _SERVICES = {  # by the clients that a lock file may name
     r"psycopg2?(-binary)?|asyncpg|pg|pgx|tokio-postgres|postgresql": """\
 [services.db]
@@ -115,6 +120,9 @@ def _hosts(here: Directory, part: _Part) -> Iterator[str]:
         if name not in ("setup.py", "pyproject.toml"):  # there `url` is the project's own page
             found = _DOWNLOAD.findall(here.text(f"{part.directory}/{name}"))
             yield from (host for host in dict.fromkeys(found) if are_names([host], HOST))
+    for name in (part.manager.file, "pyproject.toml", "package.json", "Cargo.toml"):
+        found = _FROM_GIT.findall(_OWN_PAGES.sub("", here.text(f"{part.directory}/{name}")))
+        yield from (host for host in map("".join, found) if are_names([host], HOST))
 
 
 def _needs(hosts: list[str], tools: list[str]) -> str:

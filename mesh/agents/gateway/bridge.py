@@ -5,6 +5,9 @@
 Few HTTP clients can use a Unix socket. Each HOST:PORT is an allowed server on the lender's loopback. Clients use no
 proxy for such an address, so the bridge listens on it too, and asks the gateway for a tunnel.
 
+A test may call its own server by an address that NO_PROXY cannot list, such as 127.0.0.2 or the machine's name. The
+bridge serves such a request for the proxy itself, if a server of the sandbox listens there.
+
 This script starts before each plain program, so it imports very little.
 """
 
@@ -53,15 +56,57 @@ def _serve(listeners: dict[socket.socket, str], path: str) -> None:
 
 
 def _connect(agent: socket.socket, path: str, host: str) -> None:
-    with agent, socket.socket(socket.AF_UNIX) as gateway, suppress(OSError):
+    with agent, suppress(OSError):
         agent.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        gateway.connect(path)
-        if host and not _tunnel(gateway, host):
+        begun = b"" if host else agent.recv(256 * 1024)
+        if server := _own_server(begun):
+            with server:
+                if begun.startswith(b"CONNECT "):
+                    agent.sendall(b"HTTP/1.1 200 Connection established\r\n\r\n")
+                _join(agent, server, _for_server(begun))
             return
-        answers = threading.Thread(target=_copy, args=(gateway, agent))
-        answers.start()
-        _copy(agent, gateway)
-        answers.join()
+        with socket.socket(socket.AF_UNIX) as gateway:
+            gateway.connect(path)
+            if not host or _tunnel(gateway, host):
+                _join(agent, gateway, begun)
+
+
+def _own_server(request: bytes) -> socket.socket | None:
+    """Connect to the server in the sandbox that a request for the proxy names, if there is one."""
+    target = request[:1024].partition(b" ")[2].partition(b" ")[0].removeprefix(b"http://").partition(b"/")[0]
+    name, _, port = target.decode("ascii", "replace").lower().rpartition(":")
+    if name == socket.gethostname().lower() or name.endswith(".localhost"):
+        name = "localhost"
+    if name == "localhost" or name in ("[::]", "[::1]", "0.0.0.0") or _is_loopback_address(name):
+        with suppress(OSError, ValueError, OverflowError):
+            return socket.create_connection((name.strip("[]"), int(port)))
+    return None
+
+
+def _is_loopback_address(name: str) -> bool:
+    return name.startswith("127.") and name.replace(".", "").isdigit()
+
+
+def _for_server(request: bytes) -> bytes:
+    """Turn the beginning of a request for a proxy into one for its server. The next one may be for another server."""
+    head, end, body = request.partition(b"\r\n\r\n")
+    if head.startswith(b"CONNECT "):
+        return body
+    first, *headers = head.split(b"\r\n")
+    method, _, rest = first.partition(b" http://")
+    kept = [line for line in headers if not line.lower().startswith((b"connection:", b"proxy-"))]
+    target, _, version = rest.partition(b" ")
+    line = b"%s /%s %s" % (method, target.partition(b"/")[2], version)
+    return b"\r\n".join([line, b"Connection: close", *kept]) + end + body
+
+
+def _join(agent: socket.socket, far: socket.socket, begun: bytes) -> None:
+    answers = threading.Thread(target=_copy, args=(far, agent))
+    answers.start()
+    with suppress(OSError):
+        far.sendall(begun)
+    _copy(agent, far)
+    answers.join()
 
 
 def _tunnel(gateway: socket.socket, host: str) -> bool:

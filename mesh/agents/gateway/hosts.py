@@ -156,6 +156,14 @@ def names_for(port: int, allowed: Iterable[str]) -> set[str | None]:
     return {entry.hostname for entry in entries if port in ((entry.port,) if entry.port else WEB_PORTS)}
 
 
+def allows_url(url: str, allowed: Iterable[str]) -> bool:
+    """Return True if the entries of `allow_hosts` allow the host and the port of `url`."""
+    with suppress(ValueError):
+        place = urlsplit(url)
+        return place.hostname in names_for(place.port or (80 if place.scheme == "http" else 443), allowed)
+    return False
+
+
 def _not_listed(host: str, port: int) -> NotAllowed:
     return NotAllowed(f"{host}:{port} is not in the lender's allow_hosts", host, port)
 

@@ -15,6 +15,7 @@ _NOISE = re.compile(
 )
 _SYSTEM = re.compile(r"/var/(lib|cache)/(apt|dpkg|dnf)|/etc/apt/|\b(sudo|apt-get|apt|dnf|yum|apk): |packaging system")
 _NO_NETWORK = re.compile(r"(?i)name resolution|not resolve host|EAI_AGAIN|ENOTFOUND|dns error|network is unreachable")
+_GIT_LOGIN = re.compile(r"\bssh: |cannot run ssh|Could not read from remote repo|could not read Username")
 
 
 def cause_of(output: str, refused: Sequence[str]) -> str:
@@ -27,6 +28,11 @@ def cause_of(output: str, refused: Sequence[str]) -> str:
         return f"{text}. A set-up cannot install system packages: in .zenmesh.toml, name an `image` that has them"
     if refused:
         return f"{text}. It was refused {', '.join(refused)}: if it needs that, add it to `hosts` in .zenmesh.toml"
+    if _GIT_LOGIN.search(output):
+        return (
+            f"{text}. The sandbox has no SSH and no login for git. It fetches git@HOST addresses with HTTPS,"
+            " if HOST is among the `hosts` in .zenmesh.toml and the repository needs no login"
+        )
     if _NO_NETWORK.search(output):
         return f"{text}. The sandbox reaches only allowed hosts, by its proxy: name them as `hosts` in .zenmesh.toml"
     return text

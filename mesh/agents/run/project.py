@@ -20,6 +20,7 @@ import trio
 from msgspec.structs import replace
 
 from mesh.agents.context import AgentContext, first_error
+from mesh.agents.gateway.control import uses_gateway
 from mesh.agents.log import plain
 from mesh.agents.run import setup_files, setup_git, setup_shims
 from mesh.agents.run.live import LiveOutput
@@ -30,6 +31,7 @@ from mesh.agents.run.steps import Show
 from mesh.agents.sandbox.images.installed import link_command
 from mesh.agents.sandbox.processes import Ended
 from mesh.agents.sandbox.sandbox import Isolation
+from mesh.agents.sandbox.settings import write_settings
 from mesh.agents.services import script
 from mesh.agents.threads import in_thread
 from mesh.agents.workspaces.kept_workspaces import EntryInfo, Key
@@ -114,6 +116,12 @@ class ProjectSteps:
     @property
     def _services_directory(self) -> Path:
         return (Path("/tmp") if self._is_closed else self._context.workspace.tmp) / "services"
+
+    async def write_settings(self) -> None:
+        """Give the package managers the settings that fit the project's lock files and the allowed hosts."""
+        space, pool = self._context.workspace, self._context.setup.pool
+        if uses_gateway(pool):
+            await in_thread(write_settings, space.sockets, space.task, space.baseline.stamps, pool.allow_hosts)
 
     async def set_up(self) -> Check | None:
         """Run the set-up before the agent, unless its result is here or saved. Return its outcome if it fails."""

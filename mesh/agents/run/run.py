@@ -320,6 +320,7 @@ class Run:
             if order.after and order.state is None and not (self.resumed or order.checkpoint):
                 self.notes += earlier.notes(order.after)
             await self._open_gateway()
+            await self._project.write_settings()
             if not (self.resumed or self.outcome or self.reason):
                 await self._set_up()
             if order.saves:

@@ -111,7 +111,7 @@ def _environment(pool: Pool) -> dict[str, str]:
     if pool.preset:
         templates |= PRESETS[pool.preset].variables(pool)
     if uses_gateway(pool):  # also without allowed hosts: then the gateway can say which one was wanted
-        proxy = {"http_proxy": "$url", "https_proxy": "$url", "no_proxy": "127.0.0.1,localhost,::1"}
+        proxy = {"http_proxy": "$url", "https_proxy": "$url", "no_proxy": "127.0.0.1,localhost,::1,0.0.0.0"}
         templates |= proxy | {name.upper(): value for name, value in proxy.items()}
         templates |= {"YARN_HTTP_PROXY": "$url", "YARN_HTTPS_PROXY": "$url"}  # Yarn 2 and later read only these
         templates["NODE_USE_ENV_PROXY"] = "1"  # for the `fetch` of Node.js, which Corepack uses

@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import Any
 
 import zenmesh
+from mesh.agents.gateway.control import uses_gateway
 from mesh.agents.presets import PRESETS
 from mesh.agents.sandbox.accounts import account_files
 from mesh.agents.sandbox.images import installed, lender
@@ -34,6 +35,7 @@ from mesh.agents.sandbox.packages import index_variables, install_variables, ins
 from mesh.agents.sandbox.processes import Program, obstacle
 from mesh.agents.sandbox.sandbox import Isolation, Mount, Sandbox, is_below, read_only
 from mesh.agents.sandbox.seccomp import closed_filter
+from mesh.agents.sandbox.settings import settings_variables
 from mesh.agents.sandbox.system import SYSTEM, closed_path
 from mesh.agents.sandbox.tools import ToolMounts, activation_scripts, needs_of
 from mesh.agents.workspaces.workspace import Retention, Workspace
@@ -257,6 +259,7 @@ class Setup:
         search = [*(installed_programs(view.state) if installs else ()), *self._search_path]
         environment = install_variables(view.state) if installs else {}
         environment |= {} if self.image else self._tools.variables
+        environment |= settings_variables(GATEWAY_DIR) if uses_gateway(self.pool) else {}
         environment |= proxy_options(self.pool, environment) | self._inherited() | index_variables(self.pool.indexes)
         environment["PATH"] = os.pathsep.join(dict.fromkeys(search))
         package = "/run/python" if self._closed else str(self.shared / "python")

@@ -19,7 +19,10 @@ pytestmark = [pytest.mark.sandbox, pytest.mark.long]
 PROGRAMS = {
     "node": "echo v26.0.0",
     "npm": """for last; do :; done
-case $1 in view) echo 90.0.0;; install) cp -a "$PACKAGES/${last##*@}/." .;; esac""",
+case $1:$last in
+install:*@latest) printf '{"dependencies": {"%s": "90.0.0"}}' "${last%@*}" > package.json;;
+install:*) cp -a "$PACKAGES/${last##*@}/." .;;
+esac""",
     "uv": """while [ "$1" != --target ]; do shift; done
 cp -a "$PACKAGES/$4" "$2" """,
 }

@@ -20,7 +20,7 @@ MIN_SECRET = 8  # characters. The gateway blanks the secret in all answers, and 
 
 _ENTRY = re.compile(r"(pypi|npm)=(https?://[\w.:\[\]-]+(?:/[\w./:%~+@-]*)?),([/~][^\0]*)", re.ASCII)
 _LOGIN = re.compile(rf"(?:([!-9;-~]*):)?([!-~]{{{MIN_SECRET},}})")
-_TRUST = (
+TRUST = (
     "SSL_CERT_FILE",  # uv, and all that use OpenSSL
     "PIP_CERT",
     "REQUESTS_CA_BUNDLE",  # Poetry
@@ -86,4 +86,4 @@ def trust_variables(
     """Return the variables that make programs trust the lender's certificates, and the gateway's in `directory`."""
     has_tls = mirrors_in(indexes) or any(IndexToken.parse(entry).url.startswith("https:") for entry in entries)
     is_needed = has_tls or (hosts and has_own_authorities())
-    return dict.fromkeys(_TRUST, f"{directory}/{BUNDLE}") if is_needed else {}
+    return dict.fromkeys(TRUST, f"{directory}/{BUNDLE}") if is_needed else {}

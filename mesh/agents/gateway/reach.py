@@ -1,0 +1,114 @@
+"""Tries the hosts and indexes of pools in the way that the gateway reaches them, for `zenmesh doctor`.
+
+It is a program, so that it can run with the variables of the node. It reads a list of `Targets`, and prints a list of
+lists of `Tried`, both as JSON. It sends no token.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from ipaddress import ip_address
+from urllib.parse import urlsplit
+
+import h11
+import httpx
+import msgspec
+import trio
+
+from mesh.agents.gateway import way_out
+from mesh.agents.gateway.connection import Connection, Refused
+from mesh.agents.gateway.hosts import Proxy, joined
+
+TRY_S = 15.0
+
+
+class Targets(msgspec.Struct, frozen=True):
+    """The `allow_hosts` of a pool, and the addresses of its indexes."""
+
+    hosts: tuple[str, ...]
+    indexes: tuple[str, ...]
+
+
+class Tried(msgspec.Struct, frozen=True):
+    """A host or an index, and why it cannot be reached."""
+
+    name: str
+    problem: str
+
+
+async def try_all(pools: list[Targets]) -> list[list[Tried]]:
+    """Try all targets at once."""
+    outcomes: list[list[Tried]] = [[] for _ in pools]
+
+    async def note(
+        found: list[Tried], attempt: Callable[[str, Targets], Awaitable[str]], name: str, of: Targets
+    ) -> None:
+        problem = f"it has not answered for {TRY_S:.0f} s"
+        with trio.move_on_after(TRY_S):
+            try:
+                problem = await attempt(name, of)
+            except (Refused, ValueError) as error:
+                problem = str(error)
+        found.append(Tried(name, problem))
+
+    async with trio.open_nursery() as nursery:
+        for targets, found in zip(pools, outcomes, strict=True):
+            for url in targets.indexes:
+                nursery.start_soon(note, found, _try_index, url, targets)
+            for host in _hosts_to_try(targets):
+                nursery.start_soon(note, found, _try_host, host, targets)
+    return [sorted(found, key=lambda one: one.name) for found in outcomes]
+
+
+def _hosts_to_try(targets: Targets) -> list[str]:
+    """Leave out the hosts of indexes, and addresses beside names: those are often listed for a name's sake."""
+    hosts = [host for host in targets.hosts if not _is_address(host)] or targets.hosts
+    return [host for host in hosts if host not in {urlsplit(url).netloc for url in targets.indexes}]
+
+
+def _is_address(entry: str) -> bool:
+    with suppress(ValueError):
+        return bool(ip_address(urlsplit(f"//{entry}").hostname or ""))
+    return False
+
+
+async def _try_index(url: str, targets: Targets) -> str:
+    try:
+        answer = await way_out.package_client(httpx.URL(url)).head(url)
+    except httpx.HTTPError as error:
+        return str(error) or type(error).__name__
+    if answer.status_code == httpx.codes.PROXY_AUTHENTICATION_REQUIRED:
+        raise way_out.refusal(answer.status_code, url)
+    return ""
+
+
+async def _try_host(entry: str, targets: Targets) -> str:
+    proxy, place = Proxy(targets.hosts, lambda host: None), urlsplit(f"//{entry}")
+    host = place.hostname or ""
+    try:
+        stream = await proxy.open(host, place.port or 443)
+    except Refused as refused:
+        return "" if await _answers_without_tls(proxy, joined(host, place.port or 80)) else str(refused)
+    async with stream:
+        return await way_out.handshake(stream, host) if place.port in (None, 443) else ""
+
+
+async def _answers_without_tls(proxy: Proxy, address: str) -> bool:
+    agent, gateway = map(trio.SocketStream, trio.socket.socketpair())
+    request = h11.Request(method="HEAD", target=f"http://{address}/", headers=[("host", address)])
+    await agent.send_all(h11.Connection(h11.CLIENT).send(request))
+    connection = Connection(gateway)
+    with suppress(Refused):
+        await proxy.serve(await connection.request(), connection)
+        status = (await agent.receive_some()).partition(b" ")[2][:3]
+        return (
+            status.isdigit() and int(status) != httpx.codes.FORBIDDEN and not httpx.codes.is_server_error(int(status))
+        )
+    return False
+
+
+if __name__ == "__main__":
+    asked = msgspec.json.decode(sys.stdin.buffer.read(), type=list[Targets])
+    sys.stdout.buffer.write(msgspec.json.encode(trio.run(try_all, asked)))

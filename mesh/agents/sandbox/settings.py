@@ -1,0 +1,124 @@
+"""Writes the settings that uv, pip, npm and git would find in a user's home, as those of the sandbox's system.
+
+The project's own files therefore win over them. They come from three places:
+
+- A lock file shows the settings with which it was made. Teams keep those in each member's home. Without them,
+  one `uv add` moves every package to the public index.
+- The lender's further indexes count as far as she has allowed their hosts, without her passwords.
+- The sandbox has no key for SSH, so git fetches from allowed hosts with HTTPS.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from collections import Counter
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from mesh.agents.gateway.hosts import allows_url, names_for
+from mesh.agents.gateway.mirrors.names import public_hosts
+from mesh.agents.gateway.own_settings import own_settings, values_of, without_login
+from zenmesh.files.trees.disk import READ, opened, parent_of
+
+DIRECTORY = "settings"  # beside the sockets, where the agent cannot write
+MAX_BYTES = 32 << 20  # that are read of a file
+MAX_PROJECTS = 100  # in one workspace of uv
+
+_URL = r"https?://[\w.:/%~+@\[\]-]+"
+_REGISTRY = re.compile(rf'^source = {{ registry = "({_URL})" }}', re.MULTILINE | re.ASCII)
+_OPTIONS = re.compile(r"^\[options]\r?\n((?:[a-z].*\n)+)", re.MULTILINE)
+_OPTION = re.compile(r'^([a-z-]+) = ("[\w:.+ -]+")', re.MULTILINE | re.ASCII)
+_UV_NAMES = {  # of an option in a lock file, and in uv.toml. A later one replaces an earlier one
+    "resolution-mode": "resolution",
+    "prerelease-mode": "prerelease",
+    "fork-strategy": "fork-strategy",
+    "exclude-newer": "exclude-newer",
+    "exclude-newer-span": "exclude-newer",
+}
+_TARBALL = re.compile(rf'"resolved": "({_URL}?/)(?:(@[\w.-]+)/)?[\w.-]+/-/', re.ASCII)
+
+
+def settings_variables(beside: str) -> dict[str, str]:
+    """Return the variables that lead to the files, for a sandbox that sees its sockets in `beside`."""
+    top = f"{beside}/{DIRECTORY}"
+    return {
+        "XDG_CONFIG_DIRS": f"{top}:/etc/xdg",
+        "npm_config_globalconfig": f"{top}/npmrc",
+        "GIT_CONFIG_SYSTEM": f"{top}/gitconfig",
+    }
+
+
+def write_settings(sockets: Path, task: Path, paths: Collection[bytes], hosts: Collection[str]) -> None:
+    """Write the files for a task with these `paths` and allowed `hosts`. This blocks. Raises OSError."""
+    texts = {
+        "uv/uv.toml": _uv(task, paths),
+        "pip/pip.conf": _pip(hosts),
+        "npmrc": _npm(task, paths, hosts),
+        "gitconfig": _git(hosts),
+    }
+    for name, lines in texts.items():
+        file = sockets / DIRECTORY / name
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.unlink(missing_ok=True)
+        if text := "".join(f"{line}\n" for line in lines):  # an empty file would hide that of an image
+            file.write_text(text, "utf-8")
+
+
+def _uv(task: Path, paths: Collection[bytes]) -> Iterator[str]:
+    lock = "".join(_texts(task, paths, (b"uv.lock",), 1))
+    options = dict(_OPTION.findall("".join(_OPTIONS.findall(lock))))
+    settings = {name: options[locked] for locked, name in _UV_NAMES.items() if locked in options}
+    yield from (f"{name} = {value}" for name, value in settings.items())
+    used = [url for url, _ in Counter(_REGISTRY.findall(lock)).most_common()]
+    if private := [url for url in used if not _is_public("pypi", url)]:
+        project = "".join(_texts(task, paths, (b"pyproject.toml", b"uv.toml"), MAX_PROJECTS))
+        unnamed = [url for url in private if url.partition("://")[2].rstrip("/") not in project]
+        for url in reversed(unnamed):
+            is_default = private == used and url == unnamed[0]
+            yield f'[[index]]\nurl = "{url}"\ndefault = {json.dumps(is_default)}'
+
+
+def _pip(hosts: Collection[str]) -> Iterator[str]:
+    extras = map(without_login, " ".join(values_of("extra", "pip")[:1]).split())
+    if allowed := [url for url in extras if allows_url(url, hosts)]:
+        yield f"[global]\nextra-index-url = {' '.join(allowed)}"
+
+
+def _npm(task: Path, paths: Collection[bytes], hosts: Collection[str]) -> Iterator[str]:
+    own = {one.name: without_login(one.value) for one in reversed(own_settings()) if one.name.startswith("@")}
+    settings = {name: url for name, url in own.items() if allows_url(url, hosts)}
+    lock = "".join(_texts(task, paths, (b"npm-shrinkwrap.json", b"package-lock.json"), 1))
+    locked: dict[str, str] = {}
+    for (url, scope), _ in Counter(_TARBALL.findall(lock)).most_common():
+        locked.setdefault(f"{scope}:registry" if scope else "registry", url)
+    settings |= {name: url for name, url in locked.items() if not _is_public("npm", url)}
+    return (f"{name}={url}" for name, url in settings.items())
+
+
+def _git(hosts: Collection[str]) -> Iterator[str]:
+    yield "[include]\npath = /etc/gitconfig"  # of an image
+    for host in sorted(filter(None, names_for(443, hosts))):
+        yield f'[url "https://{host}/"]'
+        yield from (
+            f"insteadOf = {form}" for form in (f"ssh://git@{host}/", f"git+ssh://git@{host}/", f"git@{host}:")
+        )
+
+
+def _is_public(kind: str, url: str) -> bool:
+    with suppress(ValueError):
+        return urlsplit(url).netloc in public_hosts(kind)
+    return True  # no program could use it
+
+
+def _texts(task: Path, paths: Collection[bytes], names: tuple[bytes, ...], most: int) -> Iterator[str]:
+    """Yield the text of the files with these names that are nearest to the top. No link is followed."""
+    found = [path for path in paths if path.endswith(names) and os.path.basename(path) in names]
+    for path in sorted(found, key=lambda one: (one.count(b"/"), one))[:most]:
+        with suppress(OSError), opened(task) as top, parent_of(top, path) as (parent, name):
+            with opened(name, parent, READ) as handle:
+                size = min(os.fstat(handle).st_size, MAX_BYTES)
+                yield os.pread(handle, size, 0).decode(errors="replace")
