@@ -2,7 +2,7 @@
 
 from zenmesh.errors import UsageError
 
-VERSION = "0.6.0"  # as in pyproject.toml
+VERSION = "0.7.0"  # as in pyproject.toml
 
 
 def node_too_old(what: str = "this") -> UsageError:

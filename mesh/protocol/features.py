@@ -64,7 +64,7 @@ class Feature(StrEnum):
     EXTRAS = "extras", "0.6", "the tasks of a queen who returns"
     PROJECT_NEEDS = "project-needs", "0.6", "a project's `env`, and `project check` at a lender"
     CHATS = "chats", "0.6", "questions without a check, `/check`, a chat's directory"
-    REVOCATIONS = "revocations", "0.6", "revoked tickets"
+    REVOCATIONS = "revocations", "0.7", "revoked tickets"
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # of this node

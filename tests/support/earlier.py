@@ -26,10 +26,11 @@ BEFORE_FEATURES = "5b0be0d"  # the last version whose HELLO names no features
 BEFORE_CHECKPOINTS = "df3967e"  # the last version whose lenders keep only whole turns
 BEFORE_ONE_TREE = "ae92933"  # the last version whose tasks do not record which tree was checked
 BEFORE_LAUNCHER = "492ce47"  # the last version that starts its child processes with `python -m`
+BEFORE_FLEETS = "5b59583"  # the last version that cannot join by a secret
 # These offered every public name. Later releases offer what docs/reference/stability.md lists.
 ALL_NAMES_OFFERED = ("8eff742", BEFORE_FEATURES, BEFORE_CHECKPOINTS, BEFORE_ONE_TREE)
 # Programs written against these keep working. The newest is last.
-SUPPORTED = (*ALL_NAMES_OFFERED, BEFORE_LAUNCHER)
+SUPPORTED = (*ALL_NAMES_OFFERED, BEFORE_LAUNCHER, BEFORE_FLEETS)
 _PIP = [
     "-m",
     "pip",

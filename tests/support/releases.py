@@ -3,7 +3,14 @@
 from consensus.governance.state import RULES_SINCE
 from mesh.protocol.features import Feature
 
-COMMITS = {"0.1": "8eff742", "0.2": "5b0be0d", "0.3": "df3967e", "0.4": "ae92933", "0.5": "492ce47"}
+COMMITS = {
+    "0.1": "8eff742",
+    "0.2": "5b0be0d",
+    "0.3": "df3967e",
+    "0.4": "ae92933",
+    "0.5": "492ce47",
+    "0.6": "5b59583",
+}
 _BEFORE_FEATURES = {"0.1": "shared memory; decisions", "0.2": "tasks; moves"}
 
 
