@@ -445,7 +445,7 @@ def copy_home(path: Path, copy: Path) -> None:
     if copy.exists():
         return
     with disk_errors(copy):
-        partial = _private_directory(copy)
+        partial = private_directory(copy)
         try:
             shutil.copytree(path, partial, True, _not_copied, _copy_file, dirs_exist_ok=True)
             partial.chmod(DIRECTORY_MODE)  # it has got the mode of `path`
@@ -463,7 +463,7 @@ def _not_copied(directory: str, names: list[str]) -> list[str]:
     return [*own, *filter(OF_THE_VOLUME.fullmatch, names)]
 
 
-def _private_directory(path: Path) -> Path:
+def private_directory(path: Path) -> Path:
     """Create a directory (0700) with a random name beside `path`. Raises OSError."""
     made = Path(tempfile.mkdtemp(prefix=f".{path.name}.", dir=path.parent))
     give_to_neighbours(made)

@@ -17,7 +17,7 @@ def assigned(commit: str, path: str) -> dict[str, str]:
     text = subprocess.run(
         ["git", "grep", "-h", "--no-color", "=", commit, "--", path], cwd=ROOT, capture_output=True, text=True
     ).stdout
-    return dict(re.findall(r'^ *([A-Z_]+) = "?([\w-]+)"?(?: |$)', text, re.MULTILINE))
+    return dict(re.findall(r'^ *([A-Z_]+) = "?([\w-]+)"?(?:[ ,]|$)', text, re.MULTILINE))
 
 
 @pytest.mark.history

@@ -13,7 +13,7 @@ from functools import partial
 from consensus.admission import JoinRequest, JoinStatus
 from consensus.blocks import GovernTx, JoinTx, LeaveTx, decode_tx, join_tx
 from consensus.certificates import parse_member_cert
-from mesh.protocol.commands import Admit, Failure, FailureKind, Outcome, Success, not_now
+from mesh.protocol.commands import Failure, FailureKind, Outcome, Success, not_now
 from mesh.protocol.core.claims import ahead
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import Inbound, Service
@@ -118,15 +118,14 @@ class CreatorRule(Service):
     def allow_non_voters(self, what: str, now: Instant, out: Outbox) -> Failure | None:
         return self._queens.allow_non_voters(what, now, out)
 
-    def admit(self, command: Admit, now: Instant, out: Outbox) -> Outcome:
+    def admit(self, swarm: str, now: Instant, out: Outbox, no_vote: bool = False) -> Outcome:
         if self._context.chain.governed:
-            return self._queens.admit(command, now, out)
-        if command.no_vote:
+            return self._queens.admit(swarm, now, out, no_vote)
+        if no_vote:
             message = (
                 "while the creator governs alone, only a ticket admits without a vote: `zenmesh invite --no-vote`"
             )
             return Failure(kind=FailureKind.REJECTED, message=message)
-        swarm = command.swarm
         request = self._waiting.pop(swarm, None)
         if request is None:
             names = ", ".join(sorted(self._waiting)) or "none"

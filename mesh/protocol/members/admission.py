@@ -83,7 +83,7 @@ class Admission(Service):
     def _admit(self, command: Admit, now: Instant, out: Outbox) -> Outcome:
         if reason := self._signing.read_only_reason(now):
             return not_now("nobody was admitted", reason)
-        return self._authority.admit(command, now, out)
+        return self._authority.admit(command.swarm, now, out, command.no_vote)
 
     def _join(self, command: Join, now: Instant, out: Outbox) -> Outcome:
         name = self._context.chain.genesis.name

@@ -72,8 +72,8 @@ class Progress:
 
     state: str = "none"
     reason: str = "no federation yet: create one (`zenmesh federation create`) or join one (`zenmesh join`)"
-    code: str = ""  # of the pairing that waits for a member's operator
     counters: Counter[str] = field(default_factory=Counter)
+    code: str = ""  # of the pairing that waits for a member's operator
 
 
 def status(

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from consensus.admission import JoinRequest
-from mesh.protocol.commands import Admit, Failure, Outcome
+from mesh.protocol.commands import Failure, Outcome
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from wire.ids import PeerId
@@ -43,5 +43,5 @@ class Authority(Protocol):
     def allow_non_voters(self, what: str, now: Instant, out: Outbox) -> Failure | None:
         """Make sure that the rules allow members without a vote, or say why not. `what` begins the message."""
 
-    def admit(self, command: Admit, now: Instant, out: Outbox) -> Outcome:
+    def admit(self, swarm: str, now: Instant, out: Outbox, no_vote: bool = False) -> Outcome:
         """Approve a swarm on behalf of the operator."""

@@ -13,7 +13,7 @@ from wire.time import Instant
 from wire.types import Channel, MessageType
 
 
-def without_decision(context: Context, request: JoinRequest, now: Instant) -> tuple[JoinStatus, str] | None:
+def without_decision(context: Context, request: JoinRequest, now: Instant = 0) -> tuple[JoinStatus, str] | None:
     """Return the answer if the request needs no decision, else None. Raises RemoteError if it is forged."""
     if request.federation not in (None, context.federation):
         return JoinStatus.WRONG_FEDERATION, "this node belongs to another federation"

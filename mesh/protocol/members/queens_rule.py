@@ -18,7 +18,7 @@ from consensus.governance.proposals import Choice, Proposal, ProposalId, Subject
 from consensus.governance.tally import Status
 from consensus.tickets import peek_grant
 from consensus.transactions import NeedsVote, withholds_vote
-from mesh.protocol.commands import Admit, Failure, FailureKind, Outcome, Success, Vote
+from mesh.protocol.commands import Failure, FailureKind, Outcome, Success, Vote
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import quorum_loss, reach
 from mesh.protocol.core.service import Service
@@ -102,12 +102,12 @@ class QueensRule(Service):
     def allow_non_voters(self, what: str, now: Instant, out: Outbox) -> Failure | None:
         return self._voting.allow_non_voters(what, now, out)
 
-    def admit(self, command: Admit, now: Instant, out: Outbox) -> Outcome:
+    def admit(self, swarm: str, now: Instant, out: Outbox, no_vote: bool = False) -> Outcome:
         """Vote to admit a swarm, or to give a vote to a member that has none yet."""
-        context, swarm = self._context, command.swarm
+        context = self._context
         waiting = applications(context)
         member = context.chain.member_by_name(swarm)
-        if member is not None and command.no_vote:
+        if member is not None and no_vote:
             message = f"{swarm} is a member already. `zenmesh federation demote {swarm}` removes a member's vote"
             return Failure(kind=FailureKind.REJECTED, message=message)
         if swarm not in waiting and member is not None and without_vote(context, member):
@@ -119,7 +119,7 @@ class QueensRule(Service):
             return Failure(kind=FailureKind.USAGE, message=message)
         if refusal := self._voting.refusal("nobody was admitted", now):
             return refusal
-        approve = self._approve_without_vote if command.no_vote else self._approve
+        approve = self._approve_without_vote if no_vote else self._approve
         for proposal in waiting[swarm]:
             if failure := approve(proposal, now, out):
                 return failure
