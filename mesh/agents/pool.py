@@ -208,9 +208,9 @@ class Agents:
         return self._current[type_].shared.requests if type_ in self._current else []
 
     def gateway_notes(self, type_: str) -> list[str]:
-        """Return what the gateway of a pool has removed, or could not count."""
+        """Return what the gateway of a pool has removed, could not count, or was refused by an index."""
         gateway = self._current[type_].shared.gateway if type_ in self._current else None
-        return gateway.omissions.notes if gateway else []
+        return gateway.notes if gateway else []
 
     def stored_images(self, pool: Pool) -> list[Stored]:
         """Return the unpacked images that the tasks of a pool may use."""

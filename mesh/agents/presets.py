@@ -10,12 +10,14 @@ from typing import Any
 
 from mesh.agents.gateway.addresses import lacks_betas
 from mesh.agents.gateway.apis import APIS, PLACEHOLDER_KEY
+from mesh.agents.gateway.waits import AGENT_SILENCE_S
 from mesh.protocol.agent_io import Pool, efforts_of
 from zenmesh.personal.places import Places
 
 Environment = Mapping[str, str]
 
 LONGEST_ANSWER = 32_000  # tokens, in a context window that the lender names
+SILENCE_MS = AGENT_SILENCE_S * 1000  # by default, each agent hangs up on its model within five minutes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -64,7 +66,13 @@ def _claude(pool: Pool) -> Environment:
 
 
 def _codex(pool: Pool) -> Environment:
-    provider = {"name": "zenmesh", "base_url": "$url/v1", "env_key": "OPENAI_API_KEY", "wire_api": "responses"}
+    provider = {
+        "name": "zenmesh",
+        "base_url": "$url/v1",
+        "env_key": "OPENAI_API_KEY",
+        "wire_api": "responses",
+        "stream_idle_timeout_ms": SILENCE_MS,
+    }
     config: dict[str, Any] = {"model_provider": "zenmesh", "model_providers": {"zenmesh": provider}}
     if pool.models:
         config["model"] = "$model"
@@ -94,7 +102,8 @@ def _opencode(pool: Pool) -> Environment:
     if api == "openai" and not (APIS[api].is_vendor(pool.model_url) or _REASONS_AT_OPENAI.match(pool.models[0])):
         api = "chat"
     name, library, path = _OPENCODE_PROVIDERS[api]
-    options = {"baseURL": f"$url{path}", "apiKey": PLACEHOLDER_KEY}
+    timeouts = {"headerTimeout": SILENCE_MS, "chunkTimeout": SILENCE_MS}
+    options = {"baseURL": f"$url{path}", "apiKey": PLACEHOLDER_KEY, **timeouts}
     model: dict[str, Any] = {"modalities": {"input": ["text", "image"], "output": ["text"]}}
     if pool.context_window:
         model["limit"] = {"context": pool.context_window, "output": _answer_limit(pool)}
@@ -127,6 +136,10 @@ PRESETS: Mapping[str, Preset] = {
             "CLAUDE_CODE_DISABLE_CRON": "1",  # scheduled work would also outlive the turn
             "CLAUDE_CODE_DISABLE_WORKFLOWS": "1",  # workflows would also outlive the turn
             "BASH_DEFAULT_TIMEOUT_MS": "600000",  # long, since a slow build cannot move to the background
+            "API_TIMEOUT_MS": str(SILENCE_MS),
+            "CLAUDE_STREAM_IDLE_TIMEOUT_MS": str(SILENCE_MS),
+            "CLAUDE_ENABLE_BYTE_WATCHDOG": "0",  # it waits for 30 minutes at most
+            "API_FORCE_IDLE_TIMEOUT": "0",  # the five minutes of its runtime
         },
         apis=("anthropic",),
         choose=_claude,
@@ -169,6 +182,7 @@ PRESETS: Mapping[str, Preset] = {
             "GEMINI_CLI_NO_RELAUNCH": "true",
             "GEMINI_CLI_AUTH_OVERRIDE": "gemini-api-key",  # behind a base URL it would choose retired models
             "GEMINI_PTY_INFO": "child_process",  # on a terminal, a command would wait for somebody to type
+            "GEMINI_API_HEADERS_TIMEOUT_MS": str(SILENCE_MS),  # it holds for the body too
         },
         apis=("gemini",),
         choose=_gemini,

@@ -17,11 +17,11 @@ import truststore
 from msgspec.structs import replace
 
 from mesh.agents.gateway.authorities import named_authorities
-from mesh.agents.gateway.failures import BAD_CERTIFICATE, CUT, NO_PROXY, UNREACHABLE, words_of
+from mesh.agents.gateway.failures import BAD_CERTIFICATE, CUT, NO_PROXY, SILENT, UNREACHABLE, words_of
 from mesh.agents.gateway.messages import UpstreamError
+from mesh.agents.gateway.waits import SILENCE_S, is_local
 
 CONNECT_S = 15.0
-SILENCE_S = 900.0  # a model may think for minutes before its first byte
 KEEP_ALIVE_S = 60.0  # longer than most tool calls, to save a TLS handshake after each
 
 _PROXY_SCHEMES = {"http": "http", "https": "https", "socks": "socks5", "socks5": "socks5", "socks5h": "socks5"}
@@ -62,6 +62,8 @@ def failure_of_transport(error: httpx.HTTPError, url: str, key: str) -> Upstream
     if isinstance(cause, ssl.SSLCertVerificationError):
         return replace(BAD_CERTIFICATE, words=words_of(getattr(cause, "verify_message", cause), key))
     words = words_of(str(error) or cause or "", key)  # httpx has no text for an error of TLS
+    if isinstance(error, httpx.ReadTimeout):
+        return SILENT if is_local(url) else replace(CUT, words=f"nothing for {SILENCE_S} s")
     if not isinstance(error, httpx.ConnectError | httpx.ConnectTimeout | httpx.ProxyError):
         return replace(CUT, words=words)
     return replace(NO_PROXY if proxy_for(url) else UNREACHABLE, words=words)

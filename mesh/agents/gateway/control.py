@@ -31,6 +31,7 @@ from mesh.agents.gateway.messages import (
     Open,
     Opened,
     Order,
+    PackageRefused,
     Report,
     Spent,
     UpstreamError,
@@ -87,6 +88,7 @@ class _Run:
     on_trouble: Callable[[UpstreamError], object]
     on_refused: Callable[[str], object]
     on_wait: Callable[[Wait], object]
+    on_refused_package: Callable[[str], object]
     opened: trio.Event = field(default_factory=trio.Event)
     closed: trio.Event = field(default_factory=trio.Event)
     error: str = ""
@@ -100,6 +102,7 @@ class Gateway:
         # the last upstream error that the lender must fix; cleared when the model answers a later run
         self.trouble: UpstreamError | None = None
         self.refused = RefusedHosts(pool)
+        self.refused_package: UpstreamError | None = None  # the last one that an index has refused
         self.omissions = Omissions()
         self._pool = pool
         self._runs: dict[str, _Run] = {}
@@ -108,6 +111,12 @@ class Gateway:
         self._need_changed = trio.Event()
         self._learned = Learned()
         self._orders, self._unsent = trio.open_memory_channel[Order](float("inf"))
+
+    @property
+    def notes(self) -> list[str]:
+        """Return what the gateway has left out, and the last package that an index has refused."""
+        refusals = [str(self.refused_package)] if self.refused_package else []
+        return [*self.omissions.notes, *refusals]
 
     async def serve(self) -> None:
         """Keep the process alive while it is needed. Runs fail when it dies, because their token counts are lost."""
@@ -151,8 +160,9 @@ class Gateway:
         model: str = "",
         allowed: Limits = NO_LIMITS,
         pool: Pool | None = None,
+        on_refused_package: Callable[[str], object] = lambda why: None,
     ) -> None:
-        """Put a socket for `run` into `directory`. The key is read anew, so the lender can replace it at any time.
+        """Put a socket for `run` into `directory`. The lender can replace the key in its file at any time.
 
         After each request, `on_spent` gets all that the run has used, and `on_usage` its input and output tokens.
         `on_trouble` is called when the run cannot go on. Raises OSError with a message that the borrower may read.
@@ -171,7 +181,13 @@ class Gateway:
             learned=self._learned,
         )
         state = self._runs[run] = _Run(
-            on_usage, on_spent, on_trouble, on_refused, on_wait, error="the lender's model gateway does not answer"
+            on_usage,
+            on_spent,
+            on_trouble,
+            on_refused,
+            on_wait,
+            on_refused_package,
+            error="the lender's model gateway does not answer",
         )
         self._orders.send_nowait(order)
         self._need_changed.set()
@@ -226,6 +242,7 @@ class Gateway:
             api=pool.model_api,
             url=pool.model_url,
             key=key,
+            key_file=pool.key_file and os.path.abspath(os.path.expanduser(pool.key_file)),
             models=tuple(name.removesuffix("[1m]") for name in models),  # Claude Code sends "[1m]" as a header
             vendor_tools=pool.vendor_tools,
             hosts=pool.allow_hosts,
@@ -313,6 +330,10 @@ class Gateway:
                 run.on_trouble(report.trouble)
             case HostRefused() if self.refused.add(report.host):
                 run.on_refused(report.host)
+            case PackageRefused():
+                LOGGER.warning("agents of type %s: %s", self._pool.type, report.failure)
+                self.refused_package = report.failure
+                run.on_refused_package(report.failure.reason)
             case Omitted():
                 self.omissions.tell(self._pool.type, report.kind, report.name)
             case Closed():

@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from mesh.agents.gateway.litellm import OF_VENDOR, unwrapped
 from mesh.agents.gateway.messages import UpstreamError
 from mesh.agents.gateway.meter import as_object
 from wire.text import clean
@@ -26,6 +27,26 @@ BAD_KEY = UpstreamError(
     reason="the model server refuses the lender's API key",
     retry_after_s=REPAIR_S,
     remedy="save a valid API key for this server in the key file",
+)
+BAD_VENDOR_KEY = UpstreamError(
+    reason="the model vendor refuses the key of the lender's LiteLLM",
+    retry_after_s=REPAIR_S,
+    remedy="have the operator of LiteLLM renew its key for this vendor; your own key was accepted",
+)
+NO_BUDGET = UpstreamError(
+    reason="the lender's budget at LiteLLM is used up",
+    retry_after_s=REPAIR_S,
+    remedy="have the operator of LiteLLM raise the budget of your key, user or team",
+)
+NO_QUOTA = UpstreamError(
+    reason="the lender's key has no quota for this model",
+    retry_after_s=LONGEST_WAIT_S,
+    remedy="name a model that the key may use with --model; or pay for this one, and run `zenmesh reload`",
+)
+DAILY_QUOTA = UpstreamError(
+    reason="the lender's key has used up today's quota for this model",
+    retry_after_s=LONGEST_WAIT_S,
+    remedy="wait for the vendor's next day, or name another model with --model",
 )
 NO_CREDIT = UpstreamError(
     reason="the lender's account at the model vendor has no credit left",
@@ -60,6 +81,12 @@ BAD_CERTIFICATE = UpstreamError(
     remedy="check --model-url; add your company's CA to the system's certificates or to the node's SSL_CERT_FILE, "
     "which replaces them, and restart the node",
 )
+SILENT = UpstreamError(
+    reason="the lender's model server was silent for too long",
+    retry_after_s=LONGEST_WAIT_S,
+    remedy="name a faster model, or lower --count or --context-window; if the server hung, restart it, and run "
+    "`zenmesh reload`",
+)
 CUT = UpstreamError(
     reason="the lender's model server broke off its answer", remedy="check --model-url, and read the server's log"
 )
@@ -84,14 +111,16 @@ _STATUS = {
 # The types and codes of such events that blame the request. Any other event is a failure of the server.
 _OF_THE_REQUEST = re.compile(r"invalid|bad.?request|validation|unsupported|image|policy|filter|safety", re.IGNORECASE)
 _NO_CREDIT_CODE = re.compile(
-    r"insufficient_quota|credit_balance_exhausted|\w+_(spend|usage)_limit_(exceeded|reached)"
-    r"|billing_\w+|budget_exceeded"
+    r"insufficient_quota|credit_balance_exhausted|\w+_(spend|usage)_limit_(exceeded|reached)|billing_\w+"
 )
 _NO_CREDIT = re.compile(
     r"Your credit balance is too low|You have reached your (specified|API usage limits)|Your prepayment credits"
     r"|This request would exceed your \S+ monthly spend limit"
     r"|Your \w+( \w+)? has exceeded its (monthly )?spending cap"
 )
+_NO_BUDGET = re.compile(r"Budget has been exceeded|ExceededBudget:")  # LiteLLM's Anthropic API drops the type
+_NO_MODEL = re.compile(r"[\w ]+ not allowed to access model")  # of LiteLLM
+_NO_QUOTA = re.compile(r"^\* Quota exceeded for metric: \S+ limit: 0\b", re.MULTILINE)  # of Google
 _NO_HEADER = re.compile(r"anthropic-workspace-id\b|OpenAI-(Organization|Project) header")
 _TOO_OLD = re.compile(r"The \S+ model requires a newer version of Codex")
 _TOO_LONG = re.compile(r"too (long|large)|context.(size|length|window)|maximum number of tokens", re.IGNORECASE)
@@ -105,7 +134,7 @@ def error_in(body: bytes) -> dict[str, Any]:
         value = None
     answer = as_object(value[0] if isinstance(value, list) and value else value)
     text = answer.get("error") or answer.get("message") or answer.get("detail") or body.decode(errors="replace")
-    return text if isinstance(text, dict) else {"message": text}
+    return unwrapped(text if isinstance(text, dict) else {"message": text})
 
 
 def upstream_error_of(status: int, error: Mapping[str, Any], headers: Mapping[str, str]) -> UpstreamError | None:
@@ -116,19 +145,26 @@ def upstream_error_of(status: int, error: Mapping[str, Any], headers: Mapping[st
     listed = error.get("details")
     details = [as_object(detail) for detail in (listed if isinstance(listed, list) else [listed])]
     codes = {str(one) for one in (code, error.get("type"), *(detail.get("error_code") for detail in details))}
+    codes.add(str(as_object(error.get("provider_specific_fields")).get("code")))  # LiteLLM keeps OpenAI's code there
+    if "budget_exceeded" in codes or _NO_BUDGET.match(message):
+        return NO_BUDGET
     if status == 402 or any(map(_NO_CREDIT_CODE.fullmatch, codes)) or _NO_CREDIT.match(message):
         return NO_CREDIT
     if any(one.endswith("_version_too_old") for one in codes) or _TOO_OLD.match(message):
         return TOO_OLD
     if _NO_HEADER.search(message):
         return NO_HEADER
-    if status in (404, 405) or 300 <= status < 400 or "model_not_found" in codes:
+    if status in (404, 405) or 300 <= status < 400 or "model_not_found" in codes or _NO_MODEL.match(message):
         return UpstreamError(
             reason=f"the lender's model server does not have this model or API (HTTP {status})",
             remedy="name a model that the key may use with --model, and check --model-url and --model-api",
         )
     if status in (401, 403) or any(detail.get("reason") == "API_KEY_INVALID" for detail in details):
-        return BAD_KEY
+        return BAD_VENDOR_KEY if error.get(OF_VENDOR) else BAD_KEY
+    if status == 429 and _NO_QUOTA.search(message):  # Google names a delay of seconds for these two as well
+        return NO_QUOTA
+    if status == 429 and any("PerDay" in str(detail.get("violations")) for detail in details):
+        return DAILY_QUOTA
     wait = _seconds(headers.get("retry-after"), *(detail.get("retryDelay") for detail in details))
     if status == 429:
         return UpstreamError(

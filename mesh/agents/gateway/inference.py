@@ -17,6 +17,8 @@ from mesh.agents.gateway.client import failure_of_transport
 from mesh.agents.gateway.connection import Connection, Refused
 from mesh.agents.gateway.endings import Ending
 from mesh.agents.gateway.failures import REFUSES_ALL, REPAIR_S, error_in, failure_of, is_too_long, words_of
+from mesh.agents.gateway.keys import renewed
+from mesh.agents.gateway.litellm import unwrapped
 from mesh.agents.gateway.messages import Access, UpstreamError
 from mesh.agents.gateway.meter import BYTES_PER_TOKEN, Meter
 from mesh.agents.gateway.model_server import KeyHeader, ModelServer
@@ -77,7 +79,9 @@ class Inference:
         """Answer one request. Raises Refused."""
         async with self._under_way:
             try:
-                upstream = check_request(request, await connection.body(), self._access, self._on_omitted)
+                body = await connection.body()
+                self._access = renewed(self._access)
+                upstream = check_request(request, body, self._access, self._on_omitted)
             except Refused as refused:
                 if refused.status != 404:  # a 404 is no failure: agents probe for optional features
                     self.progress.refused(str(refused))
@@ -136,13 +140,13 @@ class Inference:
         try:
             async with aclosing(await self._server.send(upstream)) as answer:
                 if answer.is_success:
-                    await self._pass_answer(answer, meter, connection, note)
+                    await self._pass_answer(answer, upstream, meter, connection, note)
                 else:
                     billed = False
                     await self._pass_error(answer, upstream, connection, note)
         except httpx.HTTPError as error:
             billed = billed and answer is not None
-            note(trouble := failure_of_transport(error, self._access.url, self._access.key))
+            note(trouble := failure_of_transport(error, self._access.url, upstream.key))
             raise Refused(trouble.reason, 502) from None
         except trio.Cancelled:
             cut = True
@@ -164,12 +168,14 @@ class Inference:
         self.unreported += parts
         self._budget.settle(reserved, sum((part for _, part in parts), NO_USAGE))
 
-    async def _pass_answer(self, answer: httpx.Response, meter: Meter, connection: Connection, note: _Note) -> None:
+    async def _pass_answer(
+        self, answer: httpx.Response, upstream: Upstream, meter: Meter, connection: Connection, note: _Note
+    ) -> None:
         def result() -> UpstreamError | Ending:
-            return failure_of(200, meter.error, {}, self._access.key) if meter.error else meter.ending
+            return failure_of(200, unwrapped(meter.error), {}, upstream.key) if meter.error else meter.ending
 
         async def write(data: bytes) -> None:  # mask only errors: a local server's key may be a common word
-            await connection.write(self._without_key(data) if _ERROR.search(data) else data)
+            await connection.write(_without(upstream.key, data) if _ERROR.search(data) else data)
 
         meter.streamed = "text/event-stream" in answer.headers.get("content-type", "")
         await connection.begin(answer.status_code, _passed(answer))
@@ -177,6 +183,7 @@ class Inference:
             async for part in answer.aiter_bytes():
                 if answer.num_bytes_downloaded > MAX_ANSWER:
                     raise httpx.ReadError("the answer does not end")
+                self.waits.heard()
                 await write(meter.feed(part))
             await write(meter.finish())
         except trio.Cancelled:  # the agent had the last event, and did not wait for the end of the stream
@@ -190,22 +197,23 @@ class Inference:
     ) -> None:
         body = await answer.aread()
         error = error_in(body)
-        failure = failure_of(answer.status_code, error, answer.headers, self._access.key)
+        failure = failure_of(answer.status_code, error, answer.headers, upstream.key)
         if failure.of_task and not is_too_long(error) and await self._refuses_everything(upstream):
-            failure = replace(REFUSES_ALL, words=words_of(error.get("message"), self._access.key))
+            failure = replace(REFUSES_ALL, words=words_of(error.get("message"), upstream.key))
         note(failure)
         if answer.status_code in (401, 403):  # such an answer quotes a part of the key
             raise Refused(failure.reason, answer.status_code)
         await connection.begin(answer.status_code, _passed(answer))
-        await connection.write(self._without_key(body))
+        await connection.write(_without(upstream.key, body))
 
     async def _refuses_everything(self, refused: Upstream) -> bool:
         """Return True if the server refuses even a minimal request: then the lender is at fault, not the task."""
         is_work = self._access.takes_turns and refused.offers_tools and refused.most_tokens > 0
         return is_work and not self.progress.accepted and await self._server.refuses_smallest(refused)
 
-    def _without_key(self, data: bytes) -> bytes:
-        return data.replace(self._access.key.encode(), b"***") if self._access.key else data
+
+def _without(key: str, data: bytes) -> bytes:
+    return data.replace(key.encode(), b"***") if key else data
 
 
 def _passed(answer: httpx.Response) -> list[tuple[bytes, bytes]]:

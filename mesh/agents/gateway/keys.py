@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import os
 import re
+from contextlib import suppress
+
+from msgspec.structs import replace
 
 from mesh.agents.gateway.apis import APIS
+from mesh.agents.gateway.messages import Access
 from mesh.protocol.agent_io import Pool
 from wire.text import saved_text
 
@@ -34,27 +38,40 @@ _VENDORS = {"sk-ant-": "anthropic", "sk-proj-": "openai", "sk-svcacct-": "openai
 def read_key(pool: Pool) -> str:
     """The key of `pool`; empty if it needs none. Raises ValueError with a message for the lender."""
     if pool.key_file:
-        source = f"the key file {pool.key_file}"
-        try:
-            with open(os.path.expanduser(pool.key_file), "rb") as file:
-                text = saved_text(file.read(MAX_KEY_BYTES))
-        except OSError as error:
-            raise ValueError(f"{source} cannot be read: {error.strerror}") from None
-        except UnicodeDecodeError:
-            raise ValueError(f"{source} is not text") from None
-    elif pool.key_env:
-        source, text = f"the variable {pool.key_env}", os.environ.get(pool.key_env, "")
-    else:
+        return _key_in_file(pool.key_file, pool.model_api, pool.model_url)
+    if not pool.key_env:
         return ""
     try:
-        return _key_in(text.translate(_INVISIBLE), pool)
+        return _key_in(os.environ.get(pool.key_env, ""), pool.model_api, pool.model_url)
+    except ValueError as error:
+        raise ValueError(f"the variable {pool.key_env} {error}") from None
+
+
+def renewed(access: Access) -> Access:
+    """Return `access` with the key that its file has now. While the file is being rewritten, the last key stays."""
+    if access.key_file:
+        with suppress(ValueError):
+            return replace(access, key=_key_in_file(access.key_file, access.api, access.url))
+    return access
+
+
+def _key_in_file(path: str, api: str, url: str) -> str:
+    source = f"the key file {path}"
+    try:
+        with open(os.path.expanduser(path), "rb") as file:
+            return _key_in(saved_text(file.read(MAX_KEY_BYTES)), api, url)
+    except OSError as error:
+        raise ValueError(f"{source} cannot be read: {error.strerror}") from None
+    except UnicodeDecodeError:
+        raise ValueError(f"{source} is not text") from None
     except ValueError as error:
         raise ValueError(f"{source} {error}") from None
 
 
-def _key_in(text: str, pool: Pool) -> str:
-    api = APIS.get(pool.model_api)
-    at_vendor = api is not None and api.is_vendor(pool.model_url)
+def _key_in(text: str, api_name: str, url: str) -> str:
+    text = text.translate(_INVISIBLE)
+    api = APIS.get(api_name)
+    at_vendor = api is not None and api.is_vendor(url)
     lines = [line for line in map(str.strip, text.splitlines()) if line.strip("{}") and not line.startswith("#")]
     assigned = {found["name"]: found["value"] for found in map(_ASSIGNMENT.fullmatch, lines) if found}
     assigned = {name: value for name, value in assigned.items() if value != "null"}  # as in Codex's login file
@@ -68,6 +85,6 @@ def _key_in(text: str, pool: Pool) -> str:
             raise ValueError(problem)
     if not _KEY.fullmatch(key):
         raise ValueError("must hold one API key and nothing else" if key else "is empty")
-    if at_vendor and any(key.startswith(start) and name != pool.model_api for start, name in _VENDORS.items()):
-        raise ValueError(f"holds a key that is not for {pool.model_url}: name its server with --model-url")
+    if at_vendor and any(key.startswith(start) and name != api_name for start, name in _VENDORS.items()):
+        raise ValueError(f"holds a key that is not for {url}: name its server with --model-url")
     return key

@@ -42,6 +42,7 @@ class PrivateIndex(msgspec.Struct, frozen=True, kw_only=True):
     url: str
     user: str | None  # None: `secret` is a token of its own
     secret: str  # empty: it needs no login
+    file: str = ""  # the login is read from it again for each request
 
 
 class Access(msgspec.Struct, frozen=True, kw_only=True):
@@ -50,6 +51,7 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
     api: str = ""
     url: str = ""
     key: str = ""
+    key_file: str = ""  # the key is read from it again for each request
     models: tuple[str, ...] = ()
     vendor_tools: bool = False
     hosts: tuple[str, ...] = ()
@@ -130,6 +132,13 @@ class HostRefused(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     host: str
 
 
+class PackageRefused(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """An index of the lender has refused the run a package."""
+
+    run: str
+    failure: UpstreamError
+
+
 class Omitted(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """The gateway has removed something from a request, or could not count it. Each is reported once."""
 
@@ -148,4 +157,4 @@ class Closed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 Order = Open | Limit | Close
-Report = Opened | Spent | Waiting | Failed | HostRefused | Omitted | Closed
+Report = Opened | Spent | Waiting | Failed | HostRefused | PackageRefused | Omitted | Closed

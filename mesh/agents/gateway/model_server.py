@@ -17,6 +17,7 @@ from mesh.agents.gateway.client import CONNECT_S
 from mesh.agents.gateway.failures import error_in
 from mesh.agents.gateway.meter import as_object
 from mesh.agents.gateway.requests import Upstream
+from mesh.agents.gateway.waits import LOCAL_SILENCE_S, is_local
 
 _FOREIGN = b"invalid_encrypted_content"
 _BETAS = b"anthropic-beta"
@@ -102,6 +103,8 @@ class ModelServer:
             handshake.deadline = trio.current_time() + CONNECT_S if in_handshake else math.inf
 
         request.extensions["trace"] = trace
+        if is_local(str(request.url)):
+            request.extensions["timeout"] = {**self._client.timeout.as_dict(), "read": LOCAL_SILENCE_S}
         with trio.CancelScope() as handshake, suppress(socksio.SOCKSError):
             return await self._client.send(request, stream=True)
         raise httpx.ProxyError("the proxy does not answer as SOCKS 5")

@@ -67,6 +67,7 @@ class Upstream:
     size: Size = field(default_factory=Size)
     tier: dict[str, str] = field(default_factory=dict)
     other_headers: dict[bytes, bytes] | None = None  # `headers` with the key in another place
+    key: str = field(default="", repr=False)  # the one in `headers`; a later request may have another
 
 
 def check_request(
@@ -125,6 +126,7 @@ def check_request(
         hide_usage=hide_usage,
         model=str(model or ""),
         offers_tools=_offers_tools(body),
+        key=access.key,
     )
 
 

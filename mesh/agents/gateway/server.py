@@ -35,8 +35,10 @@ from mesh.agents.gateway.messages import (
     Open,
     Opened,
     Order,
+    PackageRefused,
     Report,
     Spent,
+    UpstreamError,
     Waiting,
 )
 from mesh.agents.gateway.model_server import KeyHeader
@@ -50,6 +52,7 @@ if TYPE_CHECKING:
 LOGGER = logging.getLogger("zenmesh.gateway")
 
 MAX_CONNECTIONS = 128  # of one run; more wait
+MAX_REFUSED_PACKAGES = 3  # that are reported for one run; a wrong token fails them all
 
 
 class _Run:
@@ -61,6 +64,7 @@ class _Run:
         self.model: Inference | None = None
         self._hosts: list[str] = []  # the hosts that the run reached; bounded, since only allowed ones are added
         self._refused: list[str] = []  # the proxy bounds them
+        self._refused_packages: set[UpstreamError] = set()
         self._omissions = Omissions()
 
     def reached(self, host: str) -> None:
@@ -72,6 +76,11 @@ class _Run:
         self._refused.append(host)
         _report(HostRefused(run=self.order.run, host=host))
         self.report(self.budget.spent)
+
+    def refused_package(self, failure: UpstreamError) -> None:
+        if failure not in self._refused_packages and len(self._refused_packages) < MAX_REFUSED_PACKAGES:
+            self._refused_packages.add(failure)
+            _report(PackageRefused(run=self.order.run, failure=failure))
 
     def omitted(self, kind: Omission, name: str) -> None:
         if name := self._omissions.add(kind, name):
@@ -151,6 +160,7 @@ async def _serve_run(state: _Run, pace: OutputRate, key_header: KeyHeader) -> No
     free = trio.Semaphore(MAX_CONNECTIONS)
     with scope:
         async with listener, trio.open_nursery() as nursery:
+            nursery.start_soon(model.waits.watch)
             while not scope.cancel_called:
                 await free.acquire()
                 nursery.start_soon(_serve_connection, await listener.accept(), model, proxy, free, relay)
@@ -164,7 +174,7 @@ def _relay_for(state: _Run, proxy: Proxy) -> Relay | None:
         return None
     from mesh.agents.gateway.private.relay import Relay  # few pools need it, and its libraries take memory
 
-    return Relay(state.order.access, proxy, state.reached)
+    return Relay(state.order.access, proxy, state.reached, state.refused_package)
 
 
 def _write_certificates(order: Open, relay: Relay | None) -> None:

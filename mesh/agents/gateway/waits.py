@@ -5,8 +5,22 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
+import trio
+
 from mesh.agents.gateway.messages import UpstreamError
 from mesh.protocol.task_events import Wait
+
+SILENCE_S = 900  # a model may think for minutes before its first byte
+LOCAL_SILENCE_S = 3600  # a model without a GPU reads some tens of tokens a second
+AGENT_SILENCE_S = LOCAL_SILENCE_S + 60  # an agent that hung up first would ask again, and each try would be counted
+NOTICE_S = 60  # the borrower is told of a silence this long
+
+SLOW = Wait(what="model", text="its server has sent nothing for over a minute; a long prompt can take many minutes")
+
+
+def is_local(url: str) -> bool:
+    """Return True for a server with plain HTTP, which is on the lender's machine or in her network."""
+    return url.startswith("http:")
 
 
 class Waits:
@@ -16,10 +30,26 @@ class Waits:
         self._tell = tell
         self._under_way = 0
         self._wait: Wait | None = None
+        self._silence = trio.CancelScope()  # its deadline is the time of the next notice
+
+    async def watch(self) -> None:
+        """Tell of each long silence of the model, until cancelled."""
+        while True:
+            with self._silence:
+                await trio.sleep_forever()
+            self._silence = trio.CancelScope()
+            if self._under_way:
+                self._set(SLOW)
 
     def begin(self) -> None:
         self._under_way += 1
-        self._set(Wait(what="model"))
+        self.heard()
+
+    def heard(self) -> None:
+        """Record that the model has sent a part of an answer."""
+        if self._under_way:
+            self._silence.deadline = trio.current_time() + NOTICE_S
+            self._set(Wait(what="model"))
 
     def end(self, failure: UpstreamError | None) -> None:
         """Record the end of a request. After an upstream error, agents pause and ask again."""

@@ -15,7 +15,6 @@ import trio
 
 from mesh.agents.context import LOGGER, AgentContext, Backoff, first_error
 from mesh.agents.gateway.messages import Close
-from mesh.agents.gateway.refused import with_refused
 from mesh.agents.log import escaped
 from mesh.agents.ray.channel import Channel
 from mesh.agents.ray.cluster import AVOID_S, Cluster
@@ -305,7 +304,7 @@ class RayAgent:
                     if self.run is not None:  # add the refused hosts, which only the node's gateway knows
                         if report.lack is not None:
                             self.context.shared.note_request(report.lack)
-                        warning = with_refused(report.warning, self.run.refused)
+                        warning = self.run.with_refusals(report.warning)
                         report = msgspec.structs.replace(report, warning=warning)
                     await self._forget(report.run)
                 case DropRun():

@@ -23,6 +23,7 @@ from mesh.agents.context import LOGGER, MAX_ERROR, MAX_VALUE, STOP_S, AgentConte
 from mesh.agents.gateway.control import UpstreamError, uses_gateway
 from mesh.agents.gateway.messages import NOT_ASKED
 from mesh.agents.gateway.refused import with_refused
+from mesh.agents.gateway.waits import SLOW
 from mesh.agents.run import earlier, steps
 from mesh.agents.run.causes import cause_of
 from mesh.agents.run.git_steps import ONE_COMMIT, REVIEWED, GitSteps
@@ -39,8 +40,9 @@ from mesh.agents.sandbox.processes import Ended, Process
 from mesh.agents.sandbox.program import TASK_SOCKET
 from mesh.agents.threads import in_thread
 from mesh.agents.workspaces import recovery
-from mesh.protocol.agent_io import Check, Mode, RunEnded, RunTask, RunUsage, TellRun
+from mesh.protocol.agent_io import Check, Mode, RunEnded, RunProgress, RunTask, RunUsage, TellRun
 from mesh.protocol.spending import NO_LIMITS, NO_USAGE, Limits, Quota
+from mesh.protocol.task_events import Wait
 from wire.errors import ZenmeshError
 from zenmesh import files
 from zenmesh.files.git.returned import tree_id
@@ -51,6 +53,7 @@ MEASURE_S = 0.25  # between two measurements of an agent's files, at least
 MEASURE_SHARE = 10  # the interval is also at least this many times the duration of the last measurement
 ENTRY_S = 5e-6  # the estimate for one file, until there is a measurement
 FIX_THE_CAUSE = "Fix the cause, and do not weaken the check. Then answer the whole request again."
+SLOW_MODEL = "its model is slow to answer"
 
 
 class Run:
@@ -75,6 +78,7 @@ class Run:
         if order.calls and place.host.call_server is not None:
             self.socket = TaskSocket(order.run, place.host.call_server, place.report)
         self.refused: list[str] = []  # hosts that the gateway refused it
+        self._refused_packages: list[str] = []  # a sentence for each one that an index refused it
         self._context = place
         self._git = GitSteps(place, self.note)
         self._limits = order.max_tokens, order.quota, order.allowed
@@ -84,6 +88,7 @@ class Run:
         self._is_complete = False  # True once `_complete_order` has added the project's files and commands
         self._rounds = 0  # how often a failed check went back to the agent
         self._check_yields = False  # a check runs that the borrower's next words end
+        self._is_model_slow = False  # the task's note says so
         self._upstream_error: UpstreamError | None = None
         self._unanswered = ""  # why the model has not finished the turn, whatever the agent says
 
@@ -406,12 +411,17 @@ class Run:
         ended = replace(ended, packed=tuple(dict.fromkeys(self._files.packed)))
         if ended.error and self._context.setup.image:
             ended = replace(ended, error=(ended.error + mismatch_in(self._context.log.tail()))[:MAX_ERROR])
-        warning = with_refused("; ".join(filter(None, (self._project.doubt, ended.warning))), self.refused)
+        warning = self.with_refusals("; ".join(filter(None, (self._project.doubt, ended.warning))))
         self._enter(RunState.ENDED)
         self._context.leave_image()
         self._context.report(
             replace(ended, log=self._context.log.tail(), warning=warning, heard=tuple(self.talk.heard))
         )
+
+    def with_refusals(self, warning: str) -> str:
+        """Add the hosts and the packages that the run was refused to a warning for its borrower."""
+        packages = dict.fromkeys(self._refused_packages)
+        return with_refused("; ".join(filter(None, (*packages, warning))), self.refused)
 
     def tell_agent(self, sentence: str) -> None:
         """Have a coding agent read this before its prompt. Other agents ignore it."""
@@ -514,6 +524,8 @@ class Run:
             return
         if failed is not None and not (self._files.goes_on and self._context.pool.mode is Mode.ACP):
             cause = cause_of(failed.output, self.refused)
+            if self._refused_packages:  # pip and uv call such a package missing
+                cause = f", after {self._refused_packages[0]}{cause}"
             self.fail(
                 f"its set-up `{on_one_line(commands.setup)}` failed with exit status {failed.exit_status}{cause}"
             )
@@ -615,15 +627,24 @@ class Run:
                 spent=self._spent,
                 on_spent=self._on_spent,
                 on_trouble=self._on_upstream_error,
-                on_wait=self.live.emit,
+                on_wait=self._on_wait,
                 model=self.order.model,
                 on_refused=self.refused.append,
+                on_refused_package=self._refused_packages.append,
                 pool=self._context.setup.pool,
             )
         except OSError as error:
             self.end(RunEnded(run=self.order.run, error=f"it cannot begin: {error}", lost=True, trouble=True))
         if self._limits != granted:  # they changed meanwhile
             self.limit(*self._limits)
+
+    def _on_wait(self, wait: Wait) -> None:
+        """Send the event. A slow model also shows in the task's note, for those who do not follow its events."""
+        self.live.emit(wait)
+        is_slow = wait == SLOW and self._context.pool.mode is Mode.ACP  # other agents write their own notes
+        if is_slow != self._is_model_slow:
+            self._is_model_slow = is_slow
+            self._context.report(RunProgress(run=self.order.run, permille=0, note=SLOW_MODEL if is_slow else ""))
 
     def _on_spent(self, report: RunUsage) -> None:
         self._spent = report.usage

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import logging
 import re
 from collections.abc import Callable, Sequence
 from contextlib import aclosing, suppress
@@ -17,10 +16,10 @@ from mesh.agents.gateway.connection import Refused
 from mesh.agents.gateway.hosts import Proxy, joined
 from mesh.agents.gateway.messages import PrivateIndex
 from mesh.agents.gateway.mirrors.pages import Page
+from mesh.agents.gateway.private.refusals import IndexRefusal, raise_refusal
 from mesh.agents.gateway.private.routes import KINDS, file_of
+from mesh.agents.gateway.private.tokens import IndexToken
 from mesh.agents.gateway.way_out import package_client
-
-LOGGER = logging.getLogger("zenmesh.gateway")
 
 MAX_PAGE = 128 << 20  # bytes of a page that the gateway reads; npm allows 100 MB
 MAX_FILES = 200_000  # that it remembers for one index and run
@@ -40,17 +39,27 @@ class Index:
         self.url = httpx.URL(index.url.rstrip("/") + "/")
         self.address = address_of(self.url)
         package_client(self.url)  # wrong settings of TLS or of a proxy show when the run opens
-        user = "__token__" if index.user is None else index.user
-        basic = base64.b64encode(f"{user}:{index.secret}".encode())
-        is_bearer = index.kind == "npm" and index.user is None
-        login = b"Bearer " + index.secret.encode() if is_bearer else b"Basic " + basic
-        self.login: Headers = [(b"authorization", login)] if index.secret else []
-        self.secrets = (
-            {basic, index.secret.encode(), quote(index.secret, safe="").encode()} if index.secret else set()
-        )
+        self.login: Headers = []
+        self.secrets: set[bytes] = set()  # each form of each token that it has had
+        self._token = IndexToken(index.kind, index.url, index.file)
+        if index.secret:
+            self._log_in(index)
         self._kind, self._blank, self._proxy = KINDS[index.kind], blank, proxy
         self._files: dict[str, str] = {}  # each target, by what a client sees of it. Clients quote in different ways
         self._reading = trio.CapacityLimiter(PAGES_AT_ONCE)
+
+    def renew(self) -> None:
+        """Take the token that its file has now. While the file is being rewritten, the last token stays."""
+        if self._token.file:
+            with suppress(ValueError):
+                self._log_in(self._token.read())
+
+    def _log_in(self, index: PrivateIndex) -> None:
+        user = "__token__" if index.user is None else index.user
+        basic = base64.b64encode(f"{user}:{index.secret}".encode())
+        is_bearer = index.kind == "npm" and index.user is None
+        self.login = [(b"authorization", b"Bearer " + index.secret.encode() if is_bearer else b"Basic " + basic)]
+        self.secrets |= {basic, index.secret.encode(), quote(index.secret, safe="").encode()}
 
     def closeness(self, url: httpx.URL) -> int:
         """Return the length of this index's path if `url` of this host lies below it, or else 0."""
@@ -83,6 +92,9 @@ class Index:
                 if name not in self._files and (found := await index.page(index.url.join(page), self._kind.accept)):
                     for link in self._kind.links(found.body):
                         self.note(found.url, link)
+            except IndexRefusal as refusal:  # a public file elsewhere on its host may only look like a package
+                if self.closeness(url) or refusal.is_of_login:
+                    failure = failure or refusal
             except Refused as refused:  # a host that has only files may answer so
                 failure = failure or refused
         if name not in self._files:
@@ -121,8 +133,7 @@ class Index:
             if not (answer.has_redirect_location and (moved := self._moved(url, answer.headers["location"]))):
                 break
             url = moved
-        if answer.status_code == httpx.codes.UNAUTHORIZED:
-            raise Refused("the lender's index demands a token: she can add one with --index-token", 403)
+        raise_refusal(answer)
         return Page(url, answer.headers.get("content-type", ""), bytes(body)) if answer.is_success else None
 
     def _moved(self, page: httpx.URL, location: str) -> httpx.URL | None:
@@ -145,13 +156,4 @@ def _port_of(url: httpx.URL) -> int:
 async def send(method: str, url: httpx.URL, headers: Headers) -> httpx.Response:
     """Send one request. It is built here, because the client would add the cookies of earlier answers."""
     request = httpx.Request(method, url, headers={b"accept-encoding": b"identity", **dict(headers)})
-    response = await package_client(url).send(request, stream=True)
-    if response.status_code == httpx.codes.UNAUTHORIZED and "authorization" in request.headers:
-        await response.aclose()
-        LOGGER.warning("the index %s refuses your token", _server_of(url))
-        raise Refused("the index refuses the lender's token", 403)
-    return response
-
-
-def _server_of(url: httpx.URL) -> str:
-    return f"{url.scheme}://{url.netloc.decode()}"
+    return await package_client(url).send(request, stream=True)

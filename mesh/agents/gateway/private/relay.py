@@ -17,12 +17,13 @@ import trio
 
 from mesh.agents.gateway.connection import Connection, Refused
 from mesh.agents.gateway.hosts import Proxy, joined, target_of
-from mesh.agents.gateway.messages import Access, PrivateIndex
+from mesh.agents.gateway.messages import Access, PrivateIndex, UpstreamError
 from mesh.agents.gateway.mirrors import npm, pypi
 from mesh.agents.gateway.mirrors.names import ANSWERED
 from mesh.agents.gateway.mirrors.pages import Mirror, Page
 from mesh.agents.gateway.private.certificates import identity_for
 from mesh.agents.gateway.private.index import MAX_REDIRECTS, Headers, Index, address_of, send
+from mesh.agents.gateway.private.refusals import IndexRefusal, raise_refusal
 
 LOGGER = logging.getLogger("zenmesh.gateway")
 
@@ -39,9 +40,16 @@ _MIRRORS: dict[str, Mirror] = {"pypi": pypi.answers, "npm": npm.answers}
 class Relay:
     """The indexes of one run. Raises OSError and ValueError."""
 
-    def __init__(self, access: Access, proxy: Proxy, on_reached: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        access: Access,
+        proxy: Proxy,
+        on_reached: Callable[[str], None],
+        on_refusal: Callable[[UpstreamError], None] = lambda _: None,
+    ) -> None:
         self._indexes = [Index(index, self._blank, proxy) for index in access.indexes]
-        self._secrets = sorted({secret for index in self._indexes for secret in index.secrets}, key=len, reverse=True)
+        self._secrets: list[bytes] = []  # the longest first
+        self._on_refusal = on_refusal
         self._proxy, self._on_reached = proxy, on_reached
         self._mirrors: dict[str, tuple[Mirror, Index]] = {}  # by each public HOST:PORT
         for kind, url in access.mirrors.items():
@@ -68,12 +76,23 @@ class Relay:
         if self._tls is not None and server.scheme == "https":
             inner = Connection(trio.SSLStream(outer.stream, self._tls, server_side=True, https_compatible=True))
         try:
-            await self._answer(await inner.request(), server, inner)
+            request = await inner.request()
+            self._renew_tokens()
+            await self._answer(request, server, inner)
+        except IndexRefusal as refusal:
+            self._on_refusal(refusal.failure(request.target))
+            await inner.refuse(refusal)
         except Refused as refused:
             await inner.refuse(refused)
         except (httpx.HTTPError, httpx.InvalidURL, msgspec.DecodeError) as error:
             LOGGER.warning("the index for %s: %s", server, self._blank(repr(error).encode()).decode())
             await inner.refuse(Refused("the index gives no whole answer; the lender's log says why", 502))
+
+    def _renew_tokens(self) -> None:
+        indexes = {*self._indexes, *(index for _, index in self._mirrors.values())}
+        for index in indexes:
+            index.renew()
+        self._secrets = sorted({secret for index in indexes for secret in index.secrets}, key=len, reverse=True)
 
     async def _answer(self, request: h11.Request, server: httpx.URL, connection: Connection) -> None:
         if request.method not in (b"GET", b"HEAD"):
@@ -118,6 +137,7 @@ class Relay:
                 await self._refer(request, url, connection)
                 return True
             async with aclosing(await send(request.method.decode(), url, headers)) as answer:
+                raise_refusal(answer)
                 if answer.status_code == httpx.codes.NOT_FOUND:
                     return False
                 if not answer.has_redirect_location:
@@ -146,6 +166,8 @@ class Relay:
                 url, headers, owner = allowed, [*headers, *index.login], index
                 break
         async with aclosing(await send(request.method.decode(), url, headers)) as answer:
+            if owner:
+                raise_refusal(answer)
             if owner and answer.has_redirect_location:  # the client follows it, to another host without the token
                 owner.note(url, answer.headers["location"])
             await self._pass_on(answer, connection, _NO_TOKEN if indexes and not owner else "")

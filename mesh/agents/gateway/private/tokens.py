@@ -58,8 +58,9 @@ class IndexToken(NamedTuple):
     def read(self) -> PrivateIndex:
         """Read the file, which holds TOKEN or USER:TOKEN. Raises ValueError with a message for the lender."""
         source = f"the token file {self.file}"
+        path = os.path.expanduser(self.file)
         try:
-            with open(os.path.expanduser(self.file), "rb") as file:
+            with open(path, "rb") as file:
                 text = saved_text(file.read(MAX_KEY_BYTES)).strip()
         except OSError as error:
             raise ValueError(f"{source} cannot be read: {error.strerror}") from None
@@ -67,7 +68,7 @@ class IndexToken(NamedTuple):
             raise ValueError(f"{source} is not text") from None
         if "_authToken=" in text or "://" in text or not (login := _LOGIN.fullmatch(text)):
             raise ValueError(f"{source} must hold only TOKEN or USER:TOKEN, with {MIN_SECRET} characters or more")
-        return PrivateIndex(kind=self.kind, url=self.url, user=login[1], secret=login[2])
+        return PrivateIndex(kind=self.kind, url=self.url, user=login[1], secret=login[2], file=path)
 
 
 def token_problem(entries: Iterable[str]) -> str:
