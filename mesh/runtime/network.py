@@ -393,7 +393,7 @@ class Libp2pNetwork:
 
     async def find_seeds(self, hosts: tuple[str, ...], is_member: Callable[[], bool]) -> None:
         """Report the peers that listen at these hosts, for ever."""
-        await SeedHosts(hosts, self._connect, functools.partial(self._inbox.post, "")).run(is_member)
+        await SeedHosts(hosts, self.peer_id, self._connect, functools.partial(self._inbox.post, "")).run(is_member)
 
     async def _ask(self, peer: PeerId, relayed: list[str], wait: float) -> None:
         await trio.sleep(wait + YIELD_S * (self.peer_id > peer))  # so that both ends do not dial at once

@@ -17,9 +17,11 @@ from mesh.runtime.dialling import dial_cause, resolved, who_answers
 from mesh.runtime.names import Hosts
 from wire.ids import PeerId, PublicKey, peer_id_of
 
-FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.5, 10.0
+FIRST_PAUSE_S = 0.5
+LONGEST_PAUSE_S = 10.0
 SLOWER = 0.03  # the pause is this share of the time that the node has waited
 MEMBER_PAUSE_S = 60.0  # a member needs its seed hosts only when all members have new addresses
+MEMBER_SLOWER = 0.5  # they get those at a restart, and DNS has them some seconds later
 MAX_PLACES = 64  # of one name
 
 _NOBODY = peer_id_of(PublicKey(bytes(32)))
@@ -28,10 +30,18 @@ Connect = Callable[[PeerId, str], Awaitable[None]]
 
 
 class SeedHosts:
-    """Tries each host for ever, and posts what it finds. `hosts` are multiaddrs without a peer id."""
+    """Tries each host for ever, and posts what it finds. `hosts` are multiaddrs without a peer id.
 
-    def __init__(self, hosts: Sequence[str], connect: Connect, post: Callable[[NetworkEvent], None]) -> None:
+    A node that finds itself may found. So it hears of itself only after all hosts were tried: another one may have a
+    federation, and be slower to answer.
+    """
+
+    def __init__(
+        self, hosts: Sequence[str], me: PeerId, connect: Connect, post: Callable[[NetworkEvent], None]
+    ) -> None:
         self._hosts = hosts
+        self._untried = set(hosts)
+        self._me = me
         self._connect = connect
         self._post = post
         self._names = Hosts()
@@ -47,16 +57,19 @@ class SeedHosts:
         peers: dict[str, PeerId] = {}  # by address. If another peer takes an address, the node's own dial shows it
         while True:
             cause = await self._try(host, peers)
+            self._untried.discard(host)
             _, _, name, _, port = host.split("/")
             self._silent.pop(f"{name}:{port}", None)
             if not peers:
                 self._silent[f"{name}:{port}"] = cause
             self._post(Notice(body=HostsTried(dict(self._silent))))
+            waited = trio.current_time() - began
             if is_member():
-                peers.clear()
-                await trio.sleep(MEMBER_PAUSE_S)
+                if waited >= MEMBER_PAUSE_S:  # the quick tries before cost no handshake with a known peer
+                    peers.clear()
+                await trio.sleep(min(FIRST_PAUSE_S + MEMBER_SLOWER * waited, MEMBER_PAUSE_S))
             else:
-                await trio.sleep(min(FIRST_PAUSE_S + SLOWER * (trio.current_time() - began), LONGEST_PAUSE_S))
+                await trio.sleep(min(FIRST_PAUSE_S + SLOWER * waited, LONGEST_PAUSE_S))
 
     async def _try(self, host: str, peers: dict[str, PeerId]) -> str:
         """Bring `peers` up to date, post each, and return the cause of a failure."""
@@ -71,8 +84,9 @@ class SeedHosts:
                     causes.append(dial_cause(error, DIAL_S))
                     if (peer := who_answers(error)) is not None:
                         peers[place] = peer
-            if place in peers:
-                self._post(PeerFound(source="bootstrap", peer=peers[place], addresses=(place,)))
+            peer = peers.get(place)
+            if peer is not None and not (peer == self._me and self._untried):
+                self._post(PeerFound(source="bootstrap", peer=peer, addresses=(place,)))
 
         try:
             places = await resolved(host, self._names, MAX_PLACES)
