@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from chaos.actions import Cut, Disk, DiskFault
@@ -16,9 +18,9 @@ from consensus.governance.proposals import Subject
 from consensus.invitations import MAX_WITHOUT_VOTE
 from consensus.secret import Secret
 from consensus.tickets import parse_ticket, peek_grant
-from mesh.protocol.commands import GetStatus, Invite, Propose, Resign
+from mesh.protocol.commands import Admit, GetStatus, Invite, Join, Propose, Resign, Vote
 from mesh.protocol.effects import Send
-from mesh.protocol.events import Notice
+from mesh.protocol.events import Notice, WallClock
 from mesh.protocol.members.fleet.admitting import FleetAdmission
 from mesh.protocol.members.fleet.holder import Holder
 from mesh.protocol.members.fleet.notices import SecretChanged
@@ -105,6 +107,7 @@ def test_too_few_machines_wait_and_say_for_how_many() -> None:
     assert [fleet.federation_of(host) for host in fleet.hosts.values()] == [None] * 4
     assert "waiting for 1 more machine" in fleet.status("s1")["lifecycle_reason"]
     assert "s2" in fleet.status("s1")["lifecycle_reason"]
+    assert "stop it first" in fleet.do("s1", Join(lan=True)).message
     fleet.settle("s3", "s4")
     assert fleet.voters("s4") == ["s1", "s2", "s3"]
 
@@ -163,6 +166,52 @@ def test_a_wiped_voter_joins_under_another_name_and_takes_no_vote() -> None:
     assert fleet.status("s3")["swarm"].startswith("s3-")
     assert fleet.voters("s1") == ["s1", "s2", "s3"]
     assert any("zenmesh expel s3 " in warning for warning in fleet.status("s1")["warnings"])
+
+
+@pytest.mark.long
+def test_the_advice_after_wiped_disks_leads_to_three_voters() -> None:
+    fleet = Fleet(3, expect=3, founders=3)
+    fleet.settle("s1", "s2", "s3")
+
+    def advised(command: str) -> list[str]:
+        return re.findall(rf"`zenmesh {command} ([\w-]+)", " ".join(fleet.status("s1")["warnings"]))
+
+    def expel(name: str) -> None:
+        details = {"swarm": fleet.chain("s1").member_by_name(name).swarm.hex(), "reason": "reinstalled"}
+        asked = fleet.do("s1", Propose(subject=Subject.FEDERATION_POLICY.value, action="expel", details=details))
+        fleet.wait(2)
+        for voter in "s1", "s2":
+            fleet.do(voter, Vote(proposal=asked.result["proposal"], choice="APPROVE"))
+        fleet.until(lambda: fleet.chain("s1").member_by_name(name) is None)
+
+    for _ in range(2):  # the second time, the old member has a suffix, and the new one has none
+        old = fleet.status("s3")["swarm"]
+        fleet.wipe("s3")
+        fleet.settle("s3")
+        fleet.until(lambda old=old: advised("expel") == [old])
+        expel(old)
+        new = fleet.status("s3")["swarm"]
+        assert advised("federation admit") == [new]
+        for voter in "s1", "s2":
+            fleet.do(voter, Admit(swarm=new))
+            fleet.wait(2)
+        fleet.until(lambda new=new: fleet.voters("s1") == ["s1", "s2", new])
+        assert fleet.status("s1")["warnings"] == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("wrong", ["s1", "s3"])
+def test_a_wrong_clock_stops_no_join_and_gets_its_vote_once_it_is_set(wrong: str) -> None:
+    fleet = Fleet(4, expect=3, founders=3)
+    clocks = fleet.hosts[wrong].clocks
+    clocks.wall_offset_ms = -3_600_000
+    fleet.up("s1", "s2", "s3")
+    fleet.wait(15)
+    fleet.up("s4")
+    fleet.until(lambda: fleet.have_joined(*fleet.hosts))
+    clocks.mend(fleet.now)
+    fleet.hosts[wrong].process.feed(WallClock(ms=clocks.wall_ms(fleet.now)))
+    fleet.until(lambda: fleet.voters("s4") == ["s1", "s2", "s3"])
 
 
 def test_a_vote_that_was_given_up_is_not_given_again_also_after_a_restart() -> None:

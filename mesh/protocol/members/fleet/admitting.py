@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace
 
+from consensus.membership import Member
 from consensus.tickets import parse_ticket, peek_grant
 from mesh.protocol.commands import Failure, Invite
 from mesh.protocol.core.context import Context
@@ -44,6 +45,12 @@ def with_suffix(name: str, peer: PeerId) -> str:
     return f"{name[: _MAX_NAME - _SUFFIX - 1]}-{sha256(peer.encode()).hex()[:_SUFFIX]}"
 
 
+def _own_name(member: Member) -> str:
+    """Return a member's name without the suffix, if it has one."""
+    name = member.name[: -_SUFFIX - 1]
+    return name if member.name == with_suffix(name, member.peer) else member.name
+
+
 class FleetAdmission(Service):
     """Answers FLEET_REQUEST."""
 
@@ -64,18 +71,21 @@ class FleetAdmission(Service):
         return {"fleet": {"expect": self._context.config.expect, "admits": self._holder.votes}}
 
     def warnings(self, now: Instant) -> Iterator[str]:
-        """Name each member that is offline while a machine of the same name has joined in its place."""
-        context = self._context
-        for member in context.chain.members() if self._holder.secret else ():
-            name = member.name[: -_SUFFIX - 1]
-            earlier = context.chain.member_by_name(name)
-            if earlier is None or member.name != with_suffix(name, member.peer):
-                continue
-            if earlier.swarm != context.me.swarm and context.links.of_swarm(earlier.swarm) is None:
+        """Name each member that is offline while another machine of the same name is online."""
+        if self._holder.secret is None:
+            return
+        members = self._context.chain.members()
+        online = {_own_name(member): member.name for member in members if self._is_online(member)}
+        for member in members:
+            if not self._is_online(member) and (other := online.get(_own_name(member))):
                 yield (
-                    f"{name} is offline, and a new machine of that name has joined as {member.name}. If it was"
-                    f" reinstalled, run this on the voters: `zenmesh expel {name} --reason reinstalled`"
+                    f"{member.name} is offline, and another machine of that name has joined as {other}. If it was"
+                    f" reinstalled, one voter runs `zenmesh expel {member.name} --reason reinstalled`. With several"
+                    " voters, each then votes on that"
                 )
+
+    def _is_online(self, member: Member) -> bool:
+        return member.swarm == self._context.me.swarm or self._context.links.of_swarm(member.swarm) is not None
 
     def _change_secret(self, changed: SecretChanged, now: Instant, out: Outbox) -> None:
         self._holder.secret = changed.secret

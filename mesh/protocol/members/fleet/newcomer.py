@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from consensus.fields import is_name
 from consensus.secret import Secret
 from consensus.tickets import parse_ticket
-from mesh.protocol.commands import Failure, FailureKind, GetPeers, GetStatus, Operation, Outcome, Success
+from mesh.protocol.commands import Failure, FailureKind, GetPeers, GetStatus, Join, Operation, Outcome, Success
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.core.context import WallReading
 from mesh.protocol.effects import Effect, Joined, Trust
@@ -326,6 +326,9 @@ class FleetNewcomer:
         wait = self._wait()
         if isinstance(operation, GetPeers):
             return Success(result={"peers": peers(targets)})
+        if isinstance(operation, Join):
+            message = "this node joins by its secret. To join with a ticket instead, stop it first: `zenmesh down`"
+            return Failure(kind=FailureKind.REJECTED, message=message)
         if not isinstance(operation, GetStatus):
             return Failure(kind=FailureKind.NOT_MEMBER, message=f"this node has no federation yet: {wait.reason}")
         shown = status(

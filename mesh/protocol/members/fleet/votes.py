@@ -6,7 +6,8 @@ A voter with the secret marks such a proposal by its id (`Secret.proposal_id`). 
   from `zenmesh invite` is never marked, so that limit still holds for a member's own guests.
 - `set_weight`, for a member whose line says how many vote, until the federation has had that many voters. They are
   decided one by one. A vote that is removed later is not given again, so the secret does not undo a decision, and a
-  thief of the secret cannot wait for a vacancy.
+  thief of the secret cannot wait for a vacancy. A member whose clock differs gets its vote only once the clocks
+  agree: as the second voter, it would stop all decisions.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from contextlib import suppress
 
 from msgspec import Struct
 
+from consensus.clock import WINDOW_MS
 from consensus.governance.actions import Admit, SetWeight, read_details
 from consensus.governance.proposals import Choice, Proposal, ProposalId, Subject
 from mesh.protocol.commands import Vote
@@ -30,9 +32,10 @@ from mesh.protocol.peers.links import Link
 from wire import cbor
 from wire.errors import Overloaded, RemoteError
 from wire.ids import SwarmId
-from wire.time import Instant
+from wire.time import Instant, seconds
 
 _REASON = "by the secret of the fleet"
+_CLOCKS_AGAIN = seconds(0.25)
 
 
 class _MostVoters(Struct, frozen=True, array_like=True):
@@ -101,7 +104,8 @@ class FleetVotes(Service):
             for entry in marked
             if context.me.swarm not in entry.ballots and (choice := self._choice_on(entry.proposal, weights))
         ]
-        next_voter = None if weights else self._next_voter()
+        candidates = [] if weights else self._candidates()
+        next_voter = min(filter(self._clock_agrees, candidates), default=None)
         for proposal, choice in due:
             self._voting.vote(Vote(proposal=proposal.id.hex(), choice=choice, reason=_REASON), now, out)
         if next_voter is not None and self._voting.refusal("no vote was given", now) is None:
@@ -112,6 +116,8 @@ class FleetVotes(Service):
                 )
         if due or next_voter is not None:
             context.timers.set("fleet votes", now + context.config.submit_retry, self._act)
+        elif candidates:
+            context.timers.set("fleet votes", now + _CLOCKS_AGAIN, self._act)
 
     def _choice_on(self, proposal: Proposal, weights: list[Proposal]) -> str:
         """Return this queen's vote on a marked proposal, or nothing. `weights` are the open ones, oldest first."""
@@ -125,12 +131,16 @@ class FleetVotes(Service):
             return Choice.REJECT.name
         return Choice.APPROVE.name if proposal == weights[0] else ""
 
-    def _next_voter(self) -> SwarmId | None:
+    def _candidates(self) -> list[SwarmId]:
+        """Return the members for which this voter may propose a vote now."""
         decided = self._context.chain.standing.outcomes
         if not self._has_room() or any(proposal not in decided for proposal in self._proposed.values()):
-            return None
-        untried = [swarm for swarm in self._willing if swarm not in self._proposed and not self._has_vote(swarm)]
-        return min(untried, default=None)
+            return []
+        return [swarm for swarm in self._willing if swarm not in self._proposed and not self._has_vote(swarm)]
+
+    def _clock_agrees(self, swarm: SwarmId) -> bool:
+        link = self._context.links.of_swarm(swarm)
+        return link is not None and link.clock_offset_ms is not None and abs(link.clock_offset_ms) <= WINDOW_MS
 
     def _has_room(self) -> bool:
         return self._most_voters < self._context.config.expect
