@@ -15,6 +15,7 @@ from mesh.protocol.members.fleet.notices import SecretChanged
 from wire.errors import UsageError
 
 READ_AGAIN_S = 2.0
+NO_SECRET = "this node admits nobody by a secret"
 
 Post = Callable[[InEvent], None]
 
@@ -31,7 +32,7 @@ class SecretFile:
         self._read()
 
     def warnings(self) -> list[str]:
-        return [f"this node admits nobody by a secret, because {self.problem}"] if self.problem else []
+        return [f"{NO_SECRET}, because {self.problem}"] if self.problem else []
 
     async def watch(self, post: Post) -> None:
         while self._path is not None:

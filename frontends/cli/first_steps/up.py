@@ -39,8 +39,8 @@ if TYPE_CHECKING:
 
 Tell = Callable[[str], None]
 _KEEPS_OPTIONS = (
-    "a running node keeps its --bootstrap, --listen, --mdns and --map-port. To change them, stop it and run this"
-    " again. If it is a service, add --service instead"
+    "a running node keeps its --bootstrap, --listen, --mdns, --map-port, --secret-file and --expect. To change them,"
+    " stop it and run this again. If it is a service, add --service instead"
 )
 _MAX_NAME = 40
 
@@ -137,7 +137,8 @@ def up(
         _tell_how_to_join(status, tell)
         for warning in other_version(status):
             warn(warning)
-        if listen or mdns is not None or map_port is not None or (members and not joining):
+        has_options = listen or mdns is not None or map_port is not None or (members and not joining)
+        if has_options or (line is not None and line.differs_from(found.config())):
             warn(_KEEPS_OPTIONS)
         elif secret_file is not None and "fleet" not in status and not joining:
             warn("this node runs without a secret. To give it one, stop it with `zenmesh down`, and run this again")

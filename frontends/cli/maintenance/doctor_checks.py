@@ -23,6 +23,7 @@ from typing import Any
 from bootstrap.daemon.hooks import find_program
 from bootstrap.daemon.pools import images_of, pools_of, sandbox_of, status_of
 from bootstrap.daemon.port_mapping.mapper import NOT_MAPPED
+from bootstrap.daemon.secret_watch import NO_SECRET, SecretFile
 from bootstrap.home.format import home_option
 from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import ROOT, has_key
@@ -142,9 +143,7 @@ def _keys(subject: _Subject) -> Iterator[Check]:
             name="federation",
             state=State.WARNING,
             found="this home belongs to no federation yet",
-            advice="it asks to join one: see `zenmesh status`. `zenmesh join -` replaces its ticket"
-            if subject.home.pending_join()
-            else "`zenmesh up` founds one, and `zenmesh up --join -` joins one with a ticket",
+            advice=_way_in(subject),
         )
         return
     identity = membership.identity
@@ -156,6 +155,24 @@ def _keys(subject: _Subject) -> Iterator[Check]:
             found=f"{subject.home.keys / ROOT.file} is still here",
             advice="move it to a safe place offline: anyone who has it owns the swarm, and the node runs without it",
         )
+
+
+def _way_in(subject: _Subject) -> str:
+    if subject.home.pending_join():
+        return "it asks to join one: see `zenmesh status`. `zenmesh join -` replaces its ticket"
+    if subject.home.config().secret_file or (subject.status or {}).get("pending_join"):
+        return "its node founds or joins one by its secret: `zenmesh status` says for whom it waits"
+    return "`zenmesh up` founds one, and `zenmesh up --join -` joins one with a ticket"
+
+
+def _secret(subject: _Subject) -> Iterator[Check]:
+    """Check the secret file. A running node knows best: its line may name the file, and it may be another user."""
+    warnings = (
+        subject.status["warnings"] if subject.status else SecretFile(subject.home.config().secret_file).warnings()
+    )
+    for warning in warnings:
+        if warning.startswith(NO_SECRET):
+            yield Check(name="secret", state=State.FAILED, found=warning)
 
 
 def _files(subject: _Subject) -> Iterator[Check]:
@@ -450,6 +467,7 @@ def _check_of(name: str, finding: Finding) -> Check:
 EXAMINATIONS: tuple[Callable[[_Subject], Iterator[Check]], ...] = (
     _config,
     _keys,
+    _secret,
     _files,
     _disk,
     _node,

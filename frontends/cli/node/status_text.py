@@ -161,14 +161,18 @@ def _members(status: Result) -> list[str]:
             online.append(name)
         else:
             others.append(f"{name} is offline{_since(health)}")
-    more = f" and {len(online) - MAX_NAMED} more" if len(online) > MAX_NAMED else ""
     alone = (
         "; `zenmesh invite` makes a ticket for a teammate, with `--no-vote` for a laptop" if len(rows) == 1 else ""
     )
     pair = "; a decision takes both voters" if (status["quorum"] or {}).get("total") == 2 else ""
     if non_voters := sorted(one["swarm"] for one in status.get("without_vote", ()) if one.get("intended")):
-        others.append(f"without a vote: {', '.join(non_voters)}")
-    return [*([f"online: {', '.join(online[:MAX_NAMED])}{more}{alone}{pair}"] if online else []), *others]
+        others.append(f"without a vote: {_some(non_voters)}")
+    return [*([f"online: {_some(online)}{alone}{pair}"] if online else []), *others]
+
+
+def _some(names: list[str]) -> str:
+    more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
+    return ", ".join(names[:MAX_NAMED]) + more
 
 
 def _since(health: Result | None) -> str:

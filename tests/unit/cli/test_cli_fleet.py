@@ -13,6 +13,9 @@ from bootstrap.home.config import override, seed_host
 from bootstrap.home.secret_file import read_secret
 from bootstrap.identity.founding import found_home
 from frontends.cli.main import main
+from frontends.cli.maintenance.doctor_checks import State, examine
+from frontends.cli.maintenance.service import save_options
+from frontends.cli.node.fleet import line_of
 
 
 def test_a_secret_is_private_and_is_replaced_only_on_request(tmp_path: Path, capsys) -> None:
@@ -97,3 +100,23 @@ def test_the_sandbox_hides_the_secret_file(tmp_path: Path) -> None:
     main(["federation", "secret", str(tmp_path / "secret")])
     config = override(home.config(), secret_file=str(tmp_path / "secret"))
     assert (tmp_path / "secret").resolve() in sandbox_of(home, config).hidden
+
+
+def test_doctor_names_a_missing_secret_and_advises_no_founding(tmp_path: Path) -> None:
+    home = found_home(tmp_path / "home", "alpha", "demo", "lan", ["/ip4/127.0.0.1/tcp/0"])
+    save_options(home, {"secret_file": str(tmp_path / "secret")})
+    checks = {check.name: check for check in examine(home.path)}
+    assert checks["secret"].state is State.FAILED
+    assert "by its secret" in checks["federation"].advice
+    main(["federation", "secret", str(tmp_path / "secret")])
+    assert "secret" not in [check.name for check in examine(home.path)]
+
+
+def test_a_saved_line_differs_only_from_a_changed_one(tmp_path: Path) -> None:
+    home, file = found_home(tmp_path / "home", "alpha", "demo", "lan", ()), tmp_path / "secret"
+    main(["federation", "secret", str(file)])
+    save_options(home, line_of(home.path, file, 3, "lab", ["seed"]).settings())
+    assert not line_of(home.path, file, 3, "lab", ["seed"]).differs_from(home.config())
+    assert not line_of(home.path, None, None, None, []).differs_from(home.config())
+    assert line_of(home.path, file, 1, "lab", ["seed"]).differs_from(home.config())
+    assert line_of(home.path, file, 3, "lab", ["other"]).differs_from(home.config())

@@ -221,6 +221,12 @@ def test_status_of_an_older_node_is_shown(alpha: Machine, capsys: pytest.Capture
     )
 
 
+def test_status_counts_a_fleets_members_without_a_vote(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
+    rows = [{"swarm": f"web{number}", "reason": "", "intended": True} for number in range(10, 40)]
+    show_status(alpha.json("status") | {"without_vote": rows})
+    assert "web21 and 18 more" in " ".join(capsys.readouterr().out.split())
+
+
 def test_status_says_that_a_node_has_outlived_an_upgrade(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     assert "the node runs zenmesh" not in alpha("status").out
     monkeypatch.setattr("mesh.api.server.VERSION", "0.5.9")
