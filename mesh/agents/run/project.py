@@ -121,7 +121,7 @@ class ProjectSteps:
         """Give the package managers the settings that fit the project's lock files and the allowed hosts."""
         space, pool = self._context.workspace, self._context.setup.pool
         if uses_gateway(pool):
-            await in_thread(write_settings, space.sockets, space.task, space.baseline.stamps, pool.allow_hosts)
+            await in_thread(write_settings, space.sockets, space.task, space.baseline.stamps, pool)
 
     async def set_up(self) -> Check | None:
         """Run the set-up before the agent, unless its result is here or saved. Return its outcome if it fails."""

@@ -20,8 +20,9 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from mesh.agents.gateway.hosts import allows_url, names_for
-from mesh.agents.gateway.mirrors.names import public_hosts
+from mesh.agents.gateway.mirrors.names import mirrors_in, public_hosts
 from mesh.agents.gateway.own_settings import own_settings, values_of, without_login
+from mesh.protocol.agent_io import Pool
 from zenmesh.files.trees.disk import READ, opened, parent_of
 
 DIRECTORY = "settings"  # beside the sockets, where the agent cannot write
@@ -52,13 +53,13 @@ def settings_variables(beside: str) -> dict[str, str]:
     }
 
 
-def write_settings(sockets: Path, task: Path, paths: Collection[bytes], hosts: Collection[str]) -> None:
-    """Write the files for a task with these `paths` and allowed `hosts`. This blocks. Raises OSError."""
+def write_settings(sockets: Path, task: Path, paths: Collection[bytes], pool: Pool) -> None:
+    """Write the files for a task of `pool` with these `paths`. This blocks. Raises OSError."""
     texts = {
         "uv/uv.toml": _uv(task, paths),
-        "pip/pip.conf": _pip(hosts),
-        "npmrc": _npm(task, paths, hosts),
-        "gitconfig": _git(hosts),
+        "pip/pip.conf": _pip(pool.allow_hosts),
+        "npmrc": _npm(task, paths, pool),
+        "gitconfig": _git(pool.allow_hosts),
     }
     for name, lines in texts.items():
         file = sockets / DIRECTORY / name
@@ -88,13 +89,16 @@ def _pip(hosts: Collection[str]) -> Iterator[str]:
         yield f"[global]\nextra-index-url = {' '.join(allowed)}"
 
 
-def _npm(task: Path, paths: Collection[bytes], hosts: Collection[str]) -> Iterator[str]:
+def _npm(task: Path, paths: Collection[bytes], pool: Pool) -> Iterator[str]:
     own = {one.name: without_login(one.value) for one in reversed(own_settings()) if one.name.startswith("@")}
-    settings = {name: url for name, url in own.items() if allows_url(url, hosts)}
+    settings = {name: url for name, url in own.items() if allows_url(url, pool.allow_hosts)}
     lock = "".join(_texts(task, paths, (b"npm-shrinkwrap.json", b"package-lock.json"), 1))
     locked: dict[str, str] = {}
     for (url, scope), _ in Counter(_TARBALL.findall(lock)).most_common():
         locked.setdefault(f"{scope}:registry" if scope else "registry", url)
+    mirror = mirrors_in(pool.indexes).get("npm", "").rstrip("/") + "/"
+    if mirror in locked.values():  # the project may have had only packages with a scope so far
+        locked.setdefault("registry", mirror)
     settings |= {name: url for name, url in locked.items() if not _is_public("npm", url)}
     return (f"{name}={url}" for name, url in settings.items())
 

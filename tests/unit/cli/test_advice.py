@@ -11,10 +11,13 @@ from pathlib import Path
 
 import pytest
 
+from frontends.cli.lending.lend_program import find_preset
 from mesh.agents.gateway.mirrors.names import PYPI, PYPI_FILES
+from mesh.agents.presets import PRESETS
 from tests.docs.test_commands_in_docs import all_commands
 from tests.support.commands import command, machine
 from tests.support.documents import ROOT
+from wire.errors import UsageError
 
 pytestmark = pytest.mark.long
 
@@ -66,3 +69,26 @@ def test_lend_takes_what_init_advises_and_keeps_what_it_had(tmp_path, monkeypatc
     (pool,) = home.config().agents
     assert pool.allow_hosts == ("old.test", PYPI, PYPI_FILES)
     assert pool.images == ("localhost:5000/dev/python",)
+
+
+@pytest.mark.sandbox
+@pytest.mark.long
+def test_lend_takes_the_users_own_index_once_she_allows_its_host(tmp_path, monkeypatch):
+    home = machine(tmp_path, "alice").home
+    monkeypatch.setenv("ZENMESH_HOME", str(home.path))
+    monkeypatch.setenv("UV_DEFAULT_INDEX", "https://me:secret@mirror.test/simple/")
+    assert "your own index" in command("lend", "x", "--allow-host", PYPI, "--", "sh").err
+    assert home.config().agents[0].indexes == ()
+    command("lend", "x", "--add-host", "mirror.test")
+    assert home.config().agents[0].indexes == ("pypi=https://mirror.test/simple/",)
+    command("lend", "x", "--index", "")
+    command("lend", "x", "--add-host", "other.test")
+    assert home.config().agents[0].indexes == ()
+
+
+def test_a_placeholder_of_npm_is_called_that(tmp_path, monkeypatch):
+    (tmp_path / "opencode").write_text("echo the install script has not run\n")
+    (tmp_path / "opencode").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(UsageError, match="--allow-scripts=opencode-ai"):
+        find_preset(PRESETS["opencode"])

@@ -195,3 +195,27 @@ def test_a_trial_says_why_its_lender_has_no_offer(monkeypatch, connected, reason
     )
     with pytest.raises(UsageError, match=reason):
         commands._type_at(node, "alice")
+
+
+@pytest.mark.parametrize(
+    ("lock", "manifest", "package"),
+    [
+        ({"pnpm-lock.yaml": "---\nlockfileVersion: '9.0'"}, {}, "pnpm@11"),
+        (
+            {"pnpm-lock.yaml": ""},
+            {"devEngines": {"packageManager": [{"name": "pnpm", "version": "^12"}]}},
+            "'pnpm@^12'",
+        ),
+        ({"pnpm-lock.yaml": ""}, {"devEngines": {"packageManager": {"name": "pnpm", "version": "$(id)"}}}, "pnpm@10"),
+        ({"yarn.lock": "__metadata:\n  version: 6"}, {}, "@yarnpkg/cli-dist@3"),
+        ({"package-lock.json": ""}, {"packageManager": "npm@10.9.2+sha512.ab"}, "npm@10.9.2"),
+    ],
+)
+def test_the_set_up_installs_the_projects_version_of_its_manager(tmp_path, lock, manifest, package):
+    assert f"npm install -g {package} && " in proposed(tmp_path, {**lock, "package.json": json.dumps(manifest)}).text
+
+
+def test_the_hosts_of_git_dependencies_are_proposed(tmp_path):
+    project = '[project]\ndependencies = ["a @ git+https://a.test/a", "b @ git+ssh://git@b.test/b"]\n'
+    hosts = proposed(tmp_path, {"pyproject.toml": f'{project}[project.urls]\nhome = "git+https://c.test/c"'}).hosts
+    assert [host for host in hosts if host.endswith(".test")] == ["a.test", "b.test"]

@@ -1,0 +1,100 @@
+"""The sandbox has the settings with which a lock file was made, and a test reaches its own server by any name."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import subprocess
+import threading
+import tomllib
+
+import pytest
+
+from mesh.agents.gateway import bridge
+from mesh.agents.gateway.mirrors.names import NPM, PYPI
+from mesh.agents.run.causes import cause_of
+from mesh.agents.sandbox.settings import DIRECTORY, write_settings
+from mesh.protocol.agent_io import Pool
+
+MIRROR, PUBLIC = "https://mirror.test/simple/", f"https://{PYPI}/simple"
+
+
+@pytest.fixture
+def written(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+
+    def written(name, files, hosts=()):
+        for path, text in files.items():
+            (tmp_path / path).write_text(text)
+        write_settings(
+            tmp_path,
+            tmp_path,
+            list(map(os.fsencode, files)),
+            Pool(type="x", command=("sh",), allow_hosts=tuple(hosts)),
+        )
+        file = tmp_path / DIRECTORY / name
+        return file.read_text() if file.exists() else ""
+
+    return written
+
+
+def uv_lock(*registries):
+    return "".join(f'[[package]]\r\nsource = {{ registry = "{url}" }}\r\n' for url in registries)
+
+
+@pytest.mark.parametrize(
+    ("registries", "project", "indexes"),
+    [
+        ((MIRROR, MIRROR), "", [{"url": MIRROR, "default": True}]),
+        ((MIRROR, PUBLIC), "", [{"url": MIRROR, "default": False}]),
+        ((MIRROR,), f'url = "{MIRROR[:-1]}"', None),
+        ((PUBLIC,), "", None),
+    ],
+)
+def test_uv_gets_the_index_that_only_the_lock_file_names(written, registries, project, indexes):
+    written("uv/uv.toml", {"uv.lock": uv_lock("https://earlier.test/")})
+    text = written("uv/uv.toml", {"uv.lock": uv_lock(*registries), "pyproject.toml": project})
+    assert tomllib.loads(text).get("index") == indexes
+
+
+def test_uv_gets_the_options_of_the_lock_file(written):
+    lock = '[options]\nresolution-mode = "lowest"\nexclude-newer = "2026-01-01T00:00:00Z"\n\n[[package]]\n'
+    settings = tomllib.loads(written("uv/uv.toml", {"uv.lock": lock}))
+    assert settings == {"resolution": "lowest", "exclude-newer": "2026-01-01T00:00:00Z"}
+
+
+def test_npm_gets_the_registries_of_the_lock_file_and_the_lenders_allowed_scopes(written):
+    own = "@a:registry=https://me:secret@allowed.test/\n@b:registry=https://other.test/\n"
+    tarballs = "https://m.test/npm/x/-/x-1.tgz", "https://s.test/@c/y/-/y-1.tgz", f"https://{NPM}/@d/z/-/z-1.tgz"
+    files = {".npmrc": own, "package-lock.json": json.dumps([{"resolved": url} for url in tarballs])}
+    assert set(written("npmrc", files, ["allowed.test"]).split()) == {
+        "@a:registry=https://allowed.test/",
+        "registry=https://m.test/npm/",
+        "@c:registry=https://s.test/",
+    }
+
+
+@pytest.mark.parametrize("url", ["git@git.test:a/b", "ssh://git@git.test/a/b"])
+def test_git_fetches_an_address_of_ssh_with_https(written, tmp_path, url):
+    written("gitconfig", {}, ["git.test"])
+    environment = {"PATH": os.environ["PATH"], "GIT_CONFIG_SYSTEM": str(tmp_path / DIRECTORY / "gitconfig")}
+    said = subprocess.check_output(["git", "ls-remote", "--get-url", url], env=environment, cwd=tmp_path, text=True)
+    assert said == "https://git.test/a/b\n"
+    assert "no SSH" in cause_of("ssh: Could not resolve hostname other.test: failure in name resolution", [])
+
+
+@pytest.mark.parametrize("name", ["127.0.0.1", "shop.localhost", socket.gethostname()])
+def test_a_request_for_the_proxy_reaches_a_server_of_the_sandbox(name):
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_server(("127.0.0.1", 0)) as proxy:
+        host = f"{name}:{server.getsockname()[1]}"
+        with socket.create_connection(proxy.getsockname()) as agent:
+            threading.Thread(target=bridge._connect, args=(proxy.accept()[0], "no gateway", ""), daemon=True).start()
+            agent.sendall(
+                f"GET http://{host}/a?b HTTP/1.1\r\nHost: {host}\r\nConnection: keep-alive\r\n\r\n".encode()
+            )
+            server.settimeout(20)
+            with server.accept()[0] as served:
+                assert served.recv(999).decode() == f"GET /a?b HTTP/1.1\r\nConnection: close\r\nHost: {host}\r\n\r\n"
+                served.sendall(b"answer")
+            assert agent.recv(99) == b"answer"

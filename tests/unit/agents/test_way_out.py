@@ -1,0 +1,168 @@
+"""The gateway reaches allowed hosts through the proxy of the lender. Proxy and resolver are mocks."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+import threading
+from contextlib import suppress
+from pathlib import Path
+from socketserver import StreamRequestHandler, ThreadingTCPServer
+
+import pytest
+import trio
+
+from mesh.agents.gateway.authorities import bundle
+from mesh.agents.gateway.connection import Connection, Refused
+from mesh.agents.gateway.hosts import Proxy
+from mesh.agents.gateway.own_settings import own_indexes
+from mesh.agents.gateway.private.certificates import identity_for
+from mesh.agents.gateway.private.tokens import trust_variables
+from mesh.agents.gateway.reach import Targets, Tried, try_all
+from mesh.agents.gateway.way_out import proxy_to
+from tests.support.indexes import basic
+from tests.unit.agents.test_gateway_client import socks_proxy
+
+LOGIN = basic("alice", "p#ss")
+ADDRESSES = {"public.test": ["11.22.33.44"], "private.test": ["10.1.2.3"], "both.test": ["11.22.33.44", "10.1.2.3"]}
+HOSTS = (*ADDRESSES, "unknown.test", "posing.test")
+
+
+@pytest.fixture(autouse=True)
+def shell(monkeypatch, tmp_path):
+    async def resolve(host, *_, **__):
+        if host not in ADDRESSES:
+            raise socket.gaierror
+        return [(0, 0, 0, "", (address, 0)) for address in ADDRESSES[host]]
+
+    monkeypatch.setattr(trio.socket, "getaddrinfo", resolve)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+
+
+@pytest.fixture
+def asked(monkeypatch, tmp_path):
+    """Name a proxy whose pages quote the request, as Squid's do. Yield the first line of each request to it."""
+    identity, lines = identity_for(frozenset({"unknown.test", "public.test"})), []
+
+    class Handler(StreamRequestHandler):
+        def handle(self):
+            head = b"".join(iter(self.rfile.readline, b"\r\n"))
+            lines.append(line := head.decode().partition(" HTTP/")[0])
+            if LOGIN.encode() not in head or "/denied" in line:
+                self.wfile.write(b"HTTP/1.1 %d No\r\n\r\n%s" % (403 if "/denied" in line else 407, head))
+                return
+            self.wfile.write(b"HTTP/1.1 200 OK\r\n\r\n" + self.rfile.read(4 * line.startswith("POST")))
+            if line.startswith("CONNECT"):
+                with suppress(OSError):
+                    identity.context.wrap_socket(self.connection, server_side=True).close()
+
+    (tmp_path / "company.pem").write_bytes(identity.authority)
+    monkeypatch.setenv("NODE_EXTRA_CA_CERTS", str(tmp_path / "company.pem"))
+    with ThreadingTCPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        monkeypatch.setenv("all_proxy", f"http://alice:p%23ss@127.0.0.1:{server.server_address[1]}")
+        yield lines
+        server.shutdown()
+
+
+async def ask(line, body=""):
+    """Return the gateway's answer to an agent's request. Raises Refused."""
+    agent, gateway = map(trio.SocketStream, trio.socket.socketpair())
+    async with agent, gateway:
+        await agent.send_all(f"{line} HTTP/1.1\r\nhost: x\r\ncontent-length: {len(body)}\r\n\r\n{body}".encode())
+        await agent.send_eof()
+        connection = Connection(gateway)
+        await Proxy(HOSTS, lambda host: None).serve(await connection.request(), connection)
+        return b"".join([part async for part in agent]).decode()
+
+
+async def test_the_proxy_gets_an_allowed_name_and_the_body_of_a_post(asked):
+    assert (await ask("CONNECT public.test:443")).startswith("HTTP/1.1 200 ")
+    assert (await ask("POST http://me@public.test/a.git?b", "want")).endswith("\r\n\r\nwant")
+    assert asked == ["CONNECT public.test:443", "POST http://public.test/a.git?b"]
+
+
+@pytest.mark.parametrize("host", ["other.test", "private.test", "both.test", "public.test:8443"])
+@pytest.mark.parametrize("line", ["CONNECT {}", "GET http://{}/"])
+async def test_the_proxy_is_not_asked_for_what_the_lender_has_not_allowed(asked, line, host):
+    with pytest.raises(Refused) as refused:
+        await ask(line.format(host))
+    assert (refused.value.status, asked) == (403, [])
+
+
+@pytest.mark.long
+async def test_a_name_that_only_the_proxy_knows_needs_its_certificate(asked):
+    assert (await ask("CONNECT unknown.test:443")).startswith("HTTP/1.1 200 ")
+    with pytest.raises(Refused, match="certificate is not trusted"):
+        await ask("GET http://posing.test/")
+    assert asked[2:] == ["CONNECT posing.test:443"]
+
+
+async def test_no_page_of_the_proxy_shows_its_password(asked, monkeypatch):
+    answer = await ask("GET http://public.test/denied")
+    assert answer.startswith("HTTP/1.1 403")
+    assert LOGIN not in answer
+    with pytest.raises(Refused, match="usual methods"):
+        await ask("TRACE http://public.test/")
+    monkeypatch.setenv("all_proxy", f"http://alice:old@127.0.0.1:{proxy_to('http', 'public.test', 80).url.port}")
+    for line in ("CONNECT public.test:443", "GET http://public.test/"):
+        with pytest.raises(Refused, match="refuses hers"):
+            await ask(line)
+
+
+async def test_a_socks_proxy_carries_a_tunnel(monkeypatch):
+    with socket.create_server(("127.0.0.1", 0)) as server, socks_proxy() as (address, ports):
+        monkeypatch.setenv("all_proxy", address)
+        port = server.getsockname()[1]
+        await (await Proxy([f"public.test:{port}"], pytest.fail).open("public.test", port)).aclose()
+    assert ports == [port]
+
+
+@pytest.mark.long
+async def test_doctor_tries_each_host_through_the_proxy(asked):
+    ((private, public),) = await try_all([Targets(("public.test", "private.test"), ())])
+    assert public == Tried("public.test", "")
+    assert "private address" in private.problem
+
+
+def test_the_proxy_of_a_package_manager_serves_only_its_hosts(monkeypatch):
+    Path("~/.npmrc").expanduser().write_text("registry=https://npm.test/\r\nhttps-proxy = http://proxy.test:81\r\n")
+    assert proxy_to("https", "npm.test", 443).url.port == 81
+    assert proxy_to("https", "git.test", 443) is None
+    monkeypatch.setenv("https_proxy", "proxy.test:82")
+    monkeypatch.setenv("no_proxy", "npm.test")
+    assert proxy_to("https", "git.test", 443).url.port == 82
+    assert proxy_to("https", "npm.test", 443) is proxy_to("https", "127.0.0.1", 443) is None
+
+
+@pytest.mark.parametrize(
+    ("file", "text", "kind"),
+    [
+        ("pip/pip.conf", "\ufeff[global]\r\nindex_url = https://me:secret@own.test/a\r\n", "pypi"),
+        (
+            "uv/uv.toml",
+            '[[index]]\nurl = "https://b.test"\n[[index]]\nurl = "https://own.test/a"\ndefault = true',
+            "pypi",
+        ),
+        ("uv/uv.toml", 'pip.index-url = "https://own.test/a"', "pypi"),
+        (".yarnrc.yml", 'npmRegistryServer: "https://own.test/a"', "npm"),
+        ("go/env", "GOPROXY=https://own.test/a,direct", "go"),
+    ],
+)
+def test_an_index_is_found_in_the_settings_of_any_package_manager(tmp_path, file, text, kind):
+    (tmp_path / file).parent.mkdir(exist_ok=True)
+    (tmp_path / file).write_text(text)
+    (tmp_path / ".npmrc").write_bytes(b"\xff")
+    assert own_indexes()[kind] == "https://own.test/a"
+
+
+def test_a_sandbox_gets_the_certificates_that_npm_has_but_no_key(tmp_path):
+    authority = identity_for(frozenset({"own.test"})).authority
+    (tmp_path / "own.pem").write_bytes(b"-----BEGIN PRIVATE KEY-----\nAA\n-----END PRIVATE KEY-----\n" + authority)
+    (tmp_path / ".npmrc").write_text("cafile=${HOME}/own.pem\n")
+    assert ssl.PEM_cert_to_DER_cert(authority.decode()) in ssl.create_default_context(
+        cadata=bundle().decode()
+    ).get_ca_certs(binary_form=True)
+    assert b"KEY-----" not in bundle()
+    assert "NODE_EXTRA_CA_CERTS" in trust_variables((), "/run", hosts=["own.test"])
