@@ -370,6 +370,8 @@ NAMES = {
         "MAX_KEY_BYTES": "mesh.agents.gateway.keys.MAX_KEY_BYTES",
     },
     "mesh.agents.gateway.failures": {"MEND_S": "REPAIR_S", "trouble_of": "upstream_error_of"},
+    "mesh.agents.gateway.hosts": {"CONNECT_S": "mesh.agents.gateway.way_out.CONNECT_S"},
+    "mesh.agents.sandbox.packages": {"INDEXES": "mesh.agents.gateway.own_settings.INDEXES"},
     "mesh.agents.gateway.inference": {
         "MAX_FAILURES": "mesh.agents.gateway.progress.MAX_FAILURES",
         "PATIENCE_S": "mesh.agents.gateway.progress.PATIENCE_S",

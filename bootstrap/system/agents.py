@@ -23,7 +23,7 @@ from urllib.request import getproxies_environment
 
 from mesh.agents.gateway.authorities import bundle, has_own_authorities
 from mesh.agents.gateway.mirrors.names import NPM, PYPI
-from mesh.agents.gateway.own_settings import INDEXES, own_proxy, values_of
+from mesh.agents.gateway.own_settings import PROGRAMS, own_proxy, values_of
 from mesh.agents.gateway.price_table import PACKAGE, version_in
 from mesh.agents.gateway.private.tokens import BUNDLE, TRUST
 from mesh.agents.presets import Preset
@@ -260,7 +260,7 @@ def _npm_variables(node: Path, cache: Path) -> dict[str, str]:
 
 def _index_for(program: str, variable: str, kind: str) -> dict[str, str]:
     """Return the variable that gives `program` the index of the user's other package manager, if it has none."""
-    others = values_of("index", *INDEXES[kind])
+    others = values_of("index", *PROGRAMS[kind])
     return {variable: others[0]} if others and not values_of("index", program) else {}
 
 

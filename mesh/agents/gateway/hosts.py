@@ -211,6 +211,16 @@ def target_of(request: h11.Request) -> tuple[SplitResult, str, int]:
         raise Refused("the request names no host") from None
 
 
+async def serve_host(
+    request: h11.Request,
+    connection: Connection,
+    allowed: Iterable[str],
+    on_reached: Callable[[str], None] | None = None,
+) -> None:
+    """Answer one request outside of a run, where nobody is told of a refused host. Raises Refused."""
+    await Proxy(allowed, lambda host: None, on_reached).serve(request, connection)
+
+
 async def _without_error_page(proxy: trio.abc.Stream, http: h11.Connection, address: str) -> bytes:
     """Return the beginning of a proxy's answer. An error ends after its head: its page may quote the password."""
     received = bytearray()

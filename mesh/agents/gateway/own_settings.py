@@ -18,7 +18,11 @@ from urllib.parse import urlsplit
 
 from mesh.agents.gateway.mirrors.names import public_hosts
 
-INDEXES = {"pypi": ("pip", "uv"), "npm": ("npm", "pnpm", "yarn"), "go": ("go",)}  # the programs of each kind of index
+PROGRAMS = {
+    "pypi": ("pip", "uv"),
+    "npm": ("npm", "pnpm", "yarn"),
+    "go": ("go",),
+}  # the programs of each kind of index
 
 _VARIABLES = {  # the program that reads each, and its common name
     "PIP_INDEX_URL": ("pip", "index"),
@@ -76,6 +80,10 @@ _URL = re.compile(r"(https?://)(?:[^/\s]*@)?([^\s,|?#\"']+)")
 
 _UPPER = (*_VARIABLES, "PIP_CONFIG_FILE", "UV_CONFIG_FILE", "NPM_CONFIG_USERCONFIG", "XDG_CONFIG_HOME")
 VARIABLES = (*_UPPER, *(name.lower() for name in _UPPER if name.startswith("NPM_")))  # all that are read here
+INDEXES = {  # the variables that name an index of each kind
+    kind: tuple(one for one, (program, name) in _VARIABLES.items() if program in programs and name == "index")
+    for kind, programs in PROGRAMS.items()
+}
 
 
 class Setting(NamedTuple):
@@ -108,7 +116,7 @@ def values_of(name: str, *programs: str) -> list[str]:
 def own_indexes() -> dict[str, str]:
     """Return the address of each index that is not the public one, by its kind, without its password."""
     found = {}
-    for kind, programs in INDEXES.items():
+    for kind, programs in PROGRAMS.items():
         urls = filter(None, map(without_login, values_of("index", *programs)))
         if own := [url for url in urls if url.split("/")[2] not in public_hosts(kind)]:
             found[kind] = own[0]
@@ -117,7 +125,7 @@ def own_indexes() -> dict[str, str]:
 
 def own_proxy(host: str) -> tuple[str, str]:
     """Return the proxy of the package manager that downloads from `host`, and the hosts that it exempts."""
-    for kind, programs in INDEXES.items():
+    for kind, programs in PROGRAMS.items():
         settings = [one for one in own_settings() if one.program in programs]
         proxies = [one.value for one in settings if one.name == "proxy" and one.value not in ("null", "false")]
         indexes = [without_login(url) for one in settings if one.name != "proxy" for url in one.value.split()]

@@ -19,7 +19,7 @@ import trio
 
 from mesh.agents.gateway import way_out
 from mesh.agents.gateway.connection import Connection, Refused
-from mesh.agents.gateway.hosts import Proxy, joined
+from mesh.agents.gateway.hosts import Proxy, joined, serve_host
 
 TRY_S = 15.0
 
@@ -81,7 +81,7 @@ async def _try_index(url: str, targets: Targets) -> str:
         return str(error) or type(error).__name__
     if answer.status_code == httpx.codes.PROXY_AUTHENTICATION_REQUIRED:
         raise way_out.refusal(answer.status_code, url)
-    return ""
+    return f"the answer has status {answer.status_code}" if answer.status_code in (502, 503, 504) else ""
 
 
 async def _try_host(entry: str, targets: Targets) -> str:
@@ -90,22 +90,20 @@ async def _try_host(entry: str, targets: Targets) -> str:
     try:
         stream = await proxy.open(host, place.port or 443)
     except Refused as refused:
-        return "" if await _answers_without_tls(proxy, joined(host, place.port or 80)) else str(refused)
+        return "" if await _answers_without_tls(targets.hosts, joined(host, place.port or 80)) else str(refused)
     async with stream:
         return await way_out.handshake(stream, host) if place.port in (None, 443) else ""
 
 
-async def _answers_without_tls(proxy: Proxy, address: str) -> bool:
+async def _answers_without_tls(allowed: tuple[str, ...], address: str) -> bool:
     agent, gateway = map(trio.SocketStream, trio.socket.socketpair())
     request = h11.Request(method="HEAD", target=f"http://{address}/", headers=[("host", address)])
     await agent.send_all(h11.Connection(h11.CLIENT).send(request))
     connection = Connection(gateway)
     with suppress(Refused):
-        await proxy.serve(await connection.request(), connection)
+        await serve_host(await connection.request(), connection, allowed)
         status = (await agent.receive_some()).partition(b" ")[2][:3]
-        return (
-            status.isdigit() and int(status) != httpx.codes.FORBIDDEN and not httpx.codes.is_server_error(int(status))
-        )
+        return status.isdigit() and status != b"403" and not status.startswith(b"5")  # so a proxy refuses
     return False
 
 
