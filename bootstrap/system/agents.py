@@ -266,7 +266,7 @@ def _index_for(program: str, variable: str, kind: str) -> dict[str, str]:
 
 def _way_out(host: str, scratch: Path) -> dict[str, str]:
     """Return the variables for the proxy and the certificates, which the user may have told only another program."""
-    variables = {}
+    variables: dict[str, str] = {}
     proxy, exempt = own_proxy(host)
     if proxy and not getproxies_environment().keys() - {"no"}:
         exempt = ",".join(filter(None, (getproxies_environment().get("no"), exempt)))

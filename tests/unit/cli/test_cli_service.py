@@ -14,7 +14,7 @@ import pytest
 from bootstrap.system import versions
 from bootstrap.system.launchd_service import LaunchdService
 from bootstrap.system.service import ServiceState
-from bootstrap.system.service_variables import save_variables
+from bootstrap.system.service_variables import save_variables, variables_of_service
 from bootstrap.system.systemd_service import SystemdService
 from frontends.cli.maintenance.doctor_machine import platform_findings
 from tests.support.commands import command, machine
@@ -173,3 +173,17 @@ def test_doctor_says_what_holds_on_this_platform(tmp_path, programs, files, said
         (tmp_path / name).write_text(text)
     findings = list(platform_findings(Path("/my disk/node"), tmp_path))
     assert [words for words, finding in zip(said, findings, strict=True) if words not in finding.found] == []
+
+
+def test_a_service_gets_the_package_settings_of_the_shell_with_absolute_paths(tmp_path, monkeypatch):
+    home = machine(tmp_path, "alice").home
+    monkeypatch.chdir(tmp_path)
+    Path("company.pem").touch()
+    monkeypatch.setenv("NODE_EXTRA_CA_CERTS", "company.pem")
+    monkeypatch.setenv("npm_config_registry", "https://npm.test/")
+    save_variables(home.path, home.config())
+    monkeypatch.delenv("npm_config_registry")
+    monkeypatch.setenv("https_proxy", "proxy.test:3128")
+    variables = variables_of_service(home.path)
+    assert variables["NODE_EXTRA_CA_CERTS"] == str(Path.cwd() / "company.pem")
+    assert (variables["npm_config_registry"], variables.get("https_proxy")) == ("https://npm.test/", None)
