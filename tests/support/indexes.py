@@ -41,6 +41,7 @@ class Index:
         self.authorized: list[str] = []  # "METHOD PATH" of each request that came with a login or a cookie
         self.in_parts: list[str] = []  # the paths that were asked for with Range, which it ignores
         self.redirects: dict[str, str] = {}
+        self.errors: dict[str, int] = {}  # the status of each path that fails
         self.downloads: Counter[str] = Counter()  # the number of archive downloads, by package
         self.requests: list[str] = []  # all paths that were asked for
         self._pages: dict[str, _Page] = {}
@@ -106,6 +107,9 @@ class Index:
             self.authorized.append(f"{request.command} {request.path}")
         if self.logins and request.headers["Authorization"] not in self.logins:
             request.send_error(401, explain=f"{request.headers['Authorization']} is wrong")
+            return
+        if request.path in self.errors:
+            request.send_error(self.errors[request.path])
             return
         if request.path in self.redirects:
             request.send_response(302)

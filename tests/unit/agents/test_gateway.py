@@ -318,3 +318,33 @@ def test_each_run_reads_the_key_file_as_people_save_it(open_run, model, key_file
         open_run()
     key_file.write_bytes(saved)
     assert open_run().http.post(CHAT, json=ASK).is_success
+
+
+@pytest.mark.long
+def test_a_renewed_key_holds_from_the_next_request(tmp_path):
+    (file := tmp_path / "key").write_text(KEY)
+    with (
+        ScriptedModel(KEY) as model,
+        gateway(model_api="openai", model_url=model.url, key_file=str(file)) as open_run,
+    ):
+        run = open_run()
+        assert run.http.post(CHAT, json=ASK).status_code == 200
+        model.key = "the-renewed-key"
+        for saved in (model.key, ""):  # a file is empty for a moment while it is rewritten
+            file.write_text(saved)
+            assert run.http.post(CHAT, json=ASK).status_code == 200
+
+
+@pytest.mark.long
+def test_an_error_shows_no_key_that_was_replaced_during_its_request(tmp_path):
+    (file := tmp_path / "key").write_text(KEY)
+
+    def fail_after_the_renewal(_):
+        file.write_text("the-renewed-key")
+        assert run.http.post(CHAT, json=ASK).status_code == 200
+        return failure(400, message=f"{KEY} is old")
+
+    with ScriptedModel() as model, gateway(model_api="openai", model_url=model.url, key_file=str(file)) as open_run:
+        run = open_run()
+        model.queue.append(fail_after_the_renewal)
+        assert run.http.post(CHAT, json=ASK).json()["error"]["message"] == "*** is old"

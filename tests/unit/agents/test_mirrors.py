@@ -155,3 +155,30 @@ def test_the_gateway_answers_for_a_port_with_a_leading_zero_too(run):
     tls = ssl.create_default_context(cafile=Path(run.socket).with_name(BUNDLE))
     with tunnel(run, f"{PYPI}:0443") as plain, tls.wrap_socket(plain, server_hostname=PYPI) as secure:
         assert ("DNS", PYPI) in secure.getpeercert()["subjectAltName"]
+
+
+@pytest.mark.parametrize(
+    ("address", "path"),
+    [
+        ("https://pypi.org/simple/held/", "/simple/held/"),
+        (f"{REGISTRY}/held", "/npm/held"),
+        (f"{REGISTRY}/held/-/held-1.0.0.tgz", "/npm/held/-/held-1.0.0.tgz"),
+    ],
+)
+def test_a_refusal_is_no_missing_package(run, index, address, path):
+    for status, passed in ((403, 403), (451, 403), (401, 403), (404, 404)):
+        index.errors[path] = status
+        answer = get(run, address)
+        assert (answer.status_code, f"HTTP {status}" in answer.text) == (passed, passed == 403)
+
+
+def test_both_sides_learn_of_a_refusal_but_not_of_an_optional_page(index, caplog):
+    index.errors |= {"/simple/held/": 403, "/pypi/greet/1.0/json": 403}
+    told = []
+    with gateway(allow_hosts=(index.host,), indexes=(f"pypi={index.pypi}",)) as open_run:
+        run = open_run(on_refused_package=told.append)
+        paths = "/pypi/greet/1.0/json", "/simple/held/", "/simple/held/"
+        assert [get(run, f"https://pypi.org{path}").status_code for path in paths] == [200, 403, 403]
+        run.close()
+    assert told == ["the task was refused /simple/held/: the lender's index forbids it (HTTP 403)"]
+    assert f"To fix it: for {index.url}, ask its operator" in caplog.text

@@ -156,3 +156,14 @@ def test_the_option_binds_a_token_to_its_index_and_no_error_quotes_it(tmp_path):
     assert TOKEN not in f"{unreadable.value}{pasted.value}"
     with pytest.raises(ValueError, match="show the token to the network"):
         IndexToken.parse(f"npm=http://npm.test/,{file}")
+
+
+def test_a_renewed_token_holds_from_the_next_request(connect, served):
+    index, file, _ = served
+    index.add_page("/simple/both/", f"an-expired-token {TOKEN}".encode())
+    ask = connect("an-expired-token")
+    assert ask("/simple/greet/")[0] == 403
+    for saved in (TOKEN, ""):  # a file is empty for a moment while it is rewritten
+        file.write_text(saved)
+        status, text = ask("/simple/both/")
+        assert (status, TOKEN in text, "expired" in text) == (200, False, False)

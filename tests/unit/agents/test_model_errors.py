@@ -1,0 +1,92 @@
+"""An error keeps its meaning behind LiteLLM. The wrappers have the forms that LiteLLM 1.108 writes."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from mesh.agents.gateway import failures
+from mesh.agents.gateway.failures import error_in, failure_of, upstream_error_of
+from mesh.agents.gateway.litellm import unwrapped
+from mesh.agents.gateway.progress import PATIENCE_S
+
+FOOTER = "\n\nLiteLLM: model group 'big' failed with the error above. No fallback was attempted."
+ANTHROPIC = "litellm.BadRequestError: AnthropicException - "
+OPENAI = "litellm.RateLimitError: RateLimitError: OpenAIException - "
+GOOGLE = "litellm.RateLimitError: litellm.RateLimitError: vertex_ai_betaException - "
+
+
+def judged(status, **error):
+    return upstream_error_of(status, error_in(json.dumps({"error": error}).encode()), {})
+
+
+def quota(limit, period):
+    """Return Google's error for a quota."""
+    return {
+        "code": 429,
+        "message": f"You exceeded your quota.\n* Quota exceeded for metric: requests, limit: {limit}, model: m",
+        "details": [{"violations": [{"quotaId": f"GenerateRequestsPer{period}PerProject"}]}, {"retryDelay": "8s"}],
+    }
+
+
+@pytest.mark.parametrize(
+    "wrap",
+    [lambda text: ANTHROPIC + text, lambda text: GOOGLE + repr(text.encode()), lambda text: repr(text.encode())],
+    ids=["JSON", "bytes", "bytes alone"],
+)
+@pytest.mark.parametrize(
+    ("status", "error", "failure"),
+    [
+        (400, {"message": "Your credit balance is too low to access the API."}, failures.NO_CREDIT),
+        (
+            400,
+            {"message": "Run 'it' \u2192", "details": {"error_code": "claude_code_version_too_old"}},
+            failures.TOO_OLD,
+        ),
+        (429, quota(0, "Day"), failures.NO_QUOTA),
+        (429, quota(250, "Day"), failures.DAILY_QUOTA),
+    ],
+)
+def test_an_error_that_does_not_pass_is_known_with_and_without_litellm(wrap, status, error, failure):
+    message = wrap(json.dumps({"error": error}, indent=2, ensure_ascii=False)) + FOOTER
+    assert judged(status, **error) == failure
+    assert judged(status, message=message, code=str(status)) == failure
+    assert failure.retry_after_s > PATIENCE_S
+
+
+def test_the_quota_of_a_minute_passes():
+    failure = judged(429, **quota(10, "Minute"))
+    assert (failure.rate_limit, failure.retry_after_s) == (True, 8)
+
+
+def test_litellm_passes_on_the_sentence_and_the_code_of_openai():
+    sentence = "The 'big' model requires a newer version of Codex."
+    assert judged(400, message=OPENAI + sentence + FOOTER) == failures.TOO_OLD
+    fields = {"code": "insufficient_quota"}
+    assert judged(429, message=f"{OPENAI}No.", provider_specific_fields=fields) == failures.NO_CREDIT
+
+
+def test_the_remedy_names_whose_key_or_budget_it_is():
+    assert judged(401, message=ANTHROPIC + '{"error": {"message": "invalid x-api-key"}}') == failures.BAD_VENDOR_KEY
+    assert judged(401, message="Authentication Error, Invalid proxy server token passed.") == failures.BAD_KEY
+    assert judged(429, message="Budget has been exceeded! Team=shop") == failures.NO_BUDGET
+    assert "--model" in judged(401, message="key not allowed to access model.").remedy
+
+
+def test_a_long_prompt_stays_the_fault_of_the_task():
+    message = f"litellm.ContextWindowExceededError: litellm.BadRequestError: OtherError - Shorten it.{FOOTER}"
+    failure = failure_of(400, unwrapped({"message": message}), {}, "")
+    assert (failure.of_task, failure.remedy) == (True, failures.LARGER_CONTEXT)
+    assert failure.reason.endswith(": Shorten it.")
+
+
+def test_a_quote_of_the_request_does_not_blame_the_lender():
+    assert judged(400, message=OPENAI + 'Invalid value: {"error": {"code": "insufficient_quota"}}') is None
+
+
+@given(st.sampled_from([ANTHROPIC, GOOGLE + "b'", "b'{"]), st.text("{}[]\"'\\xnb0: \n\0\u00e9", max_size=12))
+def test_any_text_after_a_prefix_is_still_an_error(prefix, text):
+    assert judged(500, message=prefix + text) is not None
