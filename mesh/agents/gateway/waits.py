@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from dataclasses import replace
 
@@ -36,7 +37,7 @@ class Waits:
         """Tell of each long silence of the model, until cancelled."""
         while True:
             with self._silence:
-                await trio.sleep_forever()
+                await trio.sleep(math.inf)
             self._silence = trio.CancelScope()
             if self._under_way:
                 self._set(SLOW)
