@@ -160,7 +160,7 @@ def test_the_gateway_answers_for_a_port_with_a_leading_zero_too(run):
 @pytest.mark.parametrize(
     ("address", "path"),
     [
-        ("https://pypi.org/simple/held/", "/simple/held/"),
+        (f"https://{PYPI}/simple/held/", "/simple/held/"),
         (f"{REGISTRY}/held", "/npm/held"),
         (f"{REGISTRY}/held/-/held-1.0.0.tgz", "/npm/held/-/held-1.0.0.tgz"),
     ],
@@ -178,7 +178,7 @@ def test_both_sides_learn_of_a_refusal_but_not_of_an_optional_page(index, caplog
     with gateway(allow_hosts=(index.host,), indexes=(f"pypi={index.pypi}",)) as open_run:
         run = open_run(on_refused_package=told.append)
         paths = "/pypi/greet/1.0/json", "/simple/held/", "/simple/held/"
-        assert [get(run, f"https://pypi.org{path}").status_code for path in paths] == [200, 403, 403]
+        assert [get(run, f"https://{PYPI}{path}").status_code for path in paths] == [200, 403, 403]
         run.close()
     assert told == ["the task was refused /simple/held/: the lender's index forbids it (HTTP 403)"]
     assert f"To fix it: for {index.url}, ask its operator" in caplog.text
