@@ -18,6 +18,7 @@ from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.names import no_member, swarm_named
+from mesh.protocol.core.reachability import in_reach
 from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.task import Task
@@ -417,6 +418,8 @@ class ReceivedOffers:
             return Failure(kind=FailureKind.REJECTED, message=ONLY_OWN if context.is_out() else NAMED_HAVE_LEFT)
         if (want.swarm or want.swarms) and not any(map(self._direct.reaches, named)):
             there = f"{'its node' if len(named) == 1 else 'their nodes'} cannot be reached now"
+        elif offline := self._offline(named, now):  # a restart has forgotten what they lend to this swarm alone
+            there += f" ({offline})"
         message = f"{self._nobody(want, 'nobody')} agents of type {want.type!r} to this swarm; {there}"
         if closed := [(swarm, type_) for swarm, type_ in self.without_access() if type_ == want.type]:
             message += f"; {access_text(closed, context.me.name)}"
@@ -453,6 +456,17 @@ class ReceivedOffers:
             and self._context.swarm_of(peer) is not None
             and self._is_named(want, peer)
         ]
+
+    def _offline(self, peers: list[PeerId], now: Instant) -> str:
+        """Say which of these members are offline; empty if none is."""
+        context = self._context
+        members = (one for one in context.chain.members() if one.peer in peers and one.swarm != context.me.swarm)
+        names = sorted(one.name for one in members if not in_reach(context, one.swarm, now))
+        if len(names) > NAMED_AT_MOST:
+            return f"{len(names)} members are offline"
+        if len(names) > 1:
+            return f"{', '.join(names[:-1])} and {names[-1]} are offline"
+        return f"{names[0]} is offline" if names else ""
 
     def _nobody(self, want: Requirements, otherwise: str) -> str:
         names = [want.swarm] if want.swarm else [self._context.name_of(SwarmId(swarm)) for swarm in want.swarms]
