@@ -38,6 +38,12 @@ BELONGS = ("LEARNER", "ACTIVE", "SUSPENDED", "QUARANTINED", "TAKING_OVER", "EXPI
 RETURNS = ("SUSPENDED", "QUARANTINED", "EXPELLED")
 
 Swarm = Annotated[str, typer.Argument(metavar="SWARM", help="Its name, or its id.")]
+AtOnce = Annotated[
+    bool,
+    typer.Option(
+        "--yes", "-y", help="As the only voter, decide at once and unasked. Otherwise a script only proposes."
+    ),
+]
 Reason = Annotated[
     str, typer.Option("--reason", metavar="TEXT", help="Your reason. The others read it when they vote.")
 ]
@@ -148,11 +154,12 @@ def expel(
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
+    yes: AtOnce = False,
 ) -> int:
     """Ask the queens to expel a member. That member has no vote on it. The only voter expels it at once."""
     states = (*BELONGS, *GONE) if with_invited else BELONGS
     more: dict[str, object] = {"with_invited": True} if with_invited else {}
-    return _ask(home, "expel", swarm, reason, states, deadline, wait, as_json, more, credentials)
+    return _ask(home, "expel", swarm, reason, states, deadline, wait, as_json, more, credentials, yes)
 
 
 def reinstate(
@@ -163,9 +170,10 @@ def reinstate(
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
+    yes: AtOnce = False,
 ) -> int:
     """Ask the queens to take a member back. It may be suspended, quarantined or expelled."""
-    return _ask(home, "reinstate", swarm, reason, RETURNS, deadline, wait, as_json, credentials=credentials)
+    return _ask(home, "reinstate", swarm, reason, RETURNS, deadline, wait, as_json, None, credentials, yes)
 
 
 def _ask(
@@ -179,19 +187,27 @@ def _ask(
     as_json: bool,
     more: dict[str, object] | None = None,
     credentials: str | None = None,
+    yes: bool = False,
 ) -> int:
     deadline_s = deadline_of(deadline, wait)
     node = node_of(home, credentials)
     rows = node.call("members")["members"]
-    whom, me = swarm_id(rows, swarm, *states), node.call("status")["swarm_id"]
-    is_only_voter = [row["swarm_id"] for row in rows if row["weight"]] == [me] and whom != me
+    whom = swarm_id(rows, swarm, *states)
+    is_person = can_ask() and not as_json
+    at_once = (yes or is_person) and _decides_alone(node, rows, whom)
     name = next((row["swarm"] for row in rows if row["swarm_id"] == whom), swarm)
-    if is_only_voter and action == "expel" and not as_json:
+    if at_once and action == "expel" and not yes:
         _confirm_loss_of_reviews(node, name)
     asked = Asked.of(home, POLICY, action, {"swarm": whom, "reason": reason, **(more or {})}, deadline_s, credentials)
-    if is_only_voter:
+    if at_once:
         return decide_alone(asked, as_json, _done_text(action, name, with_invited=bool(more)))
     return tell_decision(asked, wait, as_json)
+
+
+def _decides_alone(node: Client, rows: list[Result], whom: str) -> bool:
+    """Return True if this swarm is the only voter, and the proposal is about another one."""
+    me = node.call("status")["swarm_id"]
+    return whom != me and [row["swarm_id"] for row in rows if row["weight"]] == [me]
 
 
 def _done_text(action: str, name: str, *, with_invited: bool) -> str:
@@ -204,8 +220,6 @@ def _done_text(action: str, name: str, *, with_invited: bool) -> str:
 
 def _confirm_loss_of_reviews(node: Client, name: str) -> None:
     """Ask before an expulsion deletes changes that wait for this user's review. Raises Rejected."""
-    if not can_ask():
-        return
     if count := sum(row["swarm"] == name for row in node.call("review/list")["reviews"]):
         say(f"This deletes {counted(count, 'change')} of {name} that you have not reviewed: `zenmesh review`")
         if not agrees(f"Expel {name} now?"):

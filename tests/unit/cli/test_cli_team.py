@@ -124,14 +124,25 @@ def test_a_member_gets_a_vote_only_if_it_always_runs(tmp_path: Path, type_: Type
     sim.world.run_until(lambda: status(sim, "server")["quorum"]["total"] == 2)
 
 
-def test_the_only_voter_expels_and_reinstates_with_one_command(tmp_path: Path) -> None:
+def test_the_only_voter_expels_and_reinstates_with_one_command(tmp_path: Path, type_: Type) -> None:
     sim = team()
     with serving_sim(sim, tmp_path, "server") as (server,):
-        assert server("expel", "ana", "--reason", "lost").out.startswith("ana is expelled.")
+        assert server("expel", "ana", "--reason", "lost", "--yes").out.startswith("ana is expelled.")
         assert sim.node("server").context.chain.member_by_name("ana") is None
+        type_("")
         assert server("reinstate", "ana", "--reason", "found").out == "ana is a member again.\n"
-        proposal = server.json("expel", "ben", "--reason", "gone")["proposal"]
-        assert server("vote", proposal, "approve").code == 0, "a script may still cast its vote"
+
+
+def test_a_script_of_the_only_voter_proposes_an_expulsion_and_then_votes(tmp_path: Path) -> None:
+    sim = team()
+    with serving_sim(sim, tmp_path, "server") as (server,):
+        assert server("expel", "ana", "--reason", "perhaps").out.startswith("proposed ")
+        (spared,) = server.json("proposals")["proposals"]
+        assert server("vote", spared["proposal"], "reject").code == 0
+        opened = server.json("expel", "ben", "--reason", "gone")
+        assert opened["status"] == "OPEN"
+        assert server("vote", opened["proposal"], "approve").code == 0
+    assert {row["swarm"] for row in status(sim, "server")["members"]} == {"server", "ana"}
 
 
 def test_an_expulsion_asks_before_it_deletes_a_waiting_change(tmp_path: Path, type_: Type) -> None:
@@ -156,6 +167,7 @@ def test_a_laptop_reads_that_the_server_is_offline(tmp_path: Path) -> None:
             assert "server is offline" in ran.out + ran.err
             assert not JARGON.search(re.sub(r"zm1\w+", "", ran.out) + ran.err), command
         assert "LEARNER" in ana("members", "--verbose").out
+        assert "server are offline" in ana("task", "submit", "--type", "coder", "--text", "hello").err
 
 
 @pytest.mark.parametrize("restarts", [False, True])
