@@ -172,7 +172,7 @@ def _vote_for(node: Client, fields: dict[str, Any]) -> Result:
 
 
 _ADMITTED = {
-    "invited": "%s may join, and does so after confirming the code too.",
+    "invited": "%s may join now. If its terminal asks about the code, it joins after a yes there.",
     "admitted": "%s is admitted.",
     "approved": "this queen approves; %s is admitted once enough others do: `zenmesh proposals`",
 }

@@ -7,7 +7,7 @@ few. Requests are not stored: after a restart, the newcomer asks again.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 
 from mesh.protocol.commands import AdmitPairing, Failure, FailureKind, Invite, Outcome, Success
@@ -38,7 +38,12 @@ class _Pairing:
     nonce: bytes
     code: str = ""
     until: Instant = 0
-    ticket: str = ""
+    invitation: Mapping[str, object] = field(default_factory=dict)  # the result of `invite`
+    no_vote: bool = False
+
+    @property
+    def ticket(self) -> str:
+        return str(self.invitation.get("ticket", ""))
 
 
 class PairingRequests(Service):
@@ -138,11 +143,16 @@ class PairingRequests(Service):
                 " no, and ask again"
             )
             return Failure(kind=FailureKind.REJECTED, message=message)
-        invitation = self._make_ticket(Invite(no_vote=command.no_vote), now, out)
-        if isinstance(invitation, Failure):
-            return invitation
         pairing = self._revealed[peers[0]]
-        pairing.ticket = pairing.ticket or str(invitation.result["ticket"])
+        if not pairing.ticket:
+            invitation = self._make_ticket(Invite(no_vote=command.no_vote), now, out)
+            if isinstance(invitation, Failure):
+                return invitation
+            pairing.invitation = invitation.result
+            pairing.no_vote = command.no_vote
+        if command.no_vote and not pairing.no_vote:
+            remedy = "Once it is in, it gives the vote up with `zenmesh federation demote`"
+            return Failure(kind=FailureKind.REJECTED, message=f"{command.swarm} has its ticket already. {remedy}")
         self._keep(peers[0], now)  # the newcomer may not have confirmed the code yet
         result = {"admitted": command.swarm, "state": "invited", "height": self._context.chain.height}
-        return Success(result=result | {name: invitation.result[name] for name in ("note", "wait_note")})
+        return Success(result=result | {name: pairing.invitation[name] for name in ("note", "wait_note")})

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from mesh.protocol.commands import AdmitPairing
+from mesh.protocol.commands import AdmitPairing, ListTickets
 from mesh.protocol.effects import Penalize, Send
 from mesh.protocol.events import MessageReceived, PeerDown, PeerUp
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse, PairStatus, Parties
@@ -87,6 +87,15 @@ def test_only_the_request_with_the_name_and_the_code_gets_a_ticket(sim: SimFeder
     assert bob.end.ticket.text == ticket, "one request gets one ticket"
     sim.join("bob", ticket)
     sim.settle()
+
+
+def test_a_second_admission_makes_no_ticket_and_cannot_take_the_vote_back(sim: SimFederation) -> None:
+    code = Guest(sim).compare().end.code
+    result(admit(sim, "bob", code))
+    result(admit(sim, "bob", code))
+    changed = sim.world.ask(sim["alpha"], AdmitPairing(swarm="bob", code=code, no_vote=True))
+    assert "federation demote" in refused(changed).message
+    assert len(result(sim.world.ask(sim["alpha"], ListTickets()))["tickets"]) == 1
 
 
 def test_the_code_depends_on_both_ends_and_the_federation(sim: SimFederation) -> None:
