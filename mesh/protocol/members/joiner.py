@@ -59,6 +59,7 @@ from wire.time import SECOND, Instant
 from wire.types import Channel, MessageType
 
 _REQUEST_PATIENCE = 10 * SECOND
+_LONG_WAIT = 60 * SECOND
 _MAX_TARGETS = 64
 _UNNAMED = "waiting for `zenmesh backup add` with this node's request file, on the node of its queen"
 
@@ -306,9 +307,10 @@ class Joiner:
                 self._accepted(peer, target, response.genesis, out)
             case JoinStatus.PENDING if introduced:
                 pass  # this only answers our query for its federation
+            case JoinStatus.PENDING if self._progress.state == "rejected":
+                pass  # a late answer of a member that knows less
             case JoinStatus.PENDING:
-                reason = _UNNAMED if self._applicant.backup else response.reason
-                self._progress.state, self._progress.reason = "pending", reason
+                self._progress.state, self._progress.reason = "pending", self._why_pending(response, now)
             case JoinStatus.REJECTED if peer not in self._named and self._named:
                 target.error = response.reason  # a peer found on the LAN may not end the user's join
             case JoinStatus.REJECTED:
@@ -316,6 +318,14 @@ class Joiner:
             case JoinStatus.WRONG_FEDERATION:
                 target.error = response.reason
         out.effects += self.tick(now)
+
+    def _why_pending(self, response: JoinResponse, now: Instant) -> str:
+        """Return why the join waits. An older member knows of no revocation, so it lets the holder wait for ever."""
+        if self._applicant.backup:
+            return _UNNAMED
+        if self._intent and self._intent.ticket and now > self._started + _LONG_WAIT:
+            return f"{response.reason}. If this lasts, the ticket may have been revoked"
+        return response.reason
 
     def _accepted(self, peer: PeerId, target: Target, genesis: bytes | None, out: Outbox) -> None:
         """Ask a peer that has accepted us for the chain that proves it."""
