@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from bootstrap.home.config import Config
+from bootstrap.home.format import home_option
 from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import BACKUP, NODE, ROOT, has_key, queen, queen_terms, read_key
 from bootstrap.identity.backup_request import read_request
@@ -170,6 +171,7 @@ def _applicant(home: Home, peer: PeerId, wall_ms: Callable[[], int]) -> Applican
         certify=lambda federation, known_ms, member: certify(
             home, federation, wall_ms(), known_ms, member, config.swarm
         ),
+        home_option=home_option(home.path),
     )
 
 

@@ -39,7 +39,9 @@ def test_a_reinstalled_machine_returns_with_its_root_key_and_without(tmp_path: P
         ann, bob, cyd = federation.govern("ann", "bob", "cyd", default="approve")
         old_id, stick = cyd.status()["swarm_id"], tmp_path / "root.key"
         shutil.move(cyd.directory / "keys/root.key", stick)
-        cyd.cli(*advised(reinstall(cyd, ann), "recover", FILE=stick))
+        recover = advised(reinstall(cyd, ann), "recover", FILE=stick)
+        assert recover[-2:] == ["--home", str(cyd.directory)]
+        cyd.cli(*recover[:-2])
         back = cyd.run().wait_until(lambda seen: seen["role"] == "queen" and not seen["read_only"], "the new term")
         assert (back["swarm_id"], back["term"]) == (old_id, 2)
         ann.wait_until(all_vote, "all votes")

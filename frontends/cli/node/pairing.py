@@ -142,12 +142,17 @@ def pair(
         Unavailable: the member does not answer.
     """
     from bootstrap.client.visits import PairingVisit
+    from bootstrap.home.format import home_option
     from bootstrap.identity.certificates import JOINING, root_of
+    from mesh.protocol.members.taken_names import for_home
     from wire.ids import swarm_id_of
 
     name = home.config().swarm
     visit = PairingVisit(swarm_id_of(root_of(home, root_key, JOINING).public), name, peer, addresses)
-    visit.until(lambda newcomer: newcomer.code)
+    try:
+        visit.until(lambda newcomer: newcomer.code)
+    except Rejected as refusal:
+        raise Rejected(for_home(str(refusal), home_option(home.path))) from None
     parties, code = visit.newcomer.parties, visit.newcomer.code
     assert parties is not None, "a code belongs to its parties"
     member = parties.member

@@ -10,6 +10,7 @@ from consensus.chain import Chain
 from consensus.membership import Member
 from mesh.protocol.lifecycle import Lifecycle
 from mesh.protocol.members.intent import P2P
+from mesh.protocol.members.taken_names import for_home
 from mesh.protocol.peers.addresses import KnownAddresses
 from mesh.protocol.peers.reach import REMEDIES, Reach, widest
 from mesh.protocol.peers.relay_io import RelayState, by_relay
@@ -31,6 +32,7 @@ class Applicant:
     peer: PeerId
     certify: Callable[[FederationId, int, Member | None], bytes]
     backup: bool = False
+    home_option: str = ""  # what an advised command needs to find this home
 
     def belongs(self, chain: Chain) -> bool:
         """Return True if the chain names this node's swarm or, for a backup, this node itself."""
@@ -88,7 +90,7 @@ def status(
     relays: tuple[RelayState, ...] = (),
 ) -> dict[str, object]:
     """Return the `status` of a node without a federation, with the same fields as a member's."""
-    reason = progress.reason or "asking to be admitted"
+    reason = for_home(progress.reason, applicant.home_option) or "asking to be admitted"
     if progress.state != "rejected" and not progress.code:
         reason = unreached(targets, relays) or reason
     state = Lifecycle.INIT

@@ -7,7 +7,13 @@ from mesh.protocol.core.reachability import in_reach, reach
 from wire.time import Instant
 
 _RENAME = "stop this node, and run `zenmesh up` as before, but with `--swarm NEW_NAME`"
-_RECOVER = "stop this node, and run `zenmesh recover --new-term --root-key FILE` with its old root key"
+_COMMAND = "zenmesh recover --new-term --root-key FILE"
+_RECOVER = f"stop this node, and run `{_COMMAND}` with its old root key"
+
+
+def for_home(refusal: str, home_option: str) -> str:
+    """Complete the command that a member advises to the newcomer. Only the newcomer knows where its home is."""
+    return refusal.replace(_COMMAND, _COMMAND + home_option)
 
 
 def name_refusal(context: Context, name: str, swarm: bytes, now: Instant) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from consensus.admission import JoinResponse, JoinStatus
-from mesh.protocol.members.taken_names import name_refusal
+from mesh.protocol.members.taken_names import for_home, name_refusal
 from tests.support.governed import sim_of, status
 from tests.support.small_swarms import SimFederation, Swarm
 from wire import cbor
@@ -37,7 +37,7 @@ def test_an_expulsion_is_advised_only_with_a_quorum(size: int, can_expel: bool) 
     sim.world.crash(sim["beta"])
     sim.world.run(10 * SECOND)
     reason = refusal_of_namesake(sim)
-    assert "`zenmesh recover --new-term --root-key FILE`" in reason
+    assert "`zenmesh recover --new-term --root-key FILE --home /data`" in for_home(reason, " --home /data")
     assert ("`zenmesh expel beta --reason reinstalled`" in reason) == can_expel
     assert ("lack the quorum" in reason) != can_expel
 
