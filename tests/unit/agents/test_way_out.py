@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import ssl
+import sys
 import threading
 from contextlib import suppress
 from pathlib import Path
@@ -12,6 +14,7 @@ from socketserver import StreamRequestHandler, ThreadingTCPServer
 import pytest
 import trio
 
+from bootstrap.system.agents import _pip_install
 from mesh.agents.gateway.authorities import bundle
 from mesh.agents.gateway.connection import Connection, Refused
 from mesh.agents.gateway.hosts import Proxy
@@ -20,7 +23,7 @@ from mesh.agents.gateway.private.certificates import identity_for
 from mesh.agents.gateway.private.tokens import trust_variables
 from mesh.agents.gateway.reach import Targets, Tried, try_all
 from mesh.agents.gateway.way_out import proxy_to
-from tests.support.indexes import basic
+from tests.support.indexes import Index, basic
 from tests.unit.agents.test_gateway_client import socks_proxy
 
 LOGIN = basic("alice", "p#ss")
@@ -166,3 +169,14 @@ def test_a_sandbox_gets_the_certificates_that_npm_has_but_no_key(tmp_path):
     ).get_ca_certs(binary_form=True)
     assert b"KEY-----" not in bundle()
     assert "NODE_EXTRA_CA_CERTS" in trust_variables((), "/run", hosts=["own.test"])
+
+
+@pytest.mark.long
+def test_uv_fetches_for_zenmesh_from_the_index_that_only_pip_has(tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", os.path.dirname(sys.executable))
+    monkeypatch.setenv("https_proxy", "http://127.0.0.1:1")
+    with Index() as index:
+        index.add_wheel("greet")
+        (tmp_path / "pip").mkdir()
+        (tmp_path / "pip/pip.conf").write_text(f"[global]\nindex-url = {index.pypi}\n")
+        assert (_pip_install(tmp_path, "failed", "greet") / "greet.py").exists()

@@ -10,6 +10,7 @@ import pytest
 
 from bootstrap.home.config_edit import editing
 from frontends.cli.lending.lend_quota import DEFAULT_QUOTA, with_quota
+from mesh.agents.gateway.mirrors.names import PYPI
 from mesh.agents.workspaces.knows import update_copy
 from tests.support.coding import repository
 from tests.support.commands import command, conforms, machine
@@ -304,7 +305,7 @@ def test_pools_that_exist_and_limits_in_tokens_keep_their_meaning(before, given,
 @pytest.mark.sandbox
 def test_the_lenders_own_index_is_suggested_without_its_password(home, monkeypatch):
     monkeypatch.setenv("PIP_INDEX_URL", "https://ada:made-up@packages.test/simple")
-    [hint] = lend("x", "--allow-host", "packages.test", "--", "cat")["warnings"]
+    [hint] = lend("x", "--allow-host", PYPI, "--", "cat")["warnings"]
     assert "made-up" not in hint
     assert lend(*hint.split("`")[1].split()[2:], "--allow-host", "")["warnings"] == []
     assert home.config().agents[0].allow_hosts == ("packages.test",)
