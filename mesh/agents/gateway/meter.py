@@ -38,6 +38,7 @@ _CACHE_WRITE = ("cache_creation_input_tokens", "cache_write_tokens")
 _INCLUDED = ("totalTokenCount", "prompt_cache_miss_tokens", "reasoning_tokens")  # other counts cover these
 _KNOWN = frozenset(_INCLUDED).union(*_INPUT, *_OUTPUT, _CACHE_READ, _CACHE_WRITE)
 _DETAILS = ("cache_creation", "input_tokens_details", "prompt_tokens_details")
+_WRITE_DETAILS = ("cache_write_tokens_details", "cache_creation_token_details")  # of OpenAI, and of LiteLLM
 _MEDIA = ("image", "audio")  # as output, they cost up to ten times as much as text
 _REPEATS = re.compile(r"response\.(.+\.done|completed|incomplete|failed)")  # events with the text of earlier ones
 _EVENT_END = re.compile(rb"\r?\n\r?\n")
@@ -143,7 +144,8 @@ class Meter:
             of_choices = (choice.get("usage") for choice in _objects(answer.get("choices")))
             usage = as_object(answer.get("usage") or answer.get("usageMetadata") or next(of_choices, None))
             details = [as_object(usage[name]) for name in _DETAILS if name in usage]
-            for counts in (usage, *details, *(as_object(one.get("cache_write_tokens_details")) for one in details)):
+            writes = [as_object(one.get(name)) for one in details for name in _WRITE_DETAILS]
+            for counts in (usage, *details, *writes):
                 self._count(counts)
             self._count_dearer_parts(usage)
             if "total_tokens" not in usage:

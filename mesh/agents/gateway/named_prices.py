@@ -14,7 +14,7 @@ PRICE_FORM = (
 NAME_A_PRICE = "run `zenmesh lent update`, or `zenmesh lend TYPE --price MODEL=INPUT,OUTPUT,CACHE_READ,CACHE_WRITE`"
 
 # The cost of a cache read and of a cache write, as multiples of other input, in the present families of models.
-_CACHE_RATES = {r"claude": ("0.1", "1.25"), r"gpt-([5-9]|[12]\d)|gemini": ("0.1", "1")}
+_CACHE_RATES = {r"claude|gpt-(5\.[6-9]|[6-9]|[12]\d)": ("0.1", "1.25"), r"gpt-5|gemini": ("0.1", "1")}
 _HOUR_RATE = 2  # the same for a write to the cache of one hour, which only Anthropic's API has
 _PRICE = re.compile(r"(\S{1,200})=((?:\d{1,6}(?:\.\d{1,9})?(?:, ?(?=\d)|\Z)){2,5})", re.ASCII)
 
@@ -27,7 +27,14 @@ class NamedPrice(NamedTuple):
     output: Decimal
     cache_read: Decimal
     cache_write: Decimal
-    cache_write_1h: Decimal
+    given_for_1h: Decimal | None = None
+
+    @property
+    def cache_write_1h(self) -> Decimal:
+        """The price of a write to the cache of one hour."""
+        if self.given_for_1h is not None:
+            return self.given_for_1h
+        return max(self.cache_write, _HOUR_RATE * self.input)
 
 
 def named_price(text: str) -> NamedPrice:
@@ -37,7 +44,4 @@ def named_price(text: str) -> NamedPrice:
     rates = [Decimal(rate) for rate in found[2].split(",")]
     shares = next((pair for family, pair in _CACHE_RATES.items() if re.search(family, found[1])), ("1", "1"))
     usual = [rates[0] * Decimal(share) for share in shares]
-    rates += usual[len(rates) - 2 :]
-    if len(rates) == 4:
-        rates.append(max(rates[3], _HOUR_RATE * rates[0]))
-    return NamedPrice(found[1], *rates)
+    return NamedPrice(found[1], *rates, *usual[len(rates) - 2 :])

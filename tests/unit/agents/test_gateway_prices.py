@@ -102,6 +102,18 @@ def test_a_named_price_counts_the_cache_of_an_hour(named, usual, for_an_hour):
     assert priced(written, price, 1000).micro_usd == 2000 * usual + 1000 * for_an_hour
 
 
+@pytest.mark.parametrize("named", ["gpt-5.5=5,30", "gpt-5.6-cyber=12.5,75", "gpt-6-astra=10,50"])
+def test_a_named_list_price_assumes_the_listed_rates_of_the_cache(named):
+    model, usage = named_price(named).model, Usage(6000, 60, 1000, 2000)
+    assert priced(usage, Prices("", [named]).of(model)) == priced(usage, Prices("").of(model))
+
+
+def test_the_cache_of_an_hour_counts_in_the_spelling_of_litellm():
+    details = {"cache_write_tokens": 400, "cache_creation_token_details": {"ephemeral_1h_input_tokens": 400}}
+    usage = {"prompt_tokens": 400, "prompt_tokens_details": details, "completion_tokens": 1}
+    assert cost_of("mine", {"usage": usage}).micro_usd == 400 * 6 + 7
+
+
 def test_the_cache_of_an_hour_and_a_fast_tier_cost_more():
     hour = {"usage": ANTHROPIC | {"cache_creation": {"ephemeral_1h_input_tokens": 400}}}
     assert cost_of("claude-haiku-4-5", hour).micro_usd == micro_usd_of(
