@@ -58,8 +58,9 @@ class Service(ABC):
         return ["/bin/sh", "-c", _START, str(self.home / FILE), *zenmesh, "run", "--home", str(self.home)]
 
     @classmethod
-    def installed(cls, environments: Collection[Path]) -> Iterator[Self]:
-        """Yield the services that run the zenmesh of one of these environments."""
+    def installed(cls, environments: Collection[Path] = ()) -> Iterator[Self]:
+        """Yield the services that run the zenmesh of one of these environments. Default: this installation's."""
+        environments = environments or versions.environments()
         for file in sorted(cls.directory().glob("zenmesh*")):
             command = cls.command_in(file) if file.is_file() else []
             if (
@@ -121,6 +122,13 @@ class Service(ABC):
     @abstractmethod
     def restart(self) -> None:
         """Stop the node, and start it again. Raises ZenmeshError."""
+
+    def refresh(self) -> bool:
+        """Write the file anew. Restart the node at once if it runs, and return whether it did."""
+        self.rewrite()
+        if started := self.is_started():
+            self.restart()
+        return started
 
     @abstractmethod
     def remove(self) -> None:
