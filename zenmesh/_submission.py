@@ -66,14 +66,22 @@ def option_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | 
 
 
 def blocked_swarms(session: Session) -> list[str]:
-    """Return the members that get tasks only by name. An older node names none."""
-    return list(session.retry("status").get("blocked", ()))
+    """Return the members that get tasks only by name."""
+    return _blocked(session) or []
+
+
+def _blocked(session: Session) -> list[str] | None:
+    """Ask the node for its blocks. An older node and the socket of a task do not tell them."""
+    with suppress(Rejected):
+        blocked: list[str] | None = session.retry("status").get("blocked")
+        return blocked
+    return None
 
 
 def _despite_block(session: Session, options: TaskOptions) -> Sequence[str] | None:
     """Return the field, unless the node is too old to know it."""
     passed = options.get("despite_block")
-    if passed is None or not options.get("to") or "blocked" not in session.retry("status"):
+    if passed is None or not options.get("to") or _blocked(session) is None:
         return None
     return several(passed)
 

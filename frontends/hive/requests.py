@@ -174,7 +174,7 @@ class Requests:
         if fields.pop("repo") or (last_turn and last_turn.info.get("repo")):
             fields |= {"repo": self._directory, "exclude": PRIVATE}
         fields["after"] = [self._own_task(task).id for task in request.after]
-        return self._node.submit(key=id_, **fields)
+        return self._node.submit(key=id_, despite_block=(), **fields)  # only the user passes a block
 
     def _plan_file(self, id_: str, request: Plan) -> PlanFile:
         """Build a plan that is named after the request, so that a hive cannot replace a plan of its owner."""

@@ -104,6 +104,7 @@ class Tools:
             text=text or None,
             repo=self._inside(repo) if repo else None,
             to=swarms,
+            despite_block=(),  # the model has chosen `swarms`, and only the user passes a block
             lease=lease or None,
             max_tokens=max_tokens,
             max_usd=max_usd,

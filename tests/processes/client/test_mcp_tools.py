@@ -14,6 +14,7 @@ from anyio.from_thread import start_blocking_portal
 
 import zenmesh
 from tests.support import workshop
+from tests.support.coding import typed
 from tests.support.commands import command
 from tests.support.documents import ROOT
 from tests.support.processes import Home
@@ -76,6 +77,16 @@ def test_a_task_on_a_reserved_agent_is_cancelled(call: Call, node: zenmesh.Clien
     call("cancel_task", task=task)
     assert "is CANCELLED" in call("wait_task", task=task)
     call("release_agent", lease=lease)
+
+
+@pytest.mark.long
+def test_only_the_user_passes_a_block(call: Call, alpha: Home, node: zenmesh.Client) -> None:
+    typed(alpha, "lent", "block", "beta")
+    try:
+        assert "beta is blocked" in call("submit_task", fails=True, type="cat", text="secret", swarms=["beta"])
+        assert node.submit("cat", text="hers", to="beta").wait(60)["state"] == "DONE"
+    finally:
+        typed(alpha, "lent", "unblock", "beta")
 
 
 def test_nothing_outside_of_its_directory_is_sent(call: Call, node: zenmesh.Client, repo: Path) -> None:
