@@ -22,7 +22,6 @@ from mesh.protocol.peers.dialer import BOOK_FILE
 from mesh.protocol.replication.carried_entries import CarriedEntry
 from mesh.protocol.replication.memory import COLLECTION, parse_json
 from mesh.protocol.replication.own_log_check import FORGOTTEN_FILE
-from mesh.protocol.work.lender.blocks import Blocks
 from wire import cbor
 from wire.ids import SwarmId
 
@@ -38,13 +37,12 @@ _RECORDS = frozenset(
         RecordKind.RELAYS,
         RecordKind.DEPARTED,
         RecordKind.ABSENCE,
-        RecordKind.BLOCKED,
         RecordKind.TICKET,
         RecordKind.FOUNDER,
         RecordKind.MOST_VOTERS,
     )
 )
-_SERVICES = ReplicaDriver, Voting, Detector, Relays, FormerMembers, Absences, Blocks, Tickets, FleetVotes
+_SERVICES = ReplicaDriver, Voting, Detector, Relays, FormerMembers, Absences, Tickets, FleetVotes
 _FILES = frozenset((CHAIN_FILE, CHECKPOINT_FILE, BOOK_FILE, FORGOTTEN_FILE, *(one.name for one in _SERVICES)))
 
 

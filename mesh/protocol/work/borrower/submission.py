@@ -187,7 +187,7 @@ class Submission(Service):
             if known is None or known.state in _REPEATABLE:
                 task.reuses_key = known is not None
                 known = new[task.key] = task
-            accepted.append((known, _other_work(known, task) or self._offers.block_warning(task)))
+            accepted.append((known, _other_work(known, task) or self._offers.block_warning(known)))
         if new:
             self._admit(options, list(new.values()), now)
         for ancestor in self._store.ancestors(draft):

@@ -5,6 +5,7 @@ remembers the members of its first moment. They stay trusted, and so do their gu
 
 A block is state of the swarm: its record goes to the queen's backups. It ends when the configuration that has named
 it no longer does. An inherited block is in no configuration there, and ends with `lent/unblock`.
+In another federation, a block begins anew with the members there.
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ class Blocked(Struct, frozen=True, array_like=True):
     name: str  # as in the configuration: a name or an id
     members: tuple[Bytes16, ...] = ()  # when the block began; empty: it is lifted
     node: str = ""  # whose configuration has named it; earlier versions stored only their own blocks
+    federation: bytes = b""  # the one of `members`; earlier versions stored none
 
 
 @operation("lent/unblock")
@@ -76,15 +78,21 @@ class Blocks(Service):
 
     def update(self, out: Outbox) -> None:
         """Record new and lifted blocks. A newcomer first waits until it knows the members."""
-        me, kept = self._context.me.peer, self._names()
+        context, kept = self._context, self._names()
         for name in [name for name in self._begun if name not in kept]:
             self._write(Blocked(name), out)
-        for name in self._roster.blocked:
+        for name in kept:
             block = self._begun.get(name)
-            if block is None and self._context.admitted():
-                self._write(Blocked(name, tuple(member.swarm for member in self._context.chain.members()), me), out)
-            elif block is not None and block.node != me:
-                self._write(Blocked(name, block.members, me), out)
+            if block is not None and block.federation in (b"", context.federation):
+                members = block.members
+            elif context.admitted():
+                members = tuple(member.swarm for member in context.chain.members())
+            else:
+                continue
+            node = context.me.peer if block is None or name in self._roster.blocked else block.node
+            current = Blocked(name, members, node, context.federation)
+            if current != block:
+                self._write(current, out)
 
     def _unblock(self, asked: Unblock, now: Instant, out: Outbox) -> Outcome:
         swarm = swarm_named(self._context.chain, asked.swarm)

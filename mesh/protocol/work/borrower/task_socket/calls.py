@@ -8,7 +8,7 @@ decides whether the task may do that. It acts for the borrower, and only while i
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 
 from msgspec import Struct
@@ -21,7 +21,6 @@ from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.answers import Refused, refusable
-from mesh.protocol.work.borrower.offers import ReceivedOffers
 from mesh.protocol.work.borrower.operations import TaskOperations
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.submission import Submission, subtask_keys
@@ -42,7 +41,7 @@ from mesh.protocol.work.commands import (
 )
 from mesh.protocol.work.messages import MAX_VALUE, CallAnswer, TaskCall
 from mesh.protocol.work.senders import Sender, guarded
-from wire.ids import PeerId
+from wire.ids import PeerId, SwarmId
 from wire.time import Instant
 from wire.types import KIB, MIB, MessageType
 
@@ -53,6 +52,8 @@ READS = ("shared/get", "shared/list")  # all that a task in plan mode may do wit
 
 CallId = tuple[PeerId, str, int]  # lender, run, number
 
+_BLOCKED = "the borrower answers no more calls of this task"
+
 
 class Calls(Service):
     """Executes each call once, with the rights of its task."""
@@ -62,21 +63,21 @@ class Calls(Service):
         context: Context,
         direct: Direct,
         store: TaskStore,
-        offers: ReceivedOffers,
         submission: Submission,
         operations: TaskOperations,
         deadlocks: Deadlocks,
         memory: Mapping[type, OnCommand],
+        why_blocked: Callable[[Task, SwarmId | None], str] = lambda task, swarm: "",
     ) -> None:
         self._context = context
         self._direct = direct
         self._store = store
-        self._offers = offers
         self._submission = submission
         self._operations = operations
         self._on_tasks = operations.commands()
         self._deadlocks = deadlocks
         self._memory = memory
+        self._why_blocked = why_blocked
         self._executing: dict[CallId, None] = {}
         self._answers: dict[CallId, CallAnswer] = {}
         self._answer_bytes = 0
@@ -99,13 +100,17 @@ class Calls(Service):
         task = self._caller(call.run)
         return task is not None and task.lender == peer and task.calls
 
+    def _is_blocked(self, run: str, peer: PeerId) -> bool:
+        task = self._store.active(task_of(run))
+        return task is not None and bool(self._why_blocked(task, self._context.swarm_of(peer)))
+
     # deduplication
 
     def _on_call(self, peer: PeerId, call: TaskCall, now: Instant, out: Outbox) -> None:
         id_ = peer, call.run, call.number
         of_run = sum(run == call.run for _, run, _ in self._executing)
         if id_ in self._answers:
-            self._direct.send(peer, MessageType.CALL_ANSWER, self._answers[id_], now, out)
+            self._send(peer, self._answers[id_], now, out)
         elif id_ not in self._executing and len(self._executing) < MAX_CALLS and of_run < MAX_CALLS_OF_A_RUN:
             self._executing[id_] = None
             order = ExecuteCall(peer=peer, run=call.run, number=call.number, operation=call.operation, body=call.body)
@@ -125,7 +130,14 @@ class Calls(Service):
         self._answer_bytes += KIB + len(answer.result)
         while self._answer_bytes > ANSWER_BYTES:
             self._answer_bytes -= KIB + len(self._answers.pop(next(iter(self._answers))).result)
-        self._direct.send(call.peer, MessageType.CALL_ANSWER, answer, now, out)
+        self._send(call.peer, answer, now, out)
+
+    def _send(self, peer: PeerId, answer: CallAnswer, now: Instant, out: Outbox) -> None:
+        """Send an answer, unless the lender was blocked while its call waited."""
+        if self._is_blocked(answer.run, peer):
+            kind = FailureKind.REJECTED.name.lower()
+            answer = CallAnswer(run=answer.run, number=answer.number, failure=kind, message=_BLOCKED)
+        self._direct.send(peer, MessageType.CALL_ANSWER, answer, now, out)
 
     # the rights of a task
 
@@ -133,8 +145,8 @@ class Calls(Service):
         task, operation = self._caller(call.run), call.operation
         if task is None:
             raise Refused(FailureKind.REJECTED, "this attempt of the task has ended")
-        if self._offers.why_blocked(task, self._context.swarm_of(PeerId(task.lender))):
-            raise Refused(FailureKind.REJECTED, "the borrower answers no more calls of this task")
+        if self._is_blocked(call.run, PeerId(task.lender)):
+            raise Refused(FailureKind.REJECTED, _BLOCKED)
         match operation:
             case TaskSubmit(attached=True) | TaskEvents(attached=True):
                 raise Refused(FailureKind.REJECTED, "a task cannot answer the questions of its subtasks")

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from bootstrap.daemon.task_worker import TaskWorker
-from mesh.protocol.agent_io import Mode, RunOutput
+from mesh.protocol.agent_io import Mode, PoolsChanged, RunOutput
 from mesh.protocol.call_io import CallExecuted, ExecuteCall, ForTask
 from mesh.protocol.commands import FailureKind, GetStatus, Invite, MemoryPut, Success
 from mesh.protocol.events import Command, Notice
@@ -25,7 +25,7 @@ from mesh.protocol.work.commands import (
     TaskSubmit,
     TaskWaitMany,
 )
-from mesh.protocol.work.messages import MAX_VALUE, TaskCall, TaskOrder, TaskProgress, TaskSteer
+from mesh.protocol.work.messages import MAX_VALUE, CallAnswer, TaskCall, TaskOrder, TaskProgress, TaskSteer
 from mesh.protocol.work.talk.conversation_list import ListConversations
 from tests.support.borrower import (
     ask,
@@ -197,6 +197,21 @@ def test_a_call_is_executed_once_and_only_for_the_lender_of_the_run() -> None:
     sim.world.deliver(sim["alpha"], Notice(body=CallExecuted(call=orders[0], result=b"{}")))
     says(sim, "beta", MessageType.TASK_CALL, TaskCall(run, 1, "shared/increment", b"{}"))
     assert ([(order.peer, order.run) for order in orders], len(answers)) == ([(sim["beta"].peer, run)], 2)
+
+
+def test_a_blocked_lender_gets_no_answer_even_to_a_call_that_waited() -> None:
+    sim, agents = sim_of({"beta": (pool(),)})
+    _, run = running(sim, agents, memory_prefix="job/")
+    orders: list[ExecuteCall] = []
+    sim.world.instruct = lambda host, order: orders.append(order)
+    tap, asked = Tap(sim), TaskCall(run, 1, "task/wait", b"{}")
+    says(sim, "beta", MessageType.TASK_CALL, asked)
+    tell(sim, "alpha", PoolsChanged(pools=(), blocked=("beta",)))
+    tell(sim, "alpha", CallExecuted(call=orders[0], result=b'"her words"'))
+    says(sim, "beta", MessageType.TASK_CALL, asked)
+    answers = tap.to("beta", MessageType.CALL_ANSWER, CallAnswer)
+    assert [(one.result, one.failure) for one in answers] == [(b"null", "rejected")] * 2
+    assert "no more calls" in denied(sim, run, SharedGet(key="job/a"))
 
 
 def test_a_list_of_subtasks_is_read_in_pages_that_can_be_sent() -> None:

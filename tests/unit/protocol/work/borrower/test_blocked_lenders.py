@@ -1,0 +1,62 @@
+"""A block keeps the user's work from a swarm, whoever has chosen that swarm before."""
+
+import pytest
+
+from mesh.protocol.agent_io import PoolsChanged
+from mesh.protocol.commands import GetStatus
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.node.leftovers import is_federation_file, is_federation_record
+from mesh.protocol.work.commands import RequestAgents, TaskOptions, TaskSubmit
+from mesh.protocol.work.lender.blocks import Blocked, Blocks
+from mesh.protocol.work.plan_commands import PlanStep, RunPlan, ShowPlan
+from tests.support.borrower import refused
+from tests.support.lenders import ask, ended, lenders, pool, submit, tell
+from wire import cbor
+from wire.time import SECOND
+
+BLOCK = PoolsChanged(pools=(), blocked=("beta",))
+
+
+def test_a_lease_from_before_the_block_takes_only_a_task_with_a_new_to():
+    sim, agents = lenders(beta=pool())
+    (lease,) = ask(sim, "alpha", RequestAgents(type="indexer", swarm="beta"))["leases"]
+    tell(sim, "alpha", BLOCK)
+    assert "beta is blocked" in refused(sim, "alpha", TaskSubmit(type="indexer", lease=lease["id"])).message
+    assert not agents.runs
+    assert ended(sim, submit(sim, lease=lease["id"], swarm="beta"))["state"] == "DONE"
+
+
+def test_neither_a_running_plan_nor_its_file_passes_a_block():
+    sim, agents = lenders(beta=pool())
+    agents.takes, at_beta = 2 * SECOND, TaskOptions(type="indexer", swarm="beta")
+    steps = PlanStep(name="a", text="a", options=at_beta), PlanStep(name="b", text="b", needs=("a",), options=at_beta)
+    ask(sim, "alpha", RunPlan(name="p", steps=steps))
+    sim.world.run_until(lambda: agents.runs)
+    tell(sim, "alpha", BLOCK)
+    sim.world.run(4 * SECOND)
+    assert "beta is blocked" in ask(sim, "alpha", ShowPlan(name="p"))["steps"][1]["reason"]
+    assert "beta is blocked" in refused(sim, "alpha", RunPlan(name="other", steps=steps)).message
+    assert len(agents.runs) == 1
+
+
+def test_a_key_of_an_earlier_command_gets_no_warning_that_it_passes():
+    sim, _ = lenders(beta=pool())
+    submit(sim, swarm="beta")
+    waiting = TaskSubmit(type="indexer", swarm="beta", key="k")
+    ask(sim, "alpha", waiting)
+    tell(sim, "alpha", BLOCK)
+    assert not ask(sim, "alpha", waiting).get("warnings")
+
+
+@pytest.mark.long
+def test_an_inherited_block_begins_anew_in_another_federation():
+    """Alpha has invited beta, which was no member of the earlier federation."""
+    sim, _ = lenders()
+    gamma, inherited = sim["gamma"], Blocked("alpha", (bytes(16),), "an earlier queen", bytes(32))
+    sim.world.crash(gamma)
+    records = [*gamma.records, (RecordKind.BLOCKED, cbor.encode_struct(inherited))]
+    gamma.records = [(kind, body) for kind, body in records if not is_federation_record(kind)]
+    assert not is_federation_file(Blocks.name)
+    sim.world.start(gamma)
+    sim.world.run(15 * SECOND)
+    assert ask(sim, "gamma", GetStatus())["blocked"] == ["alpha"]
