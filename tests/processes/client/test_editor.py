@@ -270,14 +270,14 @@ async def test_a_warning_about_personal_files_comes_once(bob, shop, tmp_path, mo
 @pytest.mark.long
 @in_asyncio
 async def test_a_block_holds_in_a_session_that_has_chosen_the_lender(bob, shop):
-    async with editor(screen := Screen(), bob.directory) as agent:
+    async with editor(Screen(), bob.directory) as agent:
         session = await new_session(agent, shop)
         await agent.set_config_option(config_id="lender", session_id=session, value="small@alice")
         before = bob.call("task/list")["tasks"]
         typed(bob, "lent", "block", "alice")
         try:
-            await say(agent, session, FIX)
-            assert "alice is blocked" in screen.text()
+            with pytest.raises(acp.RequestError, match="alice is blocked"):
+                await say(agent, session, FIX)
             assert len(bob.call("task/list")["tasks"]) == len(before)
         finally:
             typed(bob, "lent", "unblock", "alice")

@@ -17,15 +17,17 @@ from wire.time import SECOND
 BLOCK = PoolsChanged(pools=(), blocked=("beta",))
 
 
+@pytest.mark.long
 def test_a_lease_from_before_the_block_takes_only_a_task_with_a_new_to():
     sim, agents = lenders(beta=pool())
     (lease,) = ask(sim, "alpha", RequestAgents(type="indexer", swarm="beta"))["leases"]
     tell(sim, "alpha", BLOCK)
-    assert "beta is blocked" in refused(sim, "alpha", TaskSubmit(type="indexer", lease=lease["id"])).message
+    assert "beta is blocked" in refused(sim, "alpha", TaskSubmit(type="indexer", lease=lease["lease"])).message
     assert not agents.runs
-    assert ended(sim, submit(sim, lease=lease["id"], swarm="beta"))["state"] == "DONE"
+    assert ended(sim, submit(sim, lease=lease["lease"], swarm="beta"))["state"] == "DONE"
 
 
+@pytest.mark.long
 def test_neither_a_running_plan_nor_its_file_passes_a_block():
     sim, agents = lenders(beta=pool())
     agents.takes, at_beta = 2 * SECOND, TaskOptions(type="indexer", swarm="beta")
