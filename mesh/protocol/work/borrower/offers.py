@@ -353,7 +353,8 @@ class ReceivedOffers:
         for peer, offer in self:
             is_wanted = want.keeper in ("", peer) and (not want.swarms or self._context.swarm_of(peer) in want.swarms)
             if offer.type == want.type and is_wanted and (why := self._why_unnamed(want, peer)):
-                return f"{why}, so its {want.type} agents get a task only with --to {self._names([peer])}"
+                ways = f"with --to {self._names([peer])}, or after `zenmesh lent unblock`"
+                return f"{why}, so its {want.type} agents get a task only {ways}"
         return ""
 
     def _why_none(self, want: Requirements) -> str:
