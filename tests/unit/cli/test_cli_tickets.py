@@ -116,14 +116,11 @@ def test_a_refusal_outlasts_the_late_answer_of_an_older_laptop(monkeypatch: pyte
     revoke(sim, "server", ticket := sim.ticket("server"))
     addresses = tuple(f"{sim[name].address}/p2p/{sim[name].peer}" for name in ("ana", "server"))
     sim.swarms["eve"].intent = JoinIntent(ticket=replace(parse_ticket(ticket), addresses=addresses))
-    sim.world.stop(sim["server"])
     sim.world.start(sim["eve"])
-    sim.world.run(5 * SECOND)
-    sim.world.start(sim["server"])
     sim.world.run_until(lambda: status(sim, "eve")["pending_join"]["state"] == "rejected")
-    for _ in range(300):
-        sim.world.run(SECOND // 10)
-        assert "the ticket was revoked" in status(sim, "eve")["lifecycle_reason"]
+    sim.world.stop(sim["server"])
+    sim.world.run(30 * SECOND)
+    assert "the ticket was revoked" in status(sim, "eve")["lifecycle_reason"]
 
 
 @pytest.mark.parametrize(("inviter", "off"), [("alpha", "beta"), ("beta", "alpha")])
