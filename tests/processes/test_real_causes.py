@@ -63,7 +63,7 @@ def test_a_clone_is_named_on_all_nodes_before_it_writes(tmp_path: Path) -> None:
             seen = home.wait_until(lambda seen: seen["clones"], "the warning")
             assert "two nodes run with the keys of bob" in " ".join(seen["warnings"])
         checks = clone.cli("doctor", check=False).json["checks"]
-        assert [check["state"] for check in checks if check["name"] == "clone"] == ["failed"]
+        assert [check["state"] for check in checks if check["name"] == "clone"] == ["warning"]
         clone.stop()
         bob.put("alive", True)
         agree([ann, bob])

@@ -242,10 +242,9 @@ def _node(subject: _Subject) -> Iterator[Check]:
 
 
 def _clones(subject: _Subject) -> Iterator[Check]:
-    status = subject.status or {}
-    for clone in status.get("clones", ()):
-        state = State.FAILED if clone["swarm"] == status["swarm"] else State.WARNING
-        yield Check(name="clone", state=state, found=clone["reason"], advice=CLONE_ADVICE)
+    """Warn of clones. Any member or neighbour on the LAN can claim one, so that must not fail a health check."""
+    for clone in (subject.status or {}).get("clones", ()):
+        yield Check(name="clone", state=State.WARNING, found=clone["reason"], advice=CLONE_ADVICE)
 
 
 def _quorum(subject: _Subject) -> Iterator[Check]:
@@ -263,7 +262,7 @@ def _quorum(subject: _Subject) -> Iterator[Check]:
         )
     elif "decide" not in status["quorum"]["can"]:
         advice = (
-            f"{quorum_remedy(status)}. If they are lost for good, one member runs"
+            f"{quorum_remedy(status)}. If voters are lost for good, one member runs"
             f" {_with_root_key(home, 'federation create --abandon --name NAME')} and invites the others,"
             " who run `zenmesh join --abandon -`. Pools, conversations, usage and own entries stay"
         )
