@@ -167,9 +167,10 @@ def _way_in(subject: _Subject) -> str:
 
 def _secret(subject: _Subject) -> Iterator[Check]:
     """Check the secret file. A running node knows best: its line may name the file, and it may be another user."""
-    warnings = (
-        subject.status["warnings"] if subject.status else SecretFile(subject.home.config().secret_file).warnings()
-    )
+    if subject.status is None:
+        warnings = SecretFile(subject.home.config().secret_file).warnings()
+    else:
+        warnings = subject.status.get("warnings", [])
     for warning in warnings:
         if warning.startswith(NO_SECRET):
             yield Check(name="secret", state=State.FAILED, found=warning)
