@@ -122,6 +122,18 @@ def test_the_limit_on_guests_does_not_stop_a_fleet_and_holds_for_tickets() -> No
     assert holder.mark_for(peek_grant(parse_ticket(invitation["ticket"]).grant).ticket_id) is None
 
 
+@pytest.mark.long
+def test_a_machine_says_at_all_times_why_it_gets_no_ticket(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mesh.protocol.members.fleet.admitting.MAX_GIVEN", 0)
+    fleet = Fleet(2, expect=1, founders=1)
+    fleet.settle("s1")
+    fleet.up("s2")
+    fleet.wait(5)
+    for _ in range(30):
+        fleet.run(fleet.now + SECOND // 10)
+        assert "too many machines" in fleet.status("s2")["lifecycle_reason"]
+
+
 def test_a_proposal_without_the_mark_of_the_secret_waits_for_people() -> None:
     fleet = Fleet(4, expect=3, founders=3)
     fleet.settle(*fleet.hosts)

@@ -288,6 +288,7 @@ class FleetNewcomer:
     def _take_ticket(self, attempt: _Attempt, answer: FleetAnswer, now: Instant, out: Outbox) -> None:
         """Begin the join. Only the voter that gave the ticket is asked: no other knows that the secret earned it."""
         if answer.reason:
+            self._setback = answer.reason
             self._give_up(attempt, now)
         if attempt.joiner is not None or not answer.ticket or answer.your_name is None:
             return

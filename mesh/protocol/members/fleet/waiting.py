@@ -39,12 +39,10 @@ def wait_of(contacts: Contacts, election: Election | None, silent: Mapping[str, 
 
 
 def _for_a_ticket(answers: list[FleetAnswer]) -> Wait:
-    voters = [answer for answer in answers if answer.votes]
     name = answers[0].federation_name
-    if not voters:
+    if not any(answer.votes for answer in answers):
         return Wait(f"the federation {name} has this secret; waiting for one of its voters to answer", [])
-    reasons = [f"{answer.name}: {answer.reason}" for answer in voters if answer.reason]
-    return Wait("; ".join([f"asking to join the federation {name}", *reasons[:1]]), [])
+    return Wait(f"asking to join the federation {name}", [])
 
 
 def _for_the_founding(election: Election, contacts: Contacts) -> Wait:
