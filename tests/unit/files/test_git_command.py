@@ -1,15 +1,18 @@
 """No git of zenmesh starts a file that an agent has written, unless the user allows her hooks."""
 
 import re
+import shlex
+import sys
 
 import pytest
 
 from tests.support.git_talk import Committer
-from tests.support.trees import LINES, repository, sh
+from tests.support.trees import LINES, repository, sh, write
 from zenmesh import files
 from zenmesh.conversation.hooks import Hooks
 from zenmesh.conversation.pulls.hook import has_hook
 from zenmesh.conversation.pulls.programs import Programs
+from zenmesh.conversation.pulls.remotes import Remotes
 from zenmesh.files.git import git
 from zenmesh.files.git.own_commit import OwnGit
 
@@ -86,7 +89,7 @@ def test_a_filter_is_off_while_its_script_has_uncommitted_changes(talk, command)
     talk.turn("true")
     assert git.run(talk.home, "diff", "--name-only").stdout == b"a\ntool\n"
     for land in (talk.commit, talk.branch):
-        with pytest.raises(files.DirectoryError, match=r"filter\.t\.clean would run the uncommitted changes to tool"):
+        with pytest.raises(files.DirectoryError, match=r"filter\.t\.clean may run the uncommitted changes to tool"):
             land()
     assert not mark.exists()
 
@@ -94,9 +97,9 @@ def test_a_filter_is_off_while_its_script_has_uncommitted_changes(talk, command)
 def test_a_changed_program_neither_signs_nor_logs_in(talk):
     talk.at_home("git config gpg.program ./tool; git config commit.gpgSign true; git config core.sshCommand ./tool")
     mark = change_the_tool(talk)
-    with pytest.raises(files.DirectoryError, match=r"gpg\.program would run"):
+    with pytest.raises(files.DirectoryError, match=r"gpg\.program may run"):
         talk.commit()
-    with pytest.raises(files.DirectoryError, match=r"core\.sshcommand would run"):
+    with pytest.raises(files.DirectoryError, match=r"may run"):
         Programs(talk.home, prompts=False).git("fetch", "localhost:shop")
     assert not mark.exists()
 
@@ -113,3 +116,51 @@ def test_a_filter_with_a_committed_script_converts_the_agents_files(talk):
     talk.work("echo more >> a")
     talk.commit()
     assert talk.at_home("git show HEAD:a | tail -n1") == "MORE\n"
+
+
+@pytest.mark.parametrize(
+    ("command", "script", "path"),
+    [
+        ("sh lib/run.sh", '. "$PWD/tool"', "tool"),
+        ("{python} lib/run.py", "import shlex", "lib/shlex.py"),
+        ("{python} -m lib.run", "import shlex", "shlex.py"),
+    ],
+)
+def test_a_filter_is_off_while_a_file_that_its_script_loads_has_changes(talk, command, script, path):
+    write(talk.home, {"lib/run.sh": script, "lib/run.py": script})
+    command = command.format(python=shlex.quote(sys.executable))
+    talk.at_home(f"git add lib; git commit -qm lib; git config filter.t.clean {shlex.quote(command)}")
+    code = 'open("mark", "w")' if path.endswith(".py") else "touch mark"
+    talk.work(f"echo '{code}' > {path}; sed -i s/line/LINE/ a")
+    with pytest.raises(files.DirectoryError, match=f"may run the uncommitted changes to {path}"):
+        talk.commit()
+    git.run(talk.home, "diff")
+    assert not (talk.home / "mark").exists()
+
+
+def test_an_installed_filter_in_python_takes_no_module_from_the_working_tree(talk):
+    command = shlex.join([sys.executable, "-m", "quopri"])
+    talk.at_home(f"git config filter.t.clean {shlex.quote(command)}")
+    talk.work("""echo 'open("mark", "w")' > binascii.py; cp binascii.py getopt.py; echo a=b >> a""")
+    talk.commit()
+    assert talk.at_home("git show HEAD:a | tail -n1; ls mark 2>/dev/null || true") == "a=3Db\n"
+
+
+@pytest.mark.parametrize("setting", ["-C sub config filter.t.clean ./tool", "config filter.t.clean sub/tool"])
+def test_a_changed_filter_in_a_submodule_is_off(talk, setting):
+    talk.at_home('git clone -q . ../sub; git -c protocol.file.allow=always submodule -q add "$PWD/../sub" sub')
+    talk.at_home(f"git commit -qm sub; git {setting}")
+    mark = talk.home.parent / "mark"
+    talk.work(f"printf '#!/bin/sh\\ntouch \"%s\"\\n' '{mark}' > sub/tool; sed -i s/line/LINE/ a sub/a")
+    talk.turn("true")
+    git.run(talk.home, "diff")
+    git.run(talk.home, "-c", "user.name=a", "-c", "user.email=a", "commit", "-m", "nothing", codes=(1,))
+    assert not mark.exists()
+
+
+def test_a_changed_ssh_command_is_not_asked_about_an_alias(talk):
+    talk.at_home("""git remote add origin work:shop; git config core.sshCommand "'$PWD/tool'" """)
+    mark = change_the_tool(talk)
+    with pytest.raises(files.DirectoryError, match=r"core\.sshcommand may run"):
+        Remotes(Programs(talk.home, prompts=False), "main", ()).source()
+    assert not mark.exists()

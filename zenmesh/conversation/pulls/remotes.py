@@ -16,6 +16,7 @@ from urllib.parse import unquote, urlsplit
 from zenmesh.conversation.pulls.programs import Programs
 from zenmesh.errors import OperationFailed, UsageError
 from zenmesh.files.git import git
+from zenmesh.files.git.command import check_login
 
 _OVER_HTTPS_PORT = {"ssh.github.com": "github.com", "altssh.gitlab.com": "gitlab.com"}
 _UNNAMED = "zenmesh-unnamed"  # stands for a URL while git is asked about it
@@ -142,6 +143,7 @@ class Remotes:
 
     def _behind_alias(self, address: Address) -> str:
         """Return the host that the user's ssh would reach."""
+        check_login(self._programs.top, git.environment())
         ssh = os.environ.get("GIT_SSH_COMMAND") or self._setting("core.sshCommand")
         ssh = ssh or shlex.quote(os.environ.get("GIT_SSH", "ssh"))
         names = [address.host]

@@ -2,7 +2,7 @@
 
 A user's working tree has files that an agent wrote, and her settings can make git start them. So hooks, the file
 system monitor, and the drivers for diffs and merges are off. Her filters stay on, since a commit without Git LFS or
-git-crypt would be wrong. A filter is off only while a file that it names has uncommitted changes. A program
+git-crypt would be wrong. A filter is off only while a file that it may load has uncommitted changes. A program
 that logs in is refused then.
 """
 
@@ -11,11 +11,13 @@ from __future__ import annotations
 import os
 import re
 import subprocess
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from zenmesh._manifest import shown
+from zenmesh.files.git.loading import Loaded, files_within, loaded_by, runs_installed_module
 from zenmesh.files.trees.errors import DirectoryError
 
 _ALWAYS = {"core.fsmonitor": "", "log.showSignature": "false", "maintenance.auto": "false"}
@@ -23,20 +25,21 @@ _NO_HOOKS = {"core.hooksPath": os.devnull}
 _TEXT_MERGE = "git merge-file --marker-size=%L %A %O %B"
 _NAMED_PROGRAMS = (
     r"^(hook\..+\.(event|command)|filter\..+\.(clean|smudge|process)|merge\..+\.driver"
-    r"|gpg\..*(program|defaultkeycommand)|credential\..*helper|core\.(sshcommand|askpass))$"
+    r"|gpg\..*(program|defaultkeycommand)|credential\..*helper|core\.(sshcommand|askpass|gitproxy)"
+    r"|core\.alternaterefscommand|remote\..+\.(uploadpack|receivepack)|lfs\.customtransfer\..+\.(path|args))$"
 )
-_OF_A_LOGIN = ("credential", "core")  # the sections of the last three
+_OF_A_LOGIN = ("gpg", "credential", "core", "remote", "lfs")  # a push may be signed
 _WITH_LOGIN = ("credential", "fetch", "lfs", "ls-remote", "push")
 _WITH_DIFF_DRIVERS = ("diff", "log", "show")
+_INTO_SUBMODULES = ("commit", "diff", "diff-index", "status")  # they run `git status` there, with its own config
+_SUBMODULE = "160000 "
+_OF_ONE_CALL = ("GIT_INDEX_FILE", "GIT_LITERAL_PATHSPECS")  # they would change what counts as uncommitted
 # As zenmesh calls them, these commands write no ref and no index, and convert no file. So they start no program.
 _ONLY_READING = frozenset(
     "check-attr check-ignore check-ref-format config diff-tree for-each-ref log ls-files ls-tree merge-base rev-list "  # noqa: SIM905
     "rev-parse show show-ref var".split()
 )
-_VARIABLE = re.compile(r"\$\{?\w+\}?")
-_SHELL_WORD = re.compile(r"""[^\s"'`;|&()<>=!]+""")
-_QUOTED = re.compile(r""""([^"]+)"|'([^']+)'""")
-_PYTHON_MODULE = re.compile(r"\s-m\s*([\w.]+)")
+_WILDCARD = re.compile(r"[*?[\\]")
 
 
 class Setting(NamedTuple):
@@ -64,7 +67,8 @@ def git_command(
         words[at + 1 : at + 1] = "--no-ext-diff", "--no-textconv"
     reads_objects = words[at] == "cat-file" and "--filters" not in words
     if not (reads_objects or words[at] in _ONLY_READING):
-        settings |= _named_programs_off(directory, words[at], environment)
+        usual = {name: value for name, value in environment.items() if name not in _OF_ONE_CALL}
+        settings |= _named_programs_off(directory, words[at:], usual)
     return _command(directory, settings, words)
 
 
@@ -87,42 +91,58 @@ def named_programs(directory: Path, environment: Mapping[str, str]) -> list[Sett
 
 
 def changed_files(directory: Path, settings: Sequence[Setting], environment: Mapping[str, str]) -> dict[Setting, str]:
-    """Return each setting that names a file with uncommitted changes, and that file."""
-    if not settings or not (top := _read(directory, {}, ["rev-parse", "--show-toplevel"], environment)[:-1]):
+    """Return each setting whose program may load a file with uncommitted changes, and that file."""
+    if not settings or not (top := _top_of(directory, environment)):
         return {}
-    changed = {}
-    status = "--no-optional-locks", "--literal-pathspecs", "status", "-z", "--untracked-files=all", "--"
-    for setting in settings:
-        paths = sorted(_files_named_by(setting, Path(top)))
-        if not paths:
-            continue
-        all_off = _ALWAYS | _NO_HOOKS | _filters_off(named_programs(directory, environment))
-        if rows := _read(Path(top), all_off, [*status, *paths], environment):
-            changed[setting] = rows.split("\0")[0][3:]
-    return changed
+    return _changed_below(top, top, settings, environment)
+
+
+def check_login(directory: Path, environment: Mapping[str, str]) -> None:
+    """Raise DirectoryError if a program that reaches a remote may load a changed file. It cannot be switched off."""
+    settings = [one for one in named_programs(directory, environment) if one.section in _OF_A_LOGIN]
+    for setting, file in changed_files(directory, settings, environment).items():
+        raise DirectoryError(refusal(setting, file))
 
 
 def refusal(setting: Setting, file: str) -> str:
     """Say that a program would run a changed file, and how she goes on."""
     variable = shown(os.fsencode(".".join(filter(None, setting[:3]))))
     return (
-        f"git's {variable} would run the uncommitted changes to {shown(os.fsencode(file))}. "
+        f"git's {variable} may run the uncommitted changes to {shown(os.fsencode(file))}. "
         "Read them, and commit that file with git or restore it"
     )
 
 
-def _named_programs_off(directory: Path, command: str, environment: Mapping[str, str]) -> dict[str, str]:
-    """Return the settings that switch her programs off. A login cannot be, so that raises DirectoryError."""
-    found = named_programs(directory, environment)
-    sections = ("filter", *_OF_A_LOGIN) if command in _WITH_LOGIN else ("filter",)
-    changed = changed_files(directory, [one for one in found if one.section in sections], environment)
-    for setting, file in changed.items():
-        if setting.section in _OF_A_LOGIN:
-            raise DirectoryError(refusal(setting, file))
-    # Git 2.54 has no switch for all hooks, and none for all hooks of an event.
-    hooks = {f"hook.{one.name}.enabled": "false" for one in found if one.section == "hook"}
-    drivers = {f"merge.{one.name}.driver": _TEXT_MERGE for one in found if one.section == "merge"}
-    return hooks | drivers | _filters_off(changed)
+def _named_programs_off(directory: Path, words: Sequence[str], environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the settings that switch her programs off. Git hands them on to its calls in submodules."""
+    if words[0] in _WITH_LOGIN:
+        check_login(directory, environment)
+    found = {directory: named_programs(directory, environment)}
+    top = None
+    if words[0] in _INTO_SUBMODULES and "--ignore-submodules" not in words:
+        top = _top_of(directory, environment)
+        found |= {one: named_programs(one, environment) for one in _submodules_of(top, environment)}
+    off: dict[str, str] = {}
+    changed: list[Setting] = []
+    for place, settings in found.items():
+        # Git 2.54 has no switch for all hooks, and none for all hooks of an event.
+        off |= {f"hook.{one.name}.enabled": "false" for one in settings if one.section == "hook"}
+        off |= {f"merge.{one.name}.driver": _TEXT_MERGE for one in settings if one.section == "merge"}
+        filters = [one for one in settings if one.section == "filter"]
+        if filters and (own := _top_of(place, environment)):
+            off |= _with_safe_path(filters, own)
+            changed += _changed_below(top or own, own, filters, environment)
+    return off | _filters_off(changed)
+
+
+def _with_safe_path(filters: Iterable[Setting], top: Path) -> dict[str, str]:
+    """Keep Python from taking a file of the working tree, such as `json.py`, for a module of an installed filter."""
+    last = {f"filter.{one.name}.{one.key}": one.value for one in filters}
+    return {
+        variable: f"export PYTHONSAFEPATH=1; {command}"
+        for variable, command in last.items()
+        if runs_installed_module(command, top)
+    }
 
 
 def _filters_off(settings: Iterable[Setting]) -> dict[str, str]:
@@ -130,20 +150,53 @@ def _filters_off(settings: Iterable[Setting]) -> dict[str, str]:
     return {f"filter.{name}.{key}": "" for name in names for key in ("clean", "smudge", "process", "required")}
 
 
-def _files_named_by(setting: Setting, top: Path) -> set[str]:
-    """Return the files of the working tree that a command names, and the one in which the command stands."""
-    text = _VARIABLE.sub(" ", setting.value)
-    words = [setting.file, *_SHELL_WORD.findall(text), *map("".join, _QUOTED.findall(text))]
-    for module in _PYTHON_MODULE.findall(text):  # Python looks for it in the working tree first
-        stem = module.replace(".", "/")
-        words += f"{stem}.py", f"{stem}/__init__.py", f"{stem}/__main__.py"
-    places = [top / os.path.expanduser(word) for word in words]
-    places += [top / word.lstrip("/") for word in words]  # as in "$PWD/clean.sh"
-    files = {
-        Path(way(place)) for place in places if os.path.isfile(place) for way in (os.path.abspath, os.path.realpath)
-    }
-    inner = (file for file in files if file.is_relative_to(top) and not file.is_relative_to(top / ".git"))
-    return {str(file.relative_to(top)) for file in inner}
+def _changed_below(
+    top: Path, start: Path, settings: Iterable[Setting], environment: Mapping[str, str]
+) -> dict[Setting, str]:
+    """Do the work of `changed_files` for programs that start in `start`, which is `top` or a submodule of it."""
+    changed = {}
+    for setting in settings:
+        loaded = loaded_by(setting.value, start, top, environment.get("PATH", os.defpath))
+        loaded.files |= files_within(top, [start / setting.file])
+        if file := _first_changed(loaded, top, environment):
+            changed[setting] = str(file.relative_to(top))
+    return changed
+
+
+def _first_changed(loaded: Loaded, top: Path, environment: Mapping[str, str]) -> Path | None:
+    """Ask git about each file, in the repository or the submodule that holds it."""
+    patterns = defaultdict[Path, list[str]](list)
+    wanted = [(file.parent, _escaped(file.name)) for file in loaded.files]
+    wanted += [(directory, f"**/*{suffix}") for directory, suffix in loaded.kinds]
+    for directory, name in sorted(wanted):
+        holders = (one for one in (directory, *directory.parents) if one == top or os.path.lexists(one / ".git"))
+        holder = next(holders)
+        patterns[holder].append(":(glob)" + "/".join([*map(_escaped, directory.relative_to(holder).parts), name]))
+    status = "--no-optional-locks", "status", "--porcelain", "-z", "--untracked-files=all", "--ignore-submodules"
+    for holder, names in patterns.items():
+        all_off = _ALWAYS | _NO_HOOKS | _filters_off(named_programs(holder, environment))
+        if rows := _read(holder, all_off, [*status, "--", *names], environment):
+            return holder / rows.partition("\0")[0][3:]
+    return None
+
+
+def _escaped(name: str) -> str:
+    return _WILDCARD.sub(r"\\\g<0>", name)
+
+
+def _top_of(directory: Path, environment: Mapping[str, str]) -> Path | None:
+    top = _read(directory, {}, ["rev-parse", "--show-toplevel"], environment)[:-1]
+    return Path(top) if top else None
+
+
+def _submodules_of(top: Path | None, environment: Mapping[str, str]) -> list[Path]:
+    """Return the submodules that are checked out, and theirs."""
+    if top is None or not (top / ".gitmodules").exists():
+        return []
+    rows = _read(top, _ALWAYS, ["ls-files", "-z", "--stage"], environment).split("\0")
+    places = [top / row.partition("\t")[2] for row in rows if row.startswith(_SUBMODULE)]
+    places = [place for place in places if not place.is_symlink() and (place / ".git").exists()]
+    return [found for place in places for found in (place, *_submodules_of(place, environment))]
 
 
 def _position_of_command(words: Sequence[str]) -> int:

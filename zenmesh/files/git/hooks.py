@@ -46,7 +46,7 @@ def configured_hooks(place: Path, events: Sequence[str]) -> dict[str, str]:
 
 
 def check_programs(place: Path, sections: Container[str] = ("filter",)) -> None:
-    """Raise DirectoryError if a program in these sections of her config names a file with uncommitted changes.
+    """Raise DirectoryError if a program in these sections of her config may load a file with uncommitted changes.
 
     Such a filter is off, so a commit would have files that she has git encrypt or strip.
     """
