@@ -169,3 +169,31 @@ def test_no_merge_begins_over_her_edits(talk):
     with pytest.raises(files.DirectoryError, match=r"origin/main was not merged.*overwritten"):
         start_merge(talk.home, talk.at_home("git rev-parse origin/main").strip(), "origin/main")
     assert status(talk) == " M b\n"
+
+
+def with_hook(talk, script):
+    (write(talk.home, {".git/hooks/pre-commit": f"#!/bin/sh\n{script}\n"}) / ".git/hooks/pre-commit").chmod(0o755)
+    return OwnGit(hooks=True, must_sign=True)
+
+
+def test_a_hook_that_stages_whole_files_moves_no_line_into_an_earlier_commit(talk):
+    before = "sed -i '5a one;' a; git commit -qam before"
+    work(talk, f"{before}; {MERGE}; sed -i '15a two;' a; echo new > n; git add n; git commit -qam after")
+    talk.at_home("echo draft >> c")
+    own = with_hook(talk, "sed -i 's/;$//' a; git add a n")
+    made = committing.Commits(talk.turns, talk.store, talk.told.append).make("", own)
+    assert [subject for _, subject in made.commits] == ["before", "Merge main", "after"]
+    assert talk.changed("show --format= HEAD~2") == ["+one"]
+    assert talk.changed("diff HEAD~2:a HEAD~:a") == ["+top"]
+    assert talk.changed("show --format= HEAD") == ["+two", "+new"]
+    assert status(talk) == " M c\n"
+
+
+def test_her_merge_outlives_a_hook_that_stashes(talk):
+    theirs = talk.at_home("git rev-parse origin/main").strip()
+    start_merge(talk.home, theirs, "origin/main")
+    talk.work(RESOLVE)
+    with pytest.raises(CommitFailed):
+        talk.commit(own=with_hook(talk, "git stash -q --keep-index; git stash pop -q; exit 1"))
+    assert talk.commit() == ["Merge origin/main into topic"]
+    assert (talk.at_home("git rev-parse HEAD^2").strip(), status(talk)) == (theirs, "")

@@ -19,6 +19,7 @@ from zenmesh.files.borrower.commit_notes import CommitNotes, Made
 from zenmesh.files.borrower.commit_plan import REST, Plan
 from zenmesh.files.borrower.commit_plan import Turn as Turn
 from zenmesh.files.borrower.conversation import Conversation
+from zenmesh.files.borrower.later_work import LaterWork
 from zenmesh.files.borrower.merging import Merge, Overlay
 from zenmesh.files.borrower.own_merge import merge_heads, unmerged
 from zenmesh.files.borrower.patch import Patch
@@ -161,12 +162,15 @@ class _Maker:
         self._on_branch = {REST, *(commit.id for commit in plan.line)}
         self._head = plan.head
         self._is_her_message = False
+        self._later = LaterWork(plan, ())
         self.made: dict[str, Made] = {}
 
     def make(self, steps: Sequence[Step], rest: Step, *, is_her_message: bool) -> str:
         """Return the last commit. If git refuses one, the notes are about those before it."""
         plan = self._plan
         self._is_her_message = is_her_message
+        if self._own.hooks:
+            self._later = LaterWork(plan, [step for step in (*steps, rest) if step.id in self._on_branch])
         if plan.merge:
             _reset(self._place, plan.merge.tree, plan.merge.resolved)
         try:
@@ -190,6 +194,8 @@ class _Maker:
             merged = () if self._plan.merge else parents[1:]
             with self._staged(parents[0], tree):
                 tip = self._head = self._own.commit(self._top, tree, text, writer.identity, self._tell, merged)
+            if own_tree := self._later.left_out(step, tree, tip):
+                tip = self._head = self._amend(tip, own_tree, parents)
             _reset(self._top, "HEAD", changed_between(self._top, tree, "HEAD"))  # a hook has staged these
             self._plan.changed.update(changed_between(self._place, tree, "HEAD"))
         else:
@@ -199,6 +205,16 @@ class _Maker:
             self._tell("warning: your message seems to have a secret. `git commit --amend` edits it")
         self.made[step.id] = Made(tip, writer.ask("log", "-1", "--format=%s", tip, "--"), tree)
         return tip
+
+    def _amend(self, tip: str, tree: str, parents: Sequence[str]) -> str:
+        """Give the last commit another tree. It keeps the message that her hooks have left."""
+        writer = self._plan.writer
+        message = writer.ask("log", "-1", "--encoding=UTF-8", "--format=%B", tip, "--")
+        amended = self._own.commit_aside(
+            self._top, tree, list(filter(None, parents)), message, writer.identity, self._tell
+        )
+        writer.ask("update-ref", "-m", "zenmesh: leave out the work of later commits", "HEAD", amended, tip)
+        return amended
 
     def _move_branch(self, tip: str) -> None:
         plan = self._plan

@@ -109,13 +109,23 @@ class OwnGit:
 
 @contextmanager
 def _merging(top: Path, merged: Sequence[str], message: str) -> Iterator[None]:
-    """Name further parents as `git merge --no-commit` does. After a kill, she has a merge to conclude."""
-    texts = {"MERGE_MSG": message, "MERGE_MODE": "no-ff", "MERGE_HEAD": "\n".join([*merged, ""])} if merged else {}
-    files = {git.path_in_git(top, name): text for name, text in texts.items()}
+    """Name further parents as `git merge --no-commit` does. After a kill, she has a merge to conclude.
+
+    A failure leaves her own merge as it was. A hook that calls `git stash` ends it, and a second try would then make
+    a plain commit.
+    """
+    texts = {"MERGE_MSG": message, "MERGE_MODE": "no-ff", "MERGE_HEAD": "\n".join([*merged, ""])}
+    own = git.path_in_git(top, "MERGE_HEAD").parent
+    hers = {own / name: (own / name).read_bytes() for name in texts if (own / name).exists()}
+    files = {own / name: text for name, text in texts.items() if merged}
     try:
         for file, text in files.items():
             file.write_text(text, encoding="utf-8")
         yield
+    except CommitFailed:
+        for file, data in hers.items():
+            file.write_bytes(data)
+        raise
     finally:
         for file in files:
             file.unlink(missing_ok=True)
