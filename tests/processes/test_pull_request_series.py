@@ -20,14 +20,14 @@ from tests.support.processes import Federation
 from tests.support.small_forge import WAYS, SmallForge
 from tests.support.trees import repository, sh, write
 from tests.support.users import typed
-from zenmesh import Client, Conversation
+from zenmesh import Client, Conversation, UsageError
 
 pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
 
 FILES = ("cart", "order", "price")
 COMMIT = "git add -A; git commit -qm work"
 FORMATTER = """#!/bin/sh
-for file in $(git grep --cached -l ';$'); do sed -i 's/;$//' "$file"; git add "$file"; done
+for file in $(git diff --cached --name-only); do sed -i 's/;$//' "$file"; git add "$file"; done
 """
 STEPS = ("work", "rework", "teammate", "update")
 
@@ -74,6 +74,9 @@ class Series:
         self._forge.merge(way, delete=self._draw.random() < 0.5)
         self._merged = set(re.findall(r"word\d+", self._forge.teammate("cat *", self._base)))
         assert self._merged == self._words
+        if self._by_chat and way == "squash":
+            with pytest.raises(UsageError, match=f"/{self._number} is merged"):
+                typed(self._chat, "pr", "")
 
     def work(self) -> None:
         self._turn(self._insert(f"{self._word()};"))

@@ -97,7 +97,10 @@ class Committing:
             ) is None:
                 return False
             hooks.decide(bool(chosen))
-            self._user.tell(f"That holds for this repository, until you type /commit --{'no-' * chosen}hooks")
+            if chosen:
+                self._user.tell("The hooks of this repository are on, until you type /commit --no-hooks")
+            else:
+                self._user.tell("The hooks of this repository are off, until you type /commit --hooks")
         return True
 
     async def _make(self, commits: Commits, message: str, hooks: bool) -> Branch | None:
