@@ -197,3 +197,9 @@ def test_new_work_that_conflicts_with_later_commits_goes_right_after_the_squash(
     forge.teammate("sed -i s/^9$/theirs/ a; git commit -qam theirs")
     publish([hers(repo, SECOND)])
     assert changes(forge) == ["Second", "-9", "+second"]
+
+
+def test_the_earlier_pull_requests_of_a_conversation_keep_their_order(repo, forge):
+    publish([hers(repo, f"git switch -qc one; {FIRST}")])
+    publish([hers(repo, f"git switch -qc two main; {SECOND}")])
+    assert [one.url for one in found(repo, branch="three").earlier] == [one["url"] for one in forge.pulls]

@@ -138,6 +138,8 @@ class Destination:
     def _read_notes(self) -> dict[str, Pushed]:
         """Return the branches of the owner, and the one it began on if another conversation has pushed that."""
         noted = self._notes.read()
+        if self._start in noted:  # it keeps its place: the newest comes last
+            return noted
         hers = Notes(self.top, HERS).read().get(self._start)
         if hers and hers.last in earlier_tips(self.top, self._start):  # else she has used the name again
             return {self._start: hers} | noted

@@ -65,7 +65,7 @@ class OwnBranch:
         try:
             self.pull = Pull(to, work)
         except NothingNew:
-            if merged := [one.url for one in to.earlier if one.merged_in]:
+            if merged := [one.url for one in to.earlier if one.merged_in and self._tip in one.tips]:
                 raise UsageError(f"{merged[-1]} is merged, and {self._current} has no newer work") from None
             advice = "/commit makes one"
             if to.default not in ("", to.base):  # the base may be her own branch, pushed under another name

@@ -31,7 +31,8 @@ _NAMED_PROGRAMS = (
 _OF_A_LOGIN = ("gpg", "credential", "core", "remote", "lfs")  # a push may be signed
 _WITH_LOGIN = ("credential", "fetch", "lfs", "ls-remote", "push")
 _WITH_DIFF_DRIVERS = ("diff", "log", "show")
-_INTO_SUBMODULES = ("commit", "diff", "diff-index", "status")  # they run `git status` there, with its own config
+# These commands may run `git status` in a submodule, which has a config of its own.
+_INTO_SUBMODULES = ("commit", "diff", "diff-index", "status", "switch")
 _SUBMODULE = "160000 "
 _OF_ONE_CALL = ("GIT_INDEX_FILE", "GIT_LITERAL_PATHSPECS")  # they would change what counts as uncommitted
 # As zenmesh calls them, these commands write no ref and no index, and convert no file. So they start no program.
