@@ -2,6 +2,7 @@
 
 import base64
 import json
+import os
 import ssl
 import threading
 from contextlib import contextmanager
@@ -13,6 +14,7 @@ from frontends.web.certificates import issue_server, new_authority
 from tests.support.trees import repository, sh
 from zenmesh import OperationFailed, UsageError
 from zenmesh.conversation.pulls.forges import forge_for, setting_for
+from zenmesh.conversation.pulls.forges.git_login import GitLogin
 from zenmesh.conversation.pulls.programs import Programs
 from zenmesh.conversation.pulls.remotes import Remote, Remotes
 
@@ -25,7 +27,9 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         login = base64.b64decode(self.headers.get("Authorization", "").removeprefix("Basic ")).decode()
         self.server.logins.append(login)
-        if self.path == "/git/api/v1/version":
+        if self.path == "/git/moved":
+            status, value = 307, {}
+        elif self.path == "/git/api/v1/version":
             status, value = self.server.version
         elif login != "bob:made-up":
             status, value = 401, {"message": "wrong"}
@@ -34,6 +38,7 @@ class Handler(BaseHTTPRequestHandler):
         else:
             status, value = 200, []
         self.send_response(status)
+        self.send_header("Location", self.server.moved_to)
         self.end_headers()
         self.wfile.write(json.dumps(value).encode())
 
@@ -46,6 +51,7 @@ def serving(tls=None):
         if tls:
             server.socket = tls.wrap_socket(server.socket, server_side=True)
         server.logins, server.version = [], (200, {"version": "1.25.5"})
+        server.moved_to = ""
         threading.Thread(target=server.serve_forever, args=[0.02], daemon=True).start()
         yield server
         server.shutdown()
@@ -85,6 +91,46 @@ def test_another_kind_of_server_gets_no_login(server, tmp_path):
     with pytest.raises(UsageError, match="whose forge is not known"):
         find(server, tmp_path, user="bob:made-up@")
     assert server.logins == [""]
+
+
+def test_a_redirect_to_another_server_takes_no_login_along(server, tmp_path):
+    url = f"http://127.0.0.1:{server.server_port}/git"
+    programs = Programs(repository(tmp_path / "shop", {"a": "a\n"}), prompts=False)
+    with serving() as other, pytest.raises(OperationFailed):
+        server.moved_to = f"http://127.0.0.1:{other.server_port}/git/api"
+        GitLogin(programs, url, url.replace("//", "//bob:made-up@")).request("GET", "/moved")
+    assert (server.logins, other.logins) == (["bob:made-up"], [""])
+
+
+@pytest.mark.parametrize(
+    ("setting", "variables"),
+    [
+        ("PROXY", {}),
+        ("PROXY", {"NO_PROXY": "127.0.0.1"}),
+        ("", {"http_proxy": "PROXY"}),
+        (None, {"http_proxy": "PROXY"}),
+        (None, {"HTTP_PROXY": "PROXY"}),
+        (None, {"ALL_PROXY": "PROXY"}),
+    ],
+)
+def test_a_proxy_is_taken_only_if_git_takes_it(server, tmp_path, monkeypatch, setting, variables):
+    top, url = repository(tmp_path / "shop", {"a": "a\n"}), f"http://127.0.0.1:{server.server_port}/git"
+    for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
+        monkeypatch.delenv(name)
+    with serving() as proxy:
+        address = f"http://127.0.0.1:{proxy.server_port}"
+        for name, value in variables.items():
+            monkeypatch.setenv(name, value.replace("PROXY", address))
+        if setting is not None:
+            sh(top, f"git config http.proxy '{setting.replace('PROXY', address)}'")
+        programs = Programs(top, prompts=False)
+        GitLogin(programs, url, url).anonymous("/api/v1/version")
+        is_taken = bool(proxy.logins)
+        proxy.logins.clear()
+        programs.set_variables({"GIT_ALLOW_PROTOCOL": "http"})
+        with pytest.raises(OperationFailed):
+            programs.git("ls-remote", url)
+    assert is_taken == bool(proxy.logins)
 
 
 def test_a_server_with_its_own_authority_is_trusted_as_git_trusts_it(tmp_path, monkeypatch):

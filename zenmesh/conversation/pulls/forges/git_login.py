@@ -7,6 +7,8 @@ import ssl
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import cached_property
+from urllib.parse import urlsplit
+from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined]
 
 import httpx
 import truststore
@@ -49,7 +51,7 @@ class GitLogin:
     ) -> httpx.Response:
         timeout = httpx.Timeout(FORGE_S, connect=_CONNECT_S)
         try:
-            with httpx.Client(verify=self._tls, proxy=self._proxy, timeout=timeout) as client:
+            with httpx.Client(verify=self._tls, proxy=self._proxy, timeout=timeout, trust_env=False) as client:
                 url = self._server + path
                 return client.request(method, url, json=fields, auth=login, follow_redirects=method == "GET")
         except (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError) as error:
@@ -91,11 +93,18 @@ class GitLogin:
 
     @cached_property
     def _proxy(self) -> str | None:
-        proxy = self._setting("http.proxy", "path")
+        """The proxy that git takes: it may see the login. An empty setting means none, and NO_PROXY always holds."""
+        server = urlsplit(self._server)
+        if proxy_bypass_environment(server.netloc):
+            return None
+        names = ["https_proxy", "HTTPS_PROXY"] if server.scheme == "https" else ["http_proxy"]
+        usual = next((os.environ[name] for name in (*names, "all_proxy", "ALL_PROXY") if name in os.environ), "")
+        proxy = self._setting("http.proxy", "path", usual)
         if proxy and "://" not in proxy:
             return f"http://{proxy}"
         return proxy or None
 
-    def _setting(self, name: str, kind: str) -> str:
+    def _setting(self, name: str, kind: str, default: str = "") -> str:
         question = "config", f"--type={kind}", "--get-urlmatch", name, f"{self._server}/"
-        return os.fsdecode(git.run(self._programs.top, *question, codes=(0, 1)).stdout).strip()
+        done = git.run(self._programs.top, *question, codes=(0, 1))
+        return default if done.returncode else os.fsdecode(done.stdout).strip()
