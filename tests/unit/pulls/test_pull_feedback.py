@@ -72,6 +72,11 @@ def test_a_comment_loses_what_its_readers_do_not_see():
     assert len(comment_text("long " * 9000, Secrets())) == 4000
 
 
+def test_a_comment_with_many_unclosed_marks_is_read_once():
+    """A search from each mark would take minutes."""
+    assert comment_text("x<!--" * 50_000, Secrets()).startswith("x<!--x<!--")
+
+
 def test_pages_are_read_until_one_has_nothing_new():
     pages = {1: [{"id": 1}, {"id": 2}], 2: [{"id": 2}, {"id": 3}], 3: [{"id": 4}]}
     assert [row["id"] for row in all_pages(pages.get)] == [1, 2, 3, 4]

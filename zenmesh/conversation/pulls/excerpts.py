@@ -15,7 +15,8 @@ EARLIER_LINES = 20  # that name an error
 _READ = 2_000_000  # characters at the end of a log
 _ESCAPE = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b\n]*(?:\x07|\x1b\\))")
 _TIME = re.compile(r"^\ufeff?\d{4}-\d\d-\d\dT[\d:.]+Z (?:[0-9a-f]{2}[OE][ +])?", re.MULTILINE)
-_HIDDEN = re.compile(r"^ {0,3}<!--.*?(?:-->|\Z)|<!--[^\n`]*?-->", re.DOTALL | re.MULTILINE)
+# The group takes the rest of a line whose comment has no end. Else each `<!--` in it would be searched to that end.
+_HIDDEN = re.compile(r"^ {0,3}<!--.*?(?:-->|\Z)|<!--[^\n`]*?-->|(<!--[^\n`]*)", re.DOTALL | re.MULTILINE)
 _ERROR = re.compile(r"\b(?:error|fail(?:ed|ure)?|fatal|panic|traceback|not ok)\b|Error\b", re.IGNORECASE)
 _END_OF_STEP = "##[error]"  # GitHub's mark. Only clean-up follows the last one
 
@@ -26,7 +27,7 @@ def one_line(text: str, secrets: Secrets) -> str:
 
 def comment_text(text: str, secrets: Secrets) -> str:
     """Return a comment without the parts that a forge hides from its readers."""
-    lines = [_printable(line) for line in _HIDDEN.sub("", text).splitlines()]
+    lines = [_printable(line) for line in _HIDDEN.sub(r"\1", text).splitlines()]
     return shortened(_masked("\n".join(lines).strip(), secrets), MAX_COMMENT)
 
 
