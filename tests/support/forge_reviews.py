@@ -41,11 +41,15 @@ class Reviews:
         """Answer a GET below /repos/OWNER/NAME/."""
         if found := re.fullmatch(r"commits/(\w+)/check-runs", path):
             run = {"app": {"slug": "github-actions"}, "output": {"title": None}, "html_url": "https://github.com/j"}
+            run["check_suite"] = {"id": 1}
             ends = ("tests", "failure"), ("lint", "success"), ("deploy", "skipped")
             runs = [run | {"id": id_, "name": name, "conclusion": end} for id_, (name, end) in enumerate(ends, 7)]
             return 200, {"check_runs": _page(runs if found[1] in self.logs else [], query, 30)}
         if re.fullmatch(r"commits/\w+/status", path):
             return 200, {"state": "pending", "statuses": []}
+        if path == "actions/runs":
+            run = {"id": 1, "check_suite_id": 1, "workflow_id": 1, "event": "pull_request"}
+            return 200, {"workflow_runs": _page([run] if query["head_sha"] in self.logs else [], query, 30)}
         if path == "actions/jobs/7/logs":
             return 302, f"https://blobs.example.org{BLOB}"
         if found := re.fullmatch(r"collaborators/(\w+)/permission", path):

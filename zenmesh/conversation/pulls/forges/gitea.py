@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -21,6 +22,7 @@ from zenmesh.errors import OperationFailed
 from zenmesh.files.git import git
 
 _SEARCHED = 200  # closed pull requests, or failed jobs: the API can filter neither by branch
+_ATTEMPT = re.compile(r"/attempt/\d+$")
 _STATES: dict[str, State] = {"pending": "running", "success": "passed", "failure": "failed", "error": "failed"}
 
 
@@ -106,16 +108,21 @@ class Gitea(Forge):
             for row in islice(self._pages("actions/jobs?status=failure", "jobs"), _SEARCHED):
                 if row["html_url"].endswith(job):
                     return self._request("GET", f"actions/jobs/{int(row['id'])}/logs").text
-        answer = self._login.anonymous(f"{job}/logs")  # the pages take no token
+        attempt = _ATTEMPT.search(self._login.anonymous(job).url.path)  # Forgejo redirects to the last one
+        answer = self._login.anonymous(f"{job}{attempt[0] if attempt else ''}/logs")  # the pages take no token
         if not (answer.is_success and answer.headers.get("Content-Type", "").startswith("text/plain")):
             raise OperationFailed("the forge shows it only in the browser")
         return answer.text
 
     def _comments(self, found: Found) -> Iterator[Comment]:
-        for review in self._pages(f"pulls/{found.number}/reviews"):
-            if review["state"] in ("PENDING", "REQUEST_REVIEW") or review["dismissed"]:
+        """A reviewer's next verdict marks her earlier ones as dismissed. What she has asked in them still counts."""
+        reviews = sorted(self._pages(f"pulls/{found.number}/reviews"), key=lambda row: row["id"])
+        last_verdicts = {_author_of(row): row for row in reviews if row["state"] in ("APPROVED", "REQUEST_CHANGES")}
+        for review in reviews:
+            if review["state"] in ("PENDING", "REQUEST_REVIEW"):
                 continue
-            yield self._comment("review", review, review["submitted_at"])
+            if not (review["dismissed"] and review in last_verdicts.values()):
+                yield self._comment("review", review, review["submitted_at"])
             if review["comments_count"]:
                 yield from self._on_lines(found, review)
         for row in self._pages(f"issues/{found.number}/comments"):
@@ -135,18 +142,15 @@ class Gitea(Forge):
                 yield replace(comment, path=row["path"], line=row["position"], commit=review["commit_id"])
 
     def _comment(self, kind: str, row: Mapping[str, Any], written: str) -> Comment:
-        author = (row["user"] or {}).get("login", "")
+        author = _author_of(row)
         return Comment(f"{kind} {row['id']}", author, row["body"], self._can_write(author), written=time_of(written))
 
     def _has_write_access(self, user: str) -> bool:
         """Only administrators may ask for a permission. Others see to whom a pull request can be assigned."""
         if not self._repositories[1]["permissions"]["admin"]:
             return user in self._assignees
-        return self._call("GET", f"collaborators/{quote(user)}/permission")["permission"] in (
-            "write",
-            "admin",
-            "owner",
-        )
+        row = self._call("GET", f"collaborators/{quote(user)}/permission")
+        return row["permission"] in ("write", "admin", "owner")
 
     @cached_property
     def _assignees(self) -> set[str]:
@@ -164,6 +168,10 @@ class Gitea(Forge):
 
     def _request(self, method: str, path: str, fields: Mapping[str, object] | None = None) -> httpx.Response:
         return self._login.request(method, f"/api/v1/repos/{self._repositories[1]['full_name']}/{path}", fields)
+
+
+def _author_of(row: Mapping[str, Any]) -> str:
+    return str((row["user"] or {}).get("login", ""))
 
 
 def _name_of(remote: Remote) -> str:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
 from typing import Any
@@ -72,13 +73,25 @@ class GitHub(Forge):
         return Found(row["number"], row["html_url"], state, base, row["title"], row["body"] or "", head)
 
     def _checks(self, found: Found, head: str) -> Iterator[Check]:
-        for row in self._pages(f"commits/{head}/check-runs", "check_runs"):
+        for row in self._check_runs(head):
             if state := _STATES.get(row["conclusion"]):
                 summary = "\n".join(row["output"].get(part) or "" for part in ("title", "summary", "text"))
                 is_job = (row["app"] or {}).get("slug") == "github-actions"  # a job has the id of its check run
                 yield Check(row["name"], state, row["html_url"] or "", summary, str(row["id"]) if is_job else "")
         for row in self._pages(f"commits/{head}/status", "statuses"):
             yield Check(row["context"], _STATES[row["state"]], row["target_url"] or "", row["description"] or "")
+
+    def _check_runs(self, head: str) -> Iterable[Any]:
+        """Return the newest run of each job. GitHub keeps the old one when an event starts its workflow again."""
+        workflows = {}
+        with suppress(OperationFailed):  # her token may not read them
+            for run in self._pages("actions/runs", "workflow_runs", head_sha=head):
+                workflows[run["check_suite_id"]] = run["workflow_id"], run["event"]
+        newest = {}
+        for row in sorted(self._pages(f"commits/{head}/check-runs", "check_runs"), key=lambda row: row["id"]):
+            suite = (row["check_suite"] or {}).get("id")
+            newest[workflows.get(suite, suite), row["name"]] = row
+        return newest.values()
 
     def _log(self, job: str) -> str:
         command = self._api_command("GET", f"repos/{self._names[1]}/actions/jobs/{job}/logs")
@@ -124,9 +137,10 @@ class GitHub(Forge):
                 return
             variables["after"] = threads["pageInfo"]["endCursor"]
 
-    def _pages(self, path: str, field: str = "") -> Iterator[Any]:
+    def _pages(self, path: str, field: str = "", **filters: str) -> Iterator[Any]:
         def page(number: int) -> Any:
-            answer = self._api("GET", f"repos/{self._names[1]}/{path}?per_page=100&page={number}")
+            query = urlencode({**filters, "per_page": 100, "page": number})
+            answer = self._api("GET", f"repos/{self._names[1]}/{path}?{query}")
             return answer[field] if field else answer
 
         return all_pages(page)

@@ -1,0 +1,80 @@
+"""What the forges make of answers in the shapes of their API documents. Nothing is called."""
+
+from types import SimpleNamespace
+
+import httpx
+
+from zenmesh import OperationFailed
+from zenmesh.conversation.pulls.forges import Check, Found, GitHub, gitea
+from zenmesh.conversation.pulls.remotes import Remote
+
+FOUND = Found(1, "https://forge.example.org/1", "open", "main", "", "")
+REMOTE = Remote("origin", "forge.example.org", "team/shop", "origin")
+PROGRAMS = SimpleNamespace(find=list)
+SERVER = "https://forge.example.org"
+
+
+def gitea_with(monkeypatch, answers, anonymous=None):
+    def request(method, path, fields=None):
+        name = path.removeprefix("/api/v1/repos/team/shop").partition("?")[0]
+        if not name:
+            return httpx.Response(200, json={"full_name": "team/shop", "permissions": {"admin": False}})
+        if name not in answers:
+            raise OperationFailed("HTTP 404")
+        return httpx.Response(200, json=answers[name])
+
+    monkeypatch.setattr(gitea.Gitea, "_url_for_login", lambda _: SERVER)
+    monkeypatch.setattr(gitea, "GitLogin", lambda *_: SimpleNamespace(request=request, anonymous=anonymous))
+    return gitea.Gitea(PROGRAMS, SERVER, REMOTE, REMOTE, "topic")
+
+
+def test_a_failure_on_github_counts_until_its_own_workflow_has_run_again(monkeypatch):
+    jobs = [(3, "title", "success"), (1, "title", "failure"), (2, "test", "failure"), (4, "test", "success")]
+    workflows = {1: 10, 3: 10, 2: 20, 4: 30}
+    row = {"app": None, "output": {}, "html_url": None}
+    answer = {
+        "full_name": "team/shop",
+        "statuses": [],
+        "check_runs": [
+            row | {"id": id_, "check_suite": {"id": id_}, "name": name, "conclusion": end} for id_, name, end in jobs
+        ],
+        "workflow_runs": [
+            {"id": id_, "check_suite_id": id_, "workflow_id": workflow, "event": "pull_request"}
+            for id_, workflow in workflows.items()
+        ],
+    }
+    monkeypatch.setattr(GitHub, "_api", lambda *_: answer)
+    checks = GitHub(PROGRAMS, ["gh"], REMOTE, REMOTE, "topic").checks(FOUND, "head")
+    states = sorted((one.name, one.state) for one in checks)
+    assert states == [("test", "failed"), ("test", "passed"), ("title", "passed")]
+
+
+def test_a_second_verdict_on_gitea_hides_nothing_of_the_first(monkeypatch):
+    row = {"user": {"login": "carol"}, "created_at": None, "path": "a", "original_position": 0, "resolver": None}
+    review = row | {"state": "REQUEST_CHANGES", "dismissed": True, "submitted_at": None, "commit_id": ""}
+    reviews = [
+        review | {"id": 1, "body": "First", "comments_count": 3},
+        review | {"id": 2, "body": "Dismissed by hand", "comments_count": 0},
+    ]
+    comments = [
+        row | {"id": 2, "position": 5, "body": "Open"},
+        row | {"id": 3, "position": 6, "body": "Resolved", "resolver": row["user"]},
+        row | {"id": 4, "position": 6, "body": "Its answer"},
+    ]
+    answers = {"/pulls/1/reviews": reviews, "/pulls/1/reviews/1/comments": comments, "/issues/1/comments": []}
+    found = gitea_with(monkeypatch, answers).comments(FOUND)
+    assert [(one.text, one.line) for one in found] == [("First", 0), ("Open", 5)]
+
+
+def test_forgejo_gives_the_log_of_the_last_attempt(monkeypatch):
+    job = "/team/shop/actions/runs/7/jobs/0"
+
+    def serve(request):
+        if request.url.path == job:
+            return httpx.Response(307, headers={"Location": f"{job}/attempt/2"})
+        if request.url.path == f"{job}/attempt/2/logs":
+            return httpx.Response(200, text="make: Error 1")
+        return httpx.Response(404)
+
+    with httpx.Client(base_url=SERVER, transport=httpx.MockTransport(serve), follow_redirects=True) as client:
+        assert gitea_with(monkeypatch, {}, client.get).log(Check("ci", "failed", job=job)) == "make: Error 1"
