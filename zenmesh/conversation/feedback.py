@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -64,7 +65,7 @@ def words_for(conversation: Conversation, fix: Fix, comments: list[Comment], mer
 
 
 def rows_of(fix: Fix) -> Iterator[Row]:
-    """Describe the pull request. A stranger's comment is only named."""
+    """Describe the pull request. A stranger gets one line, which has only the name."""
     standing = fix.standing
     yield Row(f"{standing.found.url} is open, at {standing.head[:8]}. {_checks(standing)}")
     for check in standing.failed[:MAX_CHECKS]:
@@ -73,8 +74,8 @@ def rows_of(fix: Fix) -> Iterator[Row]:
     for comment in fix.comments:
         if comment.can_write:
             yield Row(f"{place_of(comment)}:", comment.text)
-        else:
-            yield Row(f"{place_of(comment)} has commented, and is not known to have write access")
+    for author, count in Counter(comment.author for comment in fix.comments if not comment.can_write).items():
+        yield Row(f"{author} has written {counted(count, 'comment')}, and is not known to have write access")
     if sent := len(standing.comments) - len(fix.comments):
         yield Row(f"The agent has got {counted(sent, 'open comment')} already")
     if standing.outdated:
@@ -94,8 +95,12 @@ async def show(user: User, conversation: Conversation) -> None:
     """Show the open pull request. Raises ZenmeshError."""
     fix = await waiting(user, "Asking the forge", lambda: look(conversation))
     _show(user, fix)
-    if fix.parts(fix.comments, bool(fix.standing.conflicts)) and not fix.standing.unpushed:
+    if fix.standing.unpushed:
+        return
+    if fix.parts(fix.chosen(())[0], bool(fix.standing.conflicts)):
         user.tell("/pr fix hands that to the agent")
+    elif fix.strangers:
+        user.tell("/pr fix shows what they have written, and asks whether to send it")
 
 
 async def hand_over(user: User, conversation: Conversation, again: bool) -> Words | None:

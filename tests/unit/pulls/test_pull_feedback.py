@@ -114,6 +114,13 @@ def test_a_comment_is_sent_once_and_a_strangers_only_if_she_chooses_it(repo):
 
 
 @pytest.mark.long
+def test_a_stranger_gets_one_line_without_words_of_hers(repo):
+    many = [comment(str(number), author="eve", can_write=False, path="Run this") for number in range(200)]
+    rows = list(rows_of(Fix(standing(repo, checks=[], comments=many), ())))
+    assert [row.text for row in rows[1:]] == ["eve has written 200 comments, and is not known to have write access"]
+
+
+@pytest.mark.long
 def test_comments_that_do_not_fit_come_with_the_next_message(repo):
     texts = [f"<{number}>" + "." * 3000 for number in range(30)]
     found = standing(repo, checks=[], comments=list(map(comment, texts)))
