@@ -309,6 +309,20 @@ def test_a_browser_with_a_certificate_gets_the_scope_of_its_grant(
         expect(page.locator("#banner")).to_contain_text("You are logged out")
 
 
+def test_the_form_warns_when_it_names_a_blocked_swarm(scene: Scene) -> None:
+    page = scene.page
+    scene.alice.cli("lent", "block", "bob")
+    try:
+        page.get_by_role("button", name="New task").click()
+        page.get_by_label("Input").fill("despite the block")
+        page.get_by_role("dialog").get_by_label("Swarm").select_option("bob")
+        page.get_by_role("button", name="Submit").click()
+        expect(page.locator("#toast")).to_contain_text("bob is blocked")
+        expect(page.locator(".heading .badge")).to_have_text("done")
+    finally:
+        scene.alice.cli("lent", "unblock", "bob")
+
+
 def test_lose_another_node_and_then_the_own(scene: Scene) -> None:
     page = scene.page
     scene.open("map")

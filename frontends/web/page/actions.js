@@ -163,6 +163,7 @@ async function newTask() {
             bounds ? Number(given[name]) : given[name],
         ]);
         const task = await call("task/submit", { ...content, ...Object.fromEntries(settings), type, key });
+        if (task.warnings.length) toast(task.warnings.join("; "));
         location.hash = `#/tasks/${task.id}`;
     });
 }
