@@ -1,8 +1,10 @@
 """What the forges make of answers in the shapes of their API documents. Nothing is called."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 import httpx
+import pytest
 
 from zenmesh import OperationFailed
 from zenmesh.conversation.pulls.forges import Check, Found, GitHub, gitea
@@ -64,6 +66,25 @@ def test_a_second_verdict_on_gitea_hides_nothing_of_the_first(monkeypatch):
     answers = {"/pulls/1/reviews": reviews, "/pulls/1/reviews/1/comments": comments, "/issues/1/comments": []}
     found = gitea_with(monkeypatch, answers).comments(FOUND)
     assert [(one.text, one.line) for one in found] == [("First", 0), ("Open", 5)]
+
+
+@pytest.mark.parametrize(
+    ("asked", "moved", "taken"),
+    [
+        ("http://forge.example.org", SERVER, SERVER),
+        (SERVER, "http://forge.example.org", SERVER),
+        (SERVER, "https://other.example.org", SERVER),
+    ],
+)
+def test_only_a_redirect_to_https_on_the_same_host_moves_a_gitea(monkeypatch, asked, moved, taken):
+    def serve(request):
+        if str(request.url).startswith(asked):
+            return httpx.Response(301, headers={"Location": moved + request.url.path})
+        return httpx.Response(200, json={"version": "1.25.5"})
+
+    with httpx.Client(base_url=asked, transport=httpx.MockTransport(serve), follow_redirects=True) as client:
+        monkeypatch.setattr(gitea, "GitLogin", lambda *_: SimpleNamespace(anonymous=client.get))
+        assert gitea.gitea_of(PROGRAMS, replace(REMOTE, url=f"{asked}/team/shop.git")) == taken
 
 
 def test_forgejo_gives_the_log_of_the_last_attempt(monkeypatch):

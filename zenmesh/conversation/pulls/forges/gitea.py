@@ -22,6 +22,7 @@ from zenmesh.errors import OperationFailed
 from zenmesh.files.git import git
 
 _SEARCHED = 200  # closed pull requests, or failed jobs: the API can filter neither by branch
+_VERSION = "/api/v1/version"
 _ATTEMPT = re.compile(r"/attempt/\d+$")
 _STATES: dict[str, State] = {"pending": "running", "success": "passed", "failure": "failed", "error": "failed"}
 
@@ -29,7 +30,8 @@ _STATES: dict[str, State] = {"pending": "running", "success": "passed", "failure
 def gitea_of(programs: Programs, remote: Remote) -> str:
     """Return the URL of the Gitea or Forgejo that has `remote`, or nothing. Raises OperationFailed.
 
-    The server gets no login for this question. For a remote of ssh, it is asked over HTTPS.
+    The server gets no login for this question. For a remote of ssh, it is asked over HTTPS. A redirect to HTTPS
+    on the same host holds for all later calls, so that the login is never sent in the clear.
     """
     if remote.url.startswith(("https://", "http://")):
         server = remote.url.rstrip("/").rsplit("/", 2)[0]  # it may live below a path
@@ -37,7 +39,9 @@ def gitea_of(programs: Programs, remote: Remote) -> str:
         server = f"https://{remote.host}"
     else:
         return ""
-    answer = GitLogin(programs, server, remote.url).anonymous("/api/v1/version")
+    answer = GitLogin(programs, server, remote.url).anonymous(_VERSION)
+    if answer.history and answer.url.scheme == "https" and answer.url.host == httpx.URL(server).host:
+        server = str(answer.url).partition(_VERSION)[0]
     # A server that shows nothing to guests refuses, in JSON.
     field = {200: "version", 403: "message"}.get(answer.status_code)
     with suppress(ValueError, LookupError, TypeError):
