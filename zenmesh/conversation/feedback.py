@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from zenmesh._client import Client
 from zenmesh._submission import work_of
 from zenmesh._text import clean, counted
 from zenmesh.conversation.conversation import Conversation
@@ -48,9 +50,16 @@ def look(conversation: Conversation, *, again: bool = False, prompts: bool = Fal
         raise UsageError(f"{to.ended.url} is {to.ended.state}")
     if not to.open:
         raise UsageError("neither your branch nor this conversation has an open pull request")
-    kept = {turn["id"] for turn in conversation.lineage() if turn["state"] not in ("FAILED", "CANCELLED")}
-    lost = {turn["id"] for turn in conversation.turns()} - kept
-    return Fix(Standing(to, to.open, secrets), lost, again)
+    return Fix(Standing(to, to.open, secrets), partial(is_lost, conversation._client), again)
+
+
+def is_lost(client: Client, turn: str) -> bool:
+    """Return True if a turn of any conversation has failed, or was taken back. Raises ZenmeshError."""
+    try:
+        lineage = Conversation(client, turn).lineage()
+    except UsageError:  # the node has forgotten it, or another node has sent it
+        return False
+    return all(one["id"] != turn or one["state"] in ("FAILED", "CANCELLED") for one in lineage)
 
 
 def has_uncommitted_work(conversation: Conversation, fix: Fix) -> bool:

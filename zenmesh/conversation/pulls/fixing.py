@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from hashlib import sha256
 
@@ -42,12 +42,16 @@ def place_of(comment: Comment) -> str:
 
 
 class Fix:
-    """What is left to hand over. The comments of the turns `lost` count as not sent, and with `again` all do."""
+    """What is left to hand over. The comments of a turn that `is_lost` count as not sent, and with `again` all do."""
 
-    def __init__(self, standing: Standing, lost: Container[str], again: bool = False) -> None:
+    def __init__(
+        self, standing: Standing, is_lost: Callable[[str], bool] = lambda _: False, again: bool = False
+    ) -> None:
         self.standing = standing
         self._file = origins.state_directory() / "comments" / sha256(standing.found.url.encode()).hexdigest()[:32]
-        sent = {key for key, turn in self._read().items() if turn not in lost}
+        turns = self._read()
+        lost = set(filter(is_lost, set(turns.values())))
+        sent = {key for key, turn in turns.items() if turn not in lost}
         self.comments = [comment for comment in standing.comments if again or comment.id not in sent]
 
     @property
