@@ -157,6 +157,8 @@ def upstream_error_of(status: int, error: Mapping[str, Any], headers: Mapping[st
     if status in (404, 405) or 300 <= status < 400 or "model_not_found" in codes or _NO_MODEL.match(message):
         return UpstreamError(
             reason=f"the lender's model server does not have this model or API (HTTP {status})",
+            retry_after_s=REPAIR_S,
+            of_one_model=True,
             remedy="name a model that the key may use with --model, and check --model-url and --model-api",
         )
     if status in (401, 403) or any(detail.get("reason") == "API_KEY_INVALID" for detail in details):

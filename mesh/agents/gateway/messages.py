@@ -22,6 +22,7 @@ class UpstreamError(msgspec.Struct, frozen=True, kw_only=True):
     words: str = ""  # the model server's own message; it may name the lender's account
     remedy: str = ""
     rate_limit: bool = False
+    of_one_model: bool = False  # the run goes on despite `retry_after_s`, since its agent may have another model
 
     @property
     def told(self) -> str:

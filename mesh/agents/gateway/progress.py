@@ -84,10 +84,8 @@ class Progress:
         self._in_a_row += asked.failures_before == self._failures  # requests that fail together count once
         self._failures += 1
         self._answered, self._of_work, self._failed_model = False, failure, asked.model
-        if (
-            self._in_a_row >= (MAX_REFUSALS if failure.of_task else MAX_FAILURES)
-            or failure.retry_after_s > PATIENCE_S
-        ):
+        is_lasting = failure.retry_after_s > PATIENCE_S and not failure.of_one_model
+        if is_lasting or self._in_a_row >= (MAX_REFUSALS if failure.of_task else MAX_FAILURES):
             self.give_up(failure)
 
     def refused(self, why: str) -> None:

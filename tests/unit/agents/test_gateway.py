@@ -207,7 +207,7 @@ def test_a_cut_stream_counts(open_run, model, cut_by):
         (failure(429, {"retry-after": "2"}), "429", 2, False),
         (failure(429, details=[{"retryDelay": "44.5s"}]), "429", 45, True),
         (Raw(502, [b"<html>"], {"retry-after": "soon"}), "502", 0, False),
-        (failure(404), "this model", 0, False),
+        (failure(404), "this model", 60, False),
     ],
 )
 def test_the_lenders_trouble_is_reported_and_costs_nothing(open_run, model, answer, reason, wait_s, ends_the_run):
