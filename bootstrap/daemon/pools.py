@@ -127,7 +127,8 @@ class Pools:
 
     def warnings(self) -> list[str]:
         """Return the warnings for `status`."""
-        failures = [f"agents of type {type_}: {failure}" for type_, failure in self.agents.upstream_errors().items()]
+        errors = [*self.agents.upstream_errors().items(), *self.agents.refused_packages().items()]
+        failures = [f"agents of type {type_}: {error}" for type_, error in errors]
         failures += self.agents.project_problems()
         lent = (pool.type for pool in self.agents.pools if pool.type != CHECKER)
         failures += (request_text(type_, lack) for type_ in lent for lack in self.agents.requests(type_))

@@ -193,6 +193,11 @@ class Agents:
         gateways = {type_: generation.shared.gateway for type_, generation in self._current.items()}
         return {type_: one.trouble for type_, one in gateways.items() if one and one.trouble}
 
+    def refused_packages(self) -> dict[str, UpstreamError]:
+        """Return the latest refusal of an index for each type, unless a later task has downloaded without one."""
+        gateways = {type_: generation.shared.gateway for type_, generation in self._current.items()}
+        return {type_: one.refused_package for type_, one in gateways.items() if one and one.refused_package}
+
     def project_problems(self) -> list[str]:
         """Return why the last task of a pool with `works_on` could not get its files."""
         projects = (generation.shared.own for generation in self._current.values())
@@ -208,9 +213,9 @@ class Agents:
         return self._current[type_].shared.requests if type_ in self._current else []
 
     def gateway_notes(self, type_: str) -> list[str]:
-        """Return what the gateway of a pool has removed, could not count, or was refused by an index."""
+        """Return what the gateway of a pool has removed, or could not count."""
         gateway = self._current[type_].shared.gateway if type_ in self._current else None
-        return gateway.notes if gateway else []
+        return gateway.omissions.notes if gateway else []
 
     def stored_images(self, pool: Pool) -> list[Stored]:
         """Return the unpacked images that the tasks of a pool may use."""

@@ -21,6 +21,7 @@ class Run:
     """A run that is open at the gateway. `http` sends requests to the gateway as an agent would."""
 
     def __init__(self, portal: BlockingPortal, gateway: Gateway, directory: Path, **options: Any) -> None:
+        self.gateway = gateway
         self.usage = (0, 0)
         self.spent = RunUsage(run=directory.name, input_tokens=0, output_tokens=0)
         self.ended_by: list[UpstreamError] = []

@@ -93,6 +93,8 @@ class _Run:
     closed: trio.Event = field(default_factory=trio.Event)
     error: str = ""
     trouble: UpstreamError | None = None
+    has_reached_hosts: bool = False
+    refused_package: UpstreamError | None = None
 
 
 class Gateway:
@@ -102,7 +104,8 @@ class Gateway:
         # the last upstream error that the lender must fix; cleared when the model answers a later run
         self.trouble: UpstreamError | None = None
         self.refused = RefusedHosts(pool)
-        self.refused_package: UpstreamError | None = None  # the last one that an index has refused
+        # the last package that an index has refused; cleared when a later run downloads without a refusal
+        self.refused_package: UpstreamError | None = None
         self.omissions = Omissions()
         self._pool = pool
         self._runs: dict[str, _Run] = {}
@@ -111,12 +114,6 @@ class Gateway:
         self._need_changed = trio.Event()
         self._learned = Learned()
         self._orders, self._unsent = trio.open_memory_channel[Order](float("inf"))
-
-    @property
-    def notes(self) -> list[str]:
-        """Return what the gateway has left out, and the last package that an index has refused."""
-        refusals = [str(self.refused_package)] if self.refused_package else []
-        return [*self.omissions.notes, *refusals]
 
     async def serve(self) -> None:
         """Keep the process alive while it is needed. Runs fail when it dies, because their token counts are lost."""
@@ -319,6 +316,7 @@ class Gateway:
                 run.error = report.error
                 run.opened.set()
             case Spent():
+                run.has_reached_hosts = bool(report.hosts)
                 if run.on_spent:
                     run.on_spent(RunUsage(**msgspec.structs.asdict(report)))
                 if run.on_usage:
@@ -332,12 +330,14 @@ class Gateway:
                 run.on_refused(report.host)
             case PackageRefused():
                 LOGGER.warning("agents of type %s: %s", self._pool.type, report.failure)
-                self.refused_package = report.failure
+                self.refused_package = run.refused_package = report.failure
                 run.on_refused_package(report.failure.reason)
             case Omitted():
                 self.omissions.tell(self._pool.type, report.kind, report.name)
             case Closed():
                 run.trouble = report.trouble
+                if run.has_reached_hosts:
+                    self.refused_package = run.refused_package
                 self._remember(report)
                 run.closed.set()
 

@@ -180,5 +180,11 @@ def test_both_sides_learn_of_a_refusal_but_not_of_an_optional_page(index, caplog
         paths = "/pypi/greet/1.0/json", "/simple/held/", "/simple/held/"
         assert [get(run, f"https://{PYPI}{path}").status_code for path in paths] == [200, 403, 403]
         run.close()
+        open_run().close()  # a task that downloads nothing
+        assert run.gateway.refused_package.reason == told[0]
+        later = open_run()
+        assert get(later, f"https://{PYPI}/simple/greet/").is_success
+        later.close()
+        assert run.gateway.refused_package is None
     assert told == ["the task was refused /simple/held/: the lender's index forbids it (HTTP 403)"]
     assert f"To fix it: for {index.url}, ask its operator" in caplog.text
