@@ -38,6 +38,7 @@ FETCH_S = 1800
 _ASK_S = 30
 _COMPLETE = "complete"
 _SHOWN_LINES = 6
+_LOGIN = re.compile(r"://[^\s/:]*:(?!\d+/)\S*@|://[^\s/]+@")  # pip quotes a proxy that it cannot parse
 # The library's threads can crash the interpreter as it exits, so the script does not wait for that.
 _FETCH_NODE = """
 import asyncio, os, sys
@@ -294,7 +295,8 @@ def _run(
         raise ZenmeshError(f"{failure}: {command[0]}: {error.strerror}") from None
     except subprocess.TimeoutExpired:
         raise ZenmeshError(f"{failure}: it took more than {FETCH_S // 60} minutes") from None
-    lines = [line.strip() for line in ran.stdout.decode(errors="replace").splitlines() if line.strip()]
+    output = _LOGIN.sub("://***@", ran.stdout.decode(errors="replace"))
+    lines = [line.strip() for line in output.splitlines() if line.strip()]
     if ran.returncode:
         raise ZenmeshError(f"{failure}: {' / '.join(lines[:_SHOWN_LINES]) or f'exit status {ran.returncode}'}")
     return lines

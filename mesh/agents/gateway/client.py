@@ -24,7 +24,7 @@ from mesh.agents.gateway.waits import SILENCE_S, is_local
 CONNECT_S = 15.0
 KEEP_ALIVE_S = 60.0  # longer than most tool calls, to save a TLS handshake after each
 
-_PROXY_SCHEMES = {"http": "http", "https": "https", "socks": "socks5", "socks5": "socks5", "socks5h": "socks5"}
+_PROXY_SCHEMES = {"http": "http", "https": "https", "socks": "socks5h", "socks5": "socks5", "socks5h": "socks5h"}
 
 
 @cache

@@ -4,9 +4,10 @@ A name is resolved once, and the connection goes to an address that was checked.
 stand in `allow_hosts` itself: the owner of a name could otherwise point it into the lender's network. Nobody else
 controls the name `localhost`, so it is never resolved, and means the lender's loopback.
 
-The lender's own proxy gets the name, after the same check. In many companies only it can resolve public names.
-Then no address can be checked, and the server must prove with a certificate that the name is its own. A server of
-the lender's network cannot do that for a stranger's name.
+A socks5:// proxy gets an address that was checked. Any other gets the name, after the same check, because its rules
+go by names. In many companies only the proxy can resolve public names. Then no address can be checked, and the server
+must prove with a certificate that the name is its own. A server of the lender's network cannot do that for a
+stranger's name.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ _ENTRY = re.compile(r"([a-z0-9][a-z0-9._-]{0,252}|\[[0-9a-f:.]{2,45}\])(:\d+)?",
 _NAT64 = ip_network("64:ff9b::/96")
 _METHODS = (b"CONNECT", b"GET", b"HEAD", b"POST", b"PUT", b"PATCH", b"DELETE", b"OPTIONS")  # TRACE shows a password
 _NOT_PASSED = (
-    *(b"host", b"connection", b"proxy-connection", b"proxy-authorization"),
+    *(b"host", b"connection", b"proxy-connection", b"proxy-authorization", b"upgrade"),
     *(b"content-length", b"transfer-encoding", b"expect"),
 )
 _PASSED_OF_ERRORS = (b"www-authenticate", b"retry-after")
@@ -92,6 +93,9 @@ class Proxy:
     async def _open(self, proxy: httpx.Proxy | None, host: str, port: int, tls_port: int) -> trio.abc.Stream:
         if proxy is None:
             return await way_out.connect(host, await allowed_addresses(host, port, self._allowed), port)
+        if way_out.takes_addresses(proxy):
+            with suppress(Unresolved):
+                return await way_out.tunnel_to_any(proxy, await allowed_addresses(host, port, self._allowed), port)
         await self._check(proxy, host, port, tls_port)
         return await way_out.tunnel(proxy, host, port)
 

@@ -34,6 +34,7 @@ _VARIABLES = {  # the program that reads each, and its common name
     "NPM_CONFIG_REGISTRY": ("npm", "index"),
     "NPM_CONFIG_HTTPS_PROXY": ("npm", "proxy"),
     "NPM_CONFIG_PROXY": ("npm", "proxy"),
+    "NPM_CONFIG_NOPROXY": ("npm", "no-proxy"),
     "NPM_CONFIG_CAFILE": ("npm", "certificates"),
     "YARN_REGISTRY": ("yarn", "index"),
     "YARN_NPM_REGISTRY_SERVER": ("yarn", "index"),
@@ -75,8 +76,10 @@ _NAMES = {  # the common name of each setting in a file
     "extra-index-url": "extra",
     "noproxy": "no-proxy",
 }
-_LINE = re.compile(r"""^(@[\w.-]+:registry|[\w-]+)(?: *[=:] *| +)["']?([^\s"']+)""", re.MULTILINE | re.ASCII)
+_LINE = re.compile(r"^(@[\w.-]+:registry|[\w-]+)(?:\[])?(?: *[=:] *| +)([^\s=:].*)", re.MULTILINE | re.ASCII)
+_COMMENT = re.compile(r"\s[#;].*")
 _URL = re.compile(r"(https?://)(?:[^/\s]*@)?([^\s,|?#\"']+)")
+_SERVER = re.compile(r"([\w.-]+|\[[\w:.]+])(:\d+)?(/|$)")
 
 _UPPER = (*_VARIABLES, "PIP_CONFIG_FILE", "UV_CONFIG_FILE", "NPM_CONFIG_USERCONFIG", "XDG_CONFIG_HOME")
 VARIABLES = (*_UPPER, *(name.lower() for name in _UPPER if name.startswith("NPM_")))  # all that are read here
@@ -135,9 +138,12 @@ def own_proxy(host: str) -> tuple[str, str]:
 
 
 def without_login(url: str) -> str:
-    """Return an address without its password and its query, or "" if it is no address of the web."""
+    """Return an address without its password and its query, or "" if it is no address of the web.
+
+    A slash in a password makes it none, because the login then stands in the place of the host and the port.
+    """
     found = _URL.match(url)
-    return found[1] + found[2] if found else ""
+    return found[1] + found[2] if found and _SERVER.match(found[2]) else ""
 
 
 def _host_of(url: str) -> str | None:
@@ -165,4 +171,5 @@ def _pairs(program: str, text: str) -> Iterator[tuple[str, str]]:
             yield from (("index-url", str(one.get("url"))) for one in table.get("index", ()) if one.get("default"))
             yield from (("index-url", str(one["index-url"])) for one in places if "index-url" in one)
     else:
-        yield from _LINE.findall(text)
+        for key, value in _LINE.findall(text):
+            yield key, _COMMENT.sub("", value).strip().strip("\"'")

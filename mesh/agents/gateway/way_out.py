@@ -26,7 +26,7 @@ CONNECT_S = 10.0  # for each address
 PROXY_S = 30.0  # for the proxy to reach a host
 MAX_HEAD = 64 * 1024  # bytes
 
-_PORTS = {"http": 80, "https": 443, "socks5": 1080}
+_PORTS = {"http": 80, "https": 443, "socks5": 1080, "socks5h": 1080}
 
 
 def proxy_to(scheme: str, host: str, port: int) -> httpx.Proxy | None:
@@ -78,7 +78,7 @@ async def connect_to_proxy(proxy: httpx.Proxy) -> trio.abc.Stream:
 
 
 async def tunnel(proxy: httpx.Proxy, host: str, port: int) -> trio.abc.Stream:
-    """Return a connection to a host through the proxy. That gets the name, by which its rules go. Raises Refused."""
+    """Return a connection to a host through the proxy, which resolves `host` if it is a name. Raises Refused."""
     stream = await connect_to_proxy(proxy)
     try:
         async with answering(joined(host, port)):
@@ -90,8 +90,21 @@ async def tunnel(proxy: httpx.Proxy, host: str, port: int) -> trio.abc.Stream:
     return stream
 
 
+async def tunnel_to_any(proxy: httpx.Proxy, addresses: Sequence[str], port: int) -> trio.abc.Stream:
+    """Return a connection to the first of a host's addresses that the proxy reaches. Raises Refused."""
+    for address in addresses[:-1]:
+        with suppress(Refused):
+            return await tunnel(proxy, address, port)
+    return await tunnel(proxy, addresses[-1], port)
+
+
 def speaks_http(proxy: httpx.Proxy) -> bool:
-    return proxy.url.scheme != "socks5"
+    return proxy.url.scheme in ("http", "https")
+
+
+def takes_addresses(proxy: httpx.Proxy) -> bool:
+    """Return True if the lender's programs resolve a name themselves for this proxy, unlike for socks5h://."""
+    return proxy.url.scheme == "socks5"
 
 
 def login_of(proxy: httpx.Proxy) -> list[tuple[bytes, bytes]]:

@@ -11,20 +11,24 @@ from contextlib import suppress
 from pathlib import Path
 from socketserver import StreamRequestHandler, ThreadingTCPServer
 
+import httpx
 import pytest
 import trio
 
-from bootstrap.system.agents import _pip_install
+from bootstrap.system.agents import _pip_install, _run
 from mesh.agents.gateway.authorities import bundle
 from mesh.agents.gateway.connection import Connection, Refused
 from mesh.agents.gateway.hosts import Proxy
-from mesh.agents.gateway.own_settings import own_indexes
+from mesh.agents.gateway.mirrors.names import NPM
+from mesh.agents.gateway.own_settings import own_indexes, values_of, without_login
 from mesh.agents.gateway.private.certificates import identity_for
+from mesh.agents.gateway.private.index import send
 from mesh.agents.gateway.private.tokens import trust_variables
 from mesh.agents.gateway.reach import Targets, Tried, try_all
 from mesh.agents.gateway.way_out import proxy_to
 from tests.support.indexes import Index, basic
-from tests.unit.agents.test_gateway_client import socks_proxy
+from tests.unit.agents.test_gateway_client import serving, socks_proxy
+from wire.errors import ZenmeshError
 
 LOGIN = basic("alice", "p#ss")
 ADDRESSES = {"public.test": ["11.22.33.44"], "private.test": ["10.1.2.3"], "both.test": ["11.22.33.44", "10.1.2.3"]}
@@ -55,6 +59,9 @@ def asked(monkeypatch, tmp_path):
             if LOGIN.encode() not in head or "/denied" in line:
                 self.wfile.write(b"HTTP/1.1 %d No\r\n\r\n%s" % (403 if "/denied" in line else 407, head))
                 return
+            if "/socket" in line and b"upgrade" in head:
+                self.wfile.write(b"HTTP/1.1 101 Switching Protocols\r\n\r\n")
+                return
             self.wfile.write(b"HTTP/1.1 200 OK\r\n\r\n" + self.rfile.read(4 * line.startswith("POST")))
             if line.startswith("CONNECT"):
                 with suppress(OSError):
@@ -69,11 +76,11 @@ def asked(monkeypatch, tmp_path):
         server.shutdown()
 
 
-async def ask(line, body=""):
+async def ask(line, body="", header="host: x"):
     """Return the gateway's answer to an agent's request. Raises Refused."""
     agent, gateway = map(trio.SocketStream, trio.socket.socketpair())
     async with agent, gateway:
-        await agent.send_all(f"{line} HTTP/1.1\r\nhost: x\r\ncontent-length: {len(body)}\r\n\r\n{body}".encode())
+        await agent.send_all(f"{line} HTTP/1.1\r\n{header}\r\ncontent-length: {len(body)}\r\n\r\n{body}".encode())
         await agent.send_eof()
         connection = Connection(gateway)
         await Proxy(HOSTS, lambda host: None).serve(await connection.request(), connection)
@@ -114,12 +121,46 @@ async def test_no_page_of_the_proxy_shows_its_password(asked, monkeypatch):
             await ask(line)
 
 
+async def test_a_plain_request_cannot_switch_to_another_protocol(asked):
+    answer = await ask("GET http://public.test/socket", header="host: x\r\nupgrade: websocket")
+    assert answer.startswith("HTTP/1.1 200 ")
+
+
+async def test_a_wrong_password_of_the_proxy_is_no_refusal_of_the_index(asked, monkeypatch):
+    monkeypatch.setenv("all_proxy", f"http://alice:old@127.0.0.1:{proxy_to('http', 'public.test', 80).url.port}")
+    with pytest.raises(Refused, match="proxy demands a password"):
+        await send("GET", httpx.URL("http://public.test/simple/greet/"), [])
+
+
 async def test_a_socks_proxy_carries_a_tunnel(monkeypatch):
     with socket.create_server(("127.0.0.1", 0)) as server, socks_proxy() as (address, ports):
         monkeypatch.setenv("all_proxy", address)
         port = server.getsockname()[1]
         await (await Proxy([f"public.test:{port}"], pytest.fail).open("public.test", port)).aclose()
     assert ports == [port]
+
+
+@pytest.mark.parametrize(
+    ("scheme", "host", "target"),
+    [("socks5", "both.test", socket.inet_aton("11.22.33.44")), ("socks5h", "public.test", b"\x0bpublic.test")],
+)
+async def test_a_socks_proxy_gets_the_checked_address_unless_it_is_to_resolve_names(
+    monkeypatch, scheme, host, target
+):
+    targets = []
+
+    def serve(near, *_):
+        near.recv(16)
+        near.sendall(b"\5\0")
+        targets.append(near.recv(512)[4:-2])
+        near.sendall(b"\5\0\0\1" + bytes(6))
+
+    with serving(serve) as port:
+        monkeypatch.setenv("all_proxy", f"{scheme}://127.0.0.1:{port}")
+        await (await Proxy(HOSTS, pytest.fail).open(host, 443)).aclose()
+        with pytest.raises(Refused, match="private address"):
+            await Proxy(HOSTS, pytest.fail).open("private.test", 443)
+    assert targets == [target]
 
 
 @pytest.mark.long
@@ -158,6 +199,32 @@ def test_an_index_is_found_in_the_settings_of_any_package_manager(tmp_path, file
     (tmp_path / file).write_text(text)
     (tmp_path / ".npmrc").write_bytes(b"\xff")
     assert own_indexes()[kind] == "https://own.test/a"
+
+
+def test_a_setting_of_npm_may_have_spaces_and_quotes(tmp_path, monkeypatch):
+    lines = (
+        'cafile = "/My Files/own.pem" ; of the company',
+        "registry=https://me:it's@own.test/a",
+        "proxy=",
+        "https-proxy=http://proxy.test:81",
+        "noproxy[]=a.test, own.test",
+    )
+    (tmp_path / ".npmrc").write_text("\r\n".join(lines))
+    assert "/My Files/own.pem" in values_of("certificates", "npm")
+    assert own_indexes()["npm"] == "https://own.test/a"
+    assert proxy_to("https", "own.test", 443) is None
+    assert proxy_to("https", NPM, 443).url.port == 81
+    monkeypatch.setenv("npm_config_noproxy", NPM)
+    assert proxy_to("https", NPM, 443) is None
+
+
+@pytest.mark.parametrize("password", ["se/cret", "se#cret", "se@cret", "se'cret", "se#c/ret"])
+def test_no_part_of_a_password_stays_in_an_address_or_in_the_error_of_an_installer(tmp_path, password):
+    url = f"https://me:{password}@own.test:81/a"
+    assert without_login(url) in ("", "https://own.test:81/a")
+    with pytest.raises(ZenmeshError) as raised:
+        _run(["sh", "-c", 'echo "Failed to parse: $0"; false', url], tmp_path, "failed")
+    assert str(raised.value) == "failed: Failed to parse: https://***@own.test:81/a"
 
 
 def test_a_sandbox_gets_the_certificates_that_npm_has_but_no_key(tmp_path):

@@ -12,6 +12,7 @@ from urllib.parse import quote, unquote
 import httpx
 import trio
 
+from mesh.agents.gateway import way_out
 from mesh.agents.gateway.connection import Refused
 from mesh.agents.gateway.hosts import Proxy, joined
 from mesh.agents.gateway.messages import PrivateIndex
@@ -19,7 +20,6 @@ from mesh.agents.gateway.mirrors.pages import Page
 from mesh.agents.gateway.private.refusals import IndexRefusal, raise_refusal
 from mesh.agents.gateway.private.routes import KINDS, file_of
 from mesh.agents.gateway.private.tokens import IndexToken
-from mesh.agents.gateway.way_out import package_client
 
 MAX_PAGE = 128 << 20  # bytes of a page that the gateway reads; npm allows 100 MB
 MAX_FILES = 200_000  # that it remembers for one index and run
@@ -38,7 +38,7 @@ class Index:
     def __init__(self, index: PrivateIndex, blank: Callable[[bytes], bytes], proxy: Proxy) -> None:
         self.url = httpx.URL(index.url.rstrip("/") + "/")
         self.address = address_of(self.url)
-        package_client(self.url)  # wrong settings of TLS or of a proxy show when the run opens
+        way_out.package_client(self.url)  # wrong settings of TLS or of a proxy show when the run opens
         self.login: Headers = []
         self.secrets: set[bytes] = set()  # each form of each token that it has had
         self._token = IndexToken(index.kind, index.url, index.file)
@@ -154,6 +154,13 @@ def _port_of(url: httpx.URL) -> int:
 
 
 async def send(method: str, url: httpx.URL, headers: Headers) -> httpx.Response:
-    """Send one request. It is built here, because the client would add the cookies of earlier answers."""
+    """Send one request. It is built here, because the client would add the cookies of earlier answers.
+
+    Raises Refused and httpx.HTTPError.
+    """
     request = httpx.Request(method, url, headers={b"accept-encoding": b"identity", **dict(headers)})
-    return await package_client(url).send(request, stream=True)
+    answer = await way_out.package_client(url).send(request, stream=True)
+    if answer.status_code == httpx.codes.PROXY_AUTHENTICATION_REQUIRED:  # the index has not seen the request
+        await answer.aclose()
+        raise way_out.refusal(answer.status_code, address_of(url))
+    return answer
