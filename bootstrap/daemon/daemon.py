@@ -36,6 +36,7 @@ from bootstrap.daemon.systemd import notify
 from bootstrap.daemon.task_worker import TaskWorker
 from bootstrap.daemon.trace_file import open_trace
 from bootstrap.home.config import Config, override
+from bootstrap.home.format import home_option
 from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import NODE, read_key
 from bootstrap.home.socket_path import prepare_socket, release_socket, socket_directory
@@ -418,6 +419,7 @@ class Daemon:
             blocked=self._pools.blocked,
             secret=self._secret_file.secret,
             secret_file=config.secret_file,
+            home_option=home_option(self._home.path),
             expect=config.expect,
         )
 

@@ -196,4 +196,5 @@ class NodeConfig:
     blocked: tuple[str, ...] = ()  # names and ids of swarms; a node without pools blocks too
     secret: Secret | None = None  # of its fleet, at the start
     secret_file: str = ""  # for advice
+    home_option: str = ""  # what an advised command needs to find this node's home
     expect: int = 0  # how many machines of its fleet vote; with 0, this one neither founds nor asks for a vote

@@ -91,7 +91,7 @@ def test_a_machine_waits_for_its_seed_and_a_wiped_one_joins_what_exists(tmp_path
         machines.up(guest, "--expect", "1", "--bootstrap", machines.lan.ipv4(machines.homes.index(voter)))
         assert guest.wait_ready()["federation_id"] == federation
         (warning,) = [one for one in voter.status()["warnings"] if "reinstalled" in one]
-        voter.cli(*shlex.split(re.findall("`zenmesh (.*)`", warning)[0]))
+        zenmesh(*shlex.split(re.findall("`zenmesh (.*)`", warning)[0]))
         voter.wait_until(lambda status: "reinstalled" not in str(status["warnings"]), "the old machine expelled")
 
 
@@ -107,8 +107,7 @@ def test_two_federations_of_one_secret_say_so_and_the_printed_command_joins_them
             status = home.wait_until(lambda status: "second federation" in str(status["warnings"]), "the warning")
             commands += [(index, found) for found in re.findall(r"`zenmesh (join [^`]*)`", str(status["warnings"]))]
         ((index, command),) = commands
-        home = machines.homes[index]
-        ran = machines.lan.run(index, [*ZENMESH, *shlex.split(command), "--home", str(home.directory)], 120)
+        ran = machines.lan.run(index, [*ZENMESH, *shlex.split(command)], 120)
         assert ran.returncode == 0, ran.stderr
         one_federation(machines.homes, voters=1)
         assert not any("second federation" in str(home.status()["warnings"]) for home in machines.homes)

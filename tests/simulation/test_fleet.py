@@ -263,3 +263,12 @@ def test_two_federations_of_one_secret_both_say_so_and_agree_which_one_stays() -
 
     fleet.until(lambda: all(map(said, fleet.hosts)))
     assert ["zenmesh join /ip4/" in said(name) for name in fleet.hosts] == [True, True, False, False, False]
+
+
+def test_members_whose_only_voter_was_wiped_are_told_to_follow_it() -> None:
+    fleet = Fleet(3, expect=1, founders=1)
+    fleet.settle(*fleet.hosts)
+    fleet.wipe("s1")
+    fleet.settle("s1")
+    address = f"zenmesh join {fleet.hosts['s1'].address}/p2p/{fleet.hosts['s1'].peer} --abandon"
+    fleet.until(lambda: all(address in " ".join(fleet.status(name)["warnings"]) for name in ("s2", "s3")))

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from mesh.protocol.core.context import Context
+from mesh.protocol.core.reachability import reach
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.effects import Dial
 from mesh.protocol.events import PeerFound, PeerUp
@@ -63,9 +64,12 @@ class FleetMeetings(Service):
         for met in {met.said.federation: met for met in recent}.values():
             said = met.said
             twice = f"this secret has founded a second federation, in which {said.name} is a member"
+            words = ["zenmesh", "join", met.address, "--abandon", "--secret-file", context.config.secret_file]
+            command = f"run this on each machine of this one: `{shlex.join(words)}{context.config.home_option}`"
             if (said.members, said.federation) > (len(context.chain.members()), context.federation):
-                command = ["zenmesh", "join", met.address, "--abandon", "--secret-file", context.config.secret_file]
-                yield f"{twice}. To make them one, run this on each machine of this one: `{shlex.join(command)}`"
+                yield f"{twice}. To make them one, {command}"
+            elif reach(context, now).refusal:
+                yield f"{twice}. If the voters of this federation are lost for good, {command}"
             else:
                 yield f"{twice}. To make them one, its machines join this one: `zenmesh status` there has the command"
 

@@ -77,7 +77,8 @@ class FleetVotes(Service):
         expect, voters = self._context.config.expect, self._voters()
         if voters < expect <= self._most_voters and self._holder.votes:
             names = [self._context.name_of(swarm) for swarm in self._willing if not self._has_vote(swarm)]
-            remedy = f"run this on the voters: `zenmesh federation admit {names[0] if names else 'NAME'}`"
+            name = names[0] if names else "NAME"
+            remedy = f"run this on the voters: `zenmesh federation admit {name}{self._context.config.home_option}`"
             yield f"--expect asks for {expect} voters, and {voters} are left. To give a vote, {remedy}"
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
