@@ -12,7 +12,6 @@ from contextlib import suppress
 from pathlib import Path
 
 from bootstrap.home.format import holder_of
-from bootstrap.system.service_variables import for_any_directory
 from wire.errors import ZenmeshError
 from zenmesh import _launch
 
@@ -23,6 +22,8 @@ _LOOK_S = 0.05
 
 def start(home: Path, variables: Mapping[str, str] | None = None) -> subprocess.Popen[bytes]:
     """Start the node in a session of its own. The log of the run before is kept beside the new one."""
+    from bootstrap.system.service_variables import for_any_directory  # it loads the configuration's modules
+
     with suppress(FileNotFoundError):
         (home / LOG).replace(home / f"{LOG}.1")
     (home / LOG).touch(0o600)

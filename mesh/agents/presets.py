@@ -10,7 +10,7 @@ from typing import Any
 
 from mesh.agents.gateway.addresses import lacks_betas
 from mesh.agents.gateway.apis import APIS, PLACEHOLDER_KEY
-from mesh.agents.gateway.waits import AGENT_SILENCE_S
+from mesh.agents.gateway.timeouts import AGENT_SILENCE_S
 from mesh.protocol.agent_io import Pool, efforts_of
 from zenmesh.personal.places import Places
 

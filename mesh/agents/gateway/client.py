@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from mesh.agents.gateway.authorities import named_authorities
 from mesh.agents.gateway.failures import BAD_CERTIFICATE, CUT, NO_PROXY, SILENT, UNREACHABLE, words_of
 from mesh.agents.gateway.messages import UpstreamError
-from mesh.agents.gateway.waits import SILENCE_S, is_local
+from mesh.agents.gateway.timeouts import SILENCE_S, is_local
 
 CONNECT_S = 15.0
 KEEP_ALIVE_S = 60.0  # longer than most tool calls, to save a TLS handshake after each

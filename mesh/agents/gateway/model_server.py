@@ -17,7 +17,7 @@ from mesh.agents.gateway.client import CONNECT_S
 from mesh.agents.gateway.failures import error_in
 from mesh.agents.gateway.meter import as_object
 from mesh.agents.gateway.requests import Upstream
-from mesh.agents.gateway.waits import LOCAL_SILENCE_S, is_local
+from mesh.agents.gateway.timeouts import LOCAL_SILENCE_S, is_local
 
 _FOREIGN = b"invalid_encrypted_content"
 _BETAS = b"anthropic-beta"

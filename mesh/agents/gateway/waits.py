@@ -11,17 +11,9 @@ import trio
 from mesh.agents.gateway.messages import UpstreamError
 from mesh.protocol.task_events import Wait
 
-SILENCE_S = 900  # a model may think for minutes before its first byte
-LOCAL_SILENCE_S = 3600  # a model without a GPU reads some tens of tokens a second
-AGENT_SILENCE_S = LOCAL_SILENCE_S + 60  # an agent that hung up first would ask again, and each try would be counted
 NOTICE_S = 60  # the borrower is told of a silence this long
 
 SLOW = Wait(what="model", text="its server has sent nothing for over a minute; a long prompt can take many minutes")
-
-
-def is_local(url: str) -> bool:
-    """Return True for a server with plain HTTP, which is on the lender's machine or in her network."""
-    return url.startswith("http:")
 
 
 class Waits:
