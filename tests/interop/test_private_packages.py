@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -93,7 +94,10 @@ def test_a_package_manager_installs_and_the_token_is_nowhere(swarms, index, toke
     assert output.startswith(printed), output
     assert index.host not in output  # the lock file has the public address
     assert "PIP_CERT=" in seen
-    logs = [file.read_text(errors="replace") for file in named(swarms[0].directory.parent, "*.log")]
+    logs = []
+    for file in named(swarms[0].directory.parent, "*.log"):
+        with suppress(FileNotFoundError):  # the lender is deleting the task's directories
+            logs.append(file.read_text(errors="replace"))
     assert logs
     for secret in (TOKEN, LOGINS[0].split()[1]):
         assert secret not in "".join([json.dumps(task), *logs])
