@@ -2,7 +2,8 @@
 
 All run the same line, each in a network namespace, and find each other by mDNS. Four have been waiting. The clock
 starts with the last one's process, and so includes making its home and its keys. Five are to vote, so nothing can be
-founded before. For serf, the clock stops when each agent sees five members; it has no founding, and no votes.
+founded before. The agents of serf get the address of the first, and the clock stops when each sees five members. They
+have no founding, and no votes.
 """
 
 from __future__ import annotations
@@ -73,13 +74,13 @@ def _serfs() -> float:
 
 
 def _start_serf(lan: netns.Lan, index: int) -> None:
-    options = [f"-node=m{index}", f"-bind={lan.ipv4(index)}", "-iface=eth0", "-discover=lab"]
+    options = [f"-node=m{index}", f"-bind={lan.ipv4(index)}", f"-retry-join={lan.ipv4(0)}", "-retry-interval=1s"]
     lan.exec(index, ["serf", "agent", *options], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
 
 def _until_all_see(lan: netns.Lan, count: int) -> None:
     for index in range(count):
-        for _ in patiently(120):
+        for _ in patiently(120):  # an agent that gossip has missed hears of a member at its next full sync
             ran = lan.run(index, ["serf", "members", "-status=alive", "-format=json"])
             if ran.returncode == 0 and len(json.loads(ran.stdout)["members"]) == count:
                 break
