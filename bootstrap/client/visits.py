@@ -170,7 +170,7 @@ async def _ask(
                             raise Unavailable(trouble)
                     case MessageReceived(peer=other, message=message) if other == peer:
                         code, payload = unpack_message(message)
-                        if code == MessageType.REFUSAL and cbor.decode_as(payload, Refusal) == OTHER_SECRET:
+                        if code == MessageType.REFUSAL and cbor.decode_as(payload, Refusal).code == OTHER_SECRET.code:
                             raise Rejected(f"that member refused: {OTHER_SECRET.reason}")
                         if code == answer:
                             hear(payload)
