@@ -6,7 +6,7 @@ import os
 import subprocess
 from pathlib import Path
 
-from zenmesh._version import VERSION
+from zenmesh.common.version import VERSION
 
 __all__ = ["VERSION", "commit"]
 

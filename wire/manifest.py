@@ -1,4 +1,4 @@
-"""Wraps the directory manifest readers of `zenmesh._manifest`, so that a broken manifest raises DecodeError."""
+"""Wraps the directory manifest readers of `zenmesh.common.manifest`, so that a broken manifest raises DecodeError."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
 from wire.errors import DecodeError
-from zenmesh import _manifest
-from zenmesh._manifest import (
+from zenmesh.common import manifest
+from zenmesh.common.manifest import (
     CHUNK,
     HASH_SIZE,
     MAX_DEPTH,
@@ -60,18 +60,18 @@ __all__ = [
 def _decoding() -> Iterator[None]:
     try:
         yield
-    except _manifest.ManifestError as error:
+    except manifest.ManifestError as error:
         raise DecodeError(str(error)) from error
 
 
-read_root = _decoding()(_manifest.read_root)
-read_page = _decoding()(_manifest.read_page)
-start_of_page = _decoding()(_manifest.start_of_page)
-chunks_of_page = _decoding()(_manifest.chunks_of_page)
-check_size = _decoding()(_manifest.check_size)
+read_root = _decoding()(manifest.read_root)
+read_page = _decoding()(manifest.read_page)
+start_of_page = _decoding()(manifest.start_of_page)
+chunks_of_page = _decoding()(manifest.chunks_of_page)
+check_size = _decoding()(manifest.check_size)
 
 
 def in_order(entries: Iterable[Entry]) -> Iterator[Entry]:
     """Yield `entries`. Raises DecodeError at an entry that is a duplicate, or comes before its directory."""
     with _decoding():
-        yield from _manifest.in_order(entries)
+        yield from manifest.in_order(entries)

@@ -10,10 +10,10 @@ from __future__ import annotations
 import codecs
 import json
 
-from zenmesh._text import clean as clean
-from zenmesh._text import counted as counted
-from zenmesh._text import is_text as is_text
-from zenmesh._text import shortened as shortened
+from zenmesh.common.text import clean as clean
+from zenmesh.common.text import counted as counted
+from zenmesh.common.text import is_text as is_text
+from zenmesh.common.text import shortened as shortened
 
 _MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16"}
 

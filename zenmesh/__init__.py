@@ -13,6 +13,7 @@ Names load on first use, because every node and every command imports this packa
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from zenmesh import _renamed  # noqa: F401  imports of earlier releases keep working
 from zenmesh.errors import (
     Busy,
     NoQuorum,
@@ -60,30 +61,30 @@ __all__ = [
 
 _SUBMODULES = ("agent", "files", "results")
 _DEFINED_IN = {
-    "AsyncClient": "_async",
-    "AsyncMemory": "_async",
-    "AsyncPlan": "_async",
-    "AsyncTask": "_async",
-    "Client": "_client",
+    "AsyncClient": "client.async_client",
+    "AsyncMemory": "client.async_client",
+    "AsyncPlan": "client.async_client",
+    "AsyncTask": "client.async_client",
+    "Client": "client.client",
     "Conversation": "conversation.conversation",
-    "Plan": "_plan",
-    "Event": "_task",
-    "Memory": "_memory",
-    "Task": "_task",
-    "TaskOptions": "_submission",
-    "Transport": "_transport",
-    "connect": "_client",
+    "Plan": "plans.plan",
+    "Event": "client.task",
+    "Memory": "client.memory",
+    "Task": "client.task",
+    "TaskOptions": "client.submission",
+    "Transport": "client.transport",
+    "connect": "client.client",
 }
 
 if TYPE_CHECKING:
-    from zenmesh._async import AsyncClient, AsyncMemory, AsyncPlan, AsyncTask
-    from zenmesh._client import Client, connect
-    from zenmesh._memory import Memory
-    from zenmesh._plan import Plan
-    from zenmesh._submission import TaskOptions
-    from zenmesh._task import Event, Task
-    from zenmesh._transport import Transport
+    from zenmesh.client.async_client import AsyncClient, AsyncMemory, AsyncPlan, AsyncTask
+    from zenmesh.client.client import Client, connect
+    from zenmesh.client.memory import Memory
+    from zenmesh.client.submission import TaskOptions
+    from zenmesh.client.task import Event, Task
+    from zenmesh.client.transport import Transport
     from zenmesh.conversation.conversation import Conversation
+    from zenmesh.plans.plan import Plan
 else:
 
     def __getattr__(name: str) -> object:

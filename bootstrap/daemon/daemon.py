@@ -94,7 +94,7 @@ from wire.errors import Rejected, UsageError, ZenmeshError
 from wire.ids import PeerId
 from wire.rng import Rng
 from wire.types import MIB
-from zenmesh import _own_files
+from zenmesh.common import own_files
 
 if TYPE_CHECKING:
     from bootstrap.daemon.port_mapping.mapper import PortMapper
@@ -526,8 +526,8 @@ class Daemon:
         warnings += self._secret_file.warnings()
         if self._loop is not None and isinstance(self._loop.machine, Node):
             warnings += self._namesakes.warnings(self._loop.machine.context.chain, clock.now())
-        if _own_files.have_changed():
-            warnings.append(_own_files.RESTART)
+        if own_files.have_changed():
+            warnings.append(own_files.RESTART)
         if self._hook is not None and self._hook.last_failure:
             count = self._hook.stats["failures"]
             warnings.append(f"voting.hook failed {count} time(s), last: {self._hook.last_failure}")
@@ -548,10 +548,10 @@ _END = object()
 
 async def _watch_own_files() -> None:
     """Ask for a restart when an upgrade has replaced the files that this node runs from."""
-    while not _own_files.have_changed():
+    while not own_files.have_changed():
         await trio.sleep(MACHINE_PAUSE_S)
-        await trio.to_thread.run_sync(_own_files.look)
-    LOGGER.warning("%s", _own_files.RESTART)
+        await trio.to_thread.run_sync(own_files.look)
+    LOGGER.warning("%s", own_files.RESTART)
 
 
 def _ending() -> list[signal.Signals]:

@@ -40,7 +40,8 @@ from mesh.runtime.loop import Worker
 from mesh.runtime.reporting import LOGGER
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ConfigError, ZenmeshError
-from zenmesh import _own_files, files
+from zenmesh import files
+from zenmesh.common import own_files
 from zenmesh.images.names import ANY
 
 if TYPE_CHECKING:  # the module takes nearly 1 MB
@@ -117,7 +118,7 @@ class Pools:
             self._report(NotifyConfigured(bool(self.notify)))
         changed = [name for name in new if name in old and old[name] != new[name]]
         result = {"added": sorted(new.keys() - old), "changed": changed, "removed": sorted(old.keys() - new)}
-        if _own_files.have_changed():
+        if own_files.have_changed():
             return Success(result={**result, "needs_restart": True})
         return Success(result=result)
 

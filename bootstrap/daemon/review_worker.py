@@ -35,7 +35,7 @@ from mesh.runtime.loop import Worker
 from mesh.runtime.reporting import LOGGER
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ZenmeshError
-from zenmesh._own_files import FilesChanged
+from zenmesh.common.own_files import FilesChanged
 from zenmesh.files.git.commits import GitData
 from zenmesh.files.trees.errors import explained
 

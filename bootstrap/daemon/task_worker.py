@@ -22,7 +22,7 @@ from mesh.runtime.loop import Worker
 from mesh.runtime.reporting import LOGGER
 from mesh.storage.task_archive import SqliteArchive
 from wire.errors import ZenmeshError
-from zenmesh._manifest import shown
+from zenmesh.common.manifest import shown
 from zenmesh.files import Chunks
 
 NAMED_TESTS = 20

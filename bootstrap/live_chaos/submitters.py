@@ -17,7 +17,7 @@ from bootstrap.live_chaos.swarm import Swarm
 from bootstrap.live_chaos.worker import TYPE
 from bootstrap.live_chaos.writers import Pace
 from wire.errors import ZenmeshError
-from zenmesh._task import ENDED
+from zenmesh.client.task import ENDED
 
 NAP_S = (1.0, 5.0)  # how long a task takes its agent, at least and at most
 WAIT_S = 5  # the timeout of one `task/wait` call

@@ -19,11 +19,12 @@ from bootstrap.home.home import Home
 from bootstrap.home.socket_path import find_socket
 from bootstrap.live_chaos.worker import DONE
 from wire.errors import Unavailable, ZenmeshError
-from zenmesh import Client, _launch
-from zenmesh._transport import SocketTransport
+from zenmesh import Client
+from zenmesh.client.transport import SocketTransport
+from zenmesh.common import launch
 
-ZENMESH = tuple(_launch.command("frontends.cli"))
-LIAR = tuple(_launch.command("bootstrap.live_chaos.liar"))
+ZENMESH = tuple(launch.command("frontends.cli"))
+LIAR = tuple(launch.command("bootstrap.live_chaos.liar"))
 INVITES = ("--invites", "1000")  # for `federation create`: lets the first swarm invite all others as voters
 ANSWER_S = 10.0
 STOP_S = 10.0

@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from bootstrap.live_chaos.netns import sweep
-from zenmesh import _launch
+from zenmesh.common import launch
 
 _DONE = b"done"
 
@@ -25,7 +25,7 @@ _DONE = b"done"
 @contextlib.contextmanager
 def kept_clean(directory: Path, *, keep: bool) -> Iterator[None]:
     """Clean up after this process if it dies inside the block. With `keep`, the directory stays."""
-    command = _launch.command(__name__, str(directory), str(os.getpid()), "keep" if keep else "remove")
+    command = launch.command(__name__, str(directory), str(os.getpid()), "keep" if keep else "remove")
     watchdog = subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True)
     try:
         yield

@@ -29,7 +29,7 @@ from mesh.agents.gateway.private.tokens import BUNDLE, TRUST
 from mesh.agents.presets import Preset
 from mesh.agents.sandbox.tools import interpreter_of
 from wire.errors import ZenmeshError
-from zenmesh._directories import data_directory
+from zenmesh.common.directories import data_directory
 
 NODE = 26  # the major version that the agents are tested with
 RATTLER = "py-rattler==0.30.0"  # conda's own library. It is large, so it is fetched for this one use

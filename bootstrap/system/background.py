@@ -13,7 +13,7 @@ from pathlib import Path
 
 from bootstrap.home.format import holder_of
 from wire.errors import ZenmeshError
-from zenmesh import _launch
+from zenmesh.common import launch
 
 LOG = "node.log"  # in the home
 STOP_S = 60.0
@@ -28,7 +28,7 @@ def start(home: Path, variables: Mapping[str, str] | None = None) -> subprocess.
         (home / LOG).replace(home / f"{LOG}.1")
     (home / LOG).touch(0o600)
     variables = for_any_directory() if variables is None else variables
-    command = _launch.command("frontends.cli", "run", "--home", str(home), "--log-format", "text")
+    command = launch.command("frontends.cli", "run", "--home", str(home), "--log-format", "text")
     with (home / LOG).open("ab") as log:
         return subprocess.Popen(
             command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=variables, cwd="/", start_new_session=True

@@ -11,7 +11,7 @@ from pathlib import Path
 from bootstrap.system.platforms import Platform, platform_of
 from bootstrap.system.service import Service, ServiceState, manage
 from wire.errors import UsageError
-from zenmesh._directories import config_directory
+from zenmesh.common.directories import config_directory
 
 _HEAD = "# Written by `zenmesh service install`, and again at each upgrade."
 _UNIT = """\

@@ -14,7 +14,7 @@ from frontends.acp import markdown
 from frontends.acp.editor import Content, Editor, text_content
 from frontends.acp.paths import local_path
 from mesh.protocol.task_events import Action, escaped
-from zenmesh._times import expected_text
+from zenmesh.common.times import expected_text
 
 if TYPE_CHECKING:
     from zenmesh.results import TaskEvent, TaskInfo

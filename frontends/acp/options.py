@@ -10,9 +10,9 @@ from acp import schema
 
 from frontends.acp.markdown import label
 from zenmesh import Client, Rejected, UsageError
-from zenmesh._policy import allowed_text
-from zenmesh._settings import offered_by
-from zenmesh._submission import several
+from zenmesh.client.submission import several
+from zenmesh.common.policy import allowed_text
+from zenmesh.common.settings import offered_by
 from zenmesh.conversation.offers import Offer, coding_offers
 
 DEFAULT, PLAN = "default", "plan"

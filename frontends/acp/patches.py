@@ -15,8 +15,8 @@ from frontends.acp.editor import Content, Editor, text_content
 from frontends.acp.paths import local_path
 from wire.text import counted
 from zenmesh import Task, ZenmeshError
-from zenmesh._async import in_thread
-from zenmesh._manifest import KIB, MIB, Kind
+from zenmesh.client.async_client import in_thread
+from zenmesh.common.manifest import KIB, MIB, Kind
 from zenmesh.conversation.preview import previewed
 from zenmesh.files import Change
 from zenmesh.files.git.unreadable import Form, form_of

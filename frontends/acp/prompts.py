@@ -20,7 +20,7 @@ from frontends.acp import markdown
 from frontends.acp.editor import Editor
 from frontends.acp.paths import inside
 from zenmesh import UsageError
-from zenmesh._async import in_thread
+from zenmesh.client.async_client import in_thread
 from zenmesh.conversation.mentions import private_files
 from zenmesh.files.trees.errors import explained
 

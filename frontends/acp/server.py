@@ -21,7 +21,7 @@ from frontends.acp import commands, markdown, notes
 from frontends.acp.editor import Editor
 from frontends.acp.session import Connect, Session
 from zenmesh import UsageError, ZenmeshError
-from zenmesh._async import in_thread
+from zenmesh.client.async_client import in_thread
 
 PAGE = 50  # sessions of one list
 MENU_S = 0.2  # Zed drops an update that comes too soon after the answer that opens its session

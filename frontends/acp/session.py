@@ -20,8 +20,8 @@ from frontends.acp.turns import Turns
 from frontends.acp.user import EditorUser
 from frontends.text.turns import review_lines
 from zenmesh import Client, Conversation, Task, TaskFailed, UsageError, ZenmeshError
-from zenmesh._async import in_thread
-from zenmesh._submission import TaskOptions
+from zenmesh.client.async_client import in_thread
+from zenmesh.client.submission import TaskOptions
 from zenmesh.conversation.conversation import limits_after
 from zenmesh.conversation.mentions import offer_instructions
 from zenmesh.conversation.opening import Wishes

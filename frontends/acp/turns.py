@@ -14,8 +14,8 @@ from frontends.acp.editor import Editor
 from frontends.acp.events import TurnView
 from mesh.protocol.spending import dollars, micro_usd
 from zenmesh import Task, ZenmeshError
-from zenmesh._async import in_thread
-from zenmesh._task import ENDED
+from zenmesh.client.async_client import in_thread
+from zenmesh.client.task import ENDED
 
 if TYPE_CHECKING:
     from zenmesh.results import TaskEvent, TaskInfo

@@ -11,8 +11,8 @@ import acp
 from frontends.acp import markdown, patches
 from frontends.acp.editor import Editor
 from zenmesh import Conversation, UsageError
-from zenmesh._async import in_thread
-from zenmesh._task import ENDED
+from zenmesh.client.async_client import in_thread
+from zenmesh.client.task import ENDED
 from zenmesh.conversation.user import User
 from zenmesh.files import Change
 from zenmesh.files.git.visible import readable

@@ -15,7 +15,7 @@ from frontends.chat.facts import show_cost, show_status
 from frontends.chat.talk import Talk
 from frontends.chat.user import ChatUser
 from zenmesh import UsageError
-from zenmesh._submission import MAX_ATTACHMENTS
+from zenmesh.client.submission import MAX_ATTACHMENTS
 from zenmesh.conversation import commands as shared
 from zenmesh.conversation.mentions import file_named
 

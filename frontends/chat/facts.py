@@ -13,8 +13,8 @@ from frontends.chat.talk import Talk, branch_in
 from frontends.chat.waits import wait_of_turn
 from frontends.text.costs import cost_text, usd_cell, usd_text
 from wire.text import counted, shortened
-from zenmesh._async import in_thread
-from zenmesh._session import given
+from zenmesh.client.async_client import in_thread
+from zenmesh.client.session import given
 from zenmesh.conversation.conversation import limits_after
 from zenmesh.conversation.offers import offline_members
 from zenmesh.files.borrower.switching import branch_text

@@ -21,8 +21,8 @@ from frontends.chat.transcript import Transcript
 from frontends.chat.view import View
 from frontends.text.turns import review_lines
 from zenmesh import Busy, Client, Conversation, NotRunning, Task, ZenmeshError
-from zenmesh._async import in_thread
-from zenmesh._submission import is_rewind
+from zenmesh.client.async_client import in_thread
+from zenmesh.client.submission import is_rewind
 from zenmesh.conversation.conversation import has_own_check
 
 if TYPE_CHECKING:

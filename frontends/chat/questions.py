@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from frontends.chat.choice import Choice, Option
 from frontends.chat.view import View
 from zenmesh import Task
-from zenmesh._async import in_thread
+from zenmesh.client.async_client import in_thread
 
 if TYPE_CHECKING:
     from zenmesh.results import TaskEvent

@@ -20,8 +20,8 @@ from frontends.chat.talk import Talk
 from frontends.chat.user import ChatUser
 from wire.text import counted
 from zenmesh import UsageError
-from zenmesh._async import in_thread
-from zenmesh._submission import MAX_ATTACHMENTS
+from zenmesh.client.async_client import in_thread
+from zenmesh.client.submission import MAX_ATTACHMENTS
 from zenmesh.conversation.command_output import KEPT, attachment_of
 
 _QUIET_S = 0.1  # a background process may hold the pipe open, so the reader also looks whether the shell has ended

@@ -21,9 +21,9 @@ from frontends.text.costs import usd_cell
 from frontends.text.turns import changes_text, last_turn_text
 from wire.text import counted, shortened
 from zenmesh import Client, Conversation, Rejected, TaskOptions, UsageError, ZenmeshError
-from zenmesh._async import in_thread
-from zenmesh._settings import SETTINGS
-from zenmesh._submission import several
+from zenmesh.client.async_client import in_thread
+from zenmesh.client.submission import several
+from zenmesh.common.settings import SETTINGS
 from zenmesh.conversation import mentions
 from zenmesh.conversation.offers import Offer, coding_offers, who_pays
 from zenmesh.conversation.opening import Wishes

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from frontends.chat.talk import Talk
 from frontends.chat.transcript import Transcript
-from zenmesh._times import time_text
+from zenmesh.common.times import time_text
 
 if TYPE_CHECKING:
     from zenmesh.results import TaskInfo

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any
 import zenmesh
 from wire.errors import NotRunning, UsageError
 from wire.text import clean, dump_json, saved_text
-from zenmesh._target import is_home
-from zenmesh._transport import TIMEOUT_S, SocketTransport
+from zenmesh.client.target import is_home
+from zenmesh.client.transport import TIMEOUT_S, SocketTransport
 
 if TYPE_CHECKING:
     from bootstrap.home.home import Home

@@ -24,7 +24,7 @@ from frontends.cli import failures
 from frontends.cli.node.start_screen import StartScreen
 from frontends.text import complaints
 from wire.errors import FailureKind, ZenmeshError
-from zenmesh import _launch, _own_files
+from zenmesh.common import launch, own_files
 
 INTERRUPTED = 130  # as shells count it: 128 + SIGINT
 CRASH = "crash.txt"
@@ -44,7 +44,7 @@ def become_node(order: Order) -> NoReturn:
     """Replace this process by the node."""
     order_text = json.dumps(msgspec.to_builtins(order, enc_hook=str))  # msgspec's JSON refuses non-UTF-8 paths
     sys.stdout.flush()
-    os.execv(sys.executable, _launch.command("frontends.cli.start", "node_process", order_text))
+    os.execv(sys.executable, launch.command("frontends.cli.start", "node_process", order_text))
 
 
 def main(order_text: str) -> int:
@@ -81,7 +81,7 @@ def _crashed(error: Exception, home: Path) -> complaints.Complaint:
 
 
 def _run(order: Order) -> None:
-    _own_files.watch()
+    own_files.watch()
     from mesh.runtime.stubs import import_libp2p_lean
 
     import_libp2p_lean()  # before anything imports the real modules that are stubbed for libp2p

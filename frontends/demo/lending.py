@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from bootstrap.live_chaos.swarm import Swarm
 from frontends.demo import coder, shop
 from frontends.demo.stage import SCRIPTED, Story, make_project, missing, until
-from zenmesh import _launch
+from zenmesh.common import launch
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,7 +42,7 @@ _IN_SANDBOX = _Variant(
 # An ordinary open pool: the node runs no check for it, and takes neither commits nor a history from it.
 _WITHOUT_SANDBOX = _Variant(
     agent="the demo's script as a plain program. It runs the check itself",
-    lend=f"--open --mode lines -- {shlex.join(_launch.command('frontends.demo.stand_in'))}",
+    lend=f"--open --mode lines -- {shlex.join(launch.command('frontends.demo.stand_in'))}",
     first="--repo . --branch draft",
     between=("git worktree add -q ../draft draft",),
     second="--type coder --repo ../draft --branch fix",

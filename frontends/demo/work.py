@@ -13,7 +13,7 @@ from pathlib import Path
 
 import zenmesh
 from bootstrap.live_chaos.swarm import Swarm
-from zenmesh import _launch
+from zenmesh.common import launch
 from zenmesh.errors import ZenmeshError
 
 PROMPTS = {"formatter": "Use double quotes in {}", "reviewer": "Find long functions in {}"}
@@ -26,7 +26,7 @@ def lend(swarms: list[Swarm]) -> None:
     """Give the swarms their agents, before they start. The first has too few for its work, so it borrows."""
     for index, swarm in enumerate(swarms):
         for kind in PROMPTS if index else ["reviewer"]:
-            swarm.lend(kind, _launch.command("frontends.demo.editor", kind))
+            swarm.lend(kind, launch.command("frontends.demo.editor", kind))
 
 
 def turns(swarms: list[Swarm], directory: Path) -> Iterator[None]:

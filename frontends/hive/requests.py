@@ -19,7 +19,7 @@ import msgspec
 from frontends.hive.hives import PRIVATE
 from frontends.hive.journal import Answer, Journal
 from zenmesh import Client, NotRunning, StorageError, Task, Unavailable, UsageError, ZenmeshError
-from zenmesh._plan_file import PlanFile
+from zenmesh.plans.plan_file import PlanFile
 from zenmesh.results import Priority, Subject
 
 PENDING = ("BEGUN", "QUEUED", "RUNNING")

@@ -16,9 +16,9 @@ from bootstrap.system import git_variables
 from bootstrap.version import VERSION
 from frontends.mcp.tools import Tools
 from zenmesh import Client, ZenmeshError
-from zenmesh._async import in_thread
-from zenmesh._quoting import quoted
-from zenmesh._target import home_named, is_home
+from zenmesh.client.async_client import in_thread
+from zenmesh.client.target import home_named, is_home
+from zenmesh.common.quoting import quoted
 
 _INSTRUCTIONS = (
     "zenmesh lets you give tasks to AI agents and programs of other teams (swarms). Call find_agents, then "

@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import Any, Literal
 
 from zenmesh import Client, Task, UsageError, WaitTimeout
-from zenmesh._plan_file import PlanFile
-from zenmesh._quoting import MAX_BYTES, quoted
+from zenmesh.common.quoting import MAX_BYTES, quoted
 from zenmesh.conversation.conversation import next_turn
 from zenmesh.files.borrower import origins
 from zenmesh.files.git import git
 from zenmesh.files.git.visible import files_of
+from zenmesh.plans.plan_file import PlanFile
 from zenmesh.results import PlanInfo
 
 MAX_WAIT_S = 40  # clients give up on a tool after 45 to 60 s

@@ -39,7 +39,7 @@ from mesh.api.routes import PREFIX, answer
 from mesh.api.server import Limits
 from mesh.protocol.commands import Failure, FailureKind
 from zenmesh import Client
-from zenmesh._settings import offered_by
+from zenmesh.common.settings import offered_by
 from zenmesh.conversation.settings import restricted_request
 from zenmesh.errors import UsageError, ZenmeshError, code_of
 

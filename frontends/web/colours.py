@@ -17,7 +17,7 @@ from typing import Any
 from pygments.lexers import find_lexer_class_for_filename
 from pygments.token import Comment, Generic, Keyword, Name, Number, String
 
-from zenmesh import _launch
+from zenmesh.common import launch
 
 PATIENCE_S = 20
 
@@ -47,7 +47,7 @@ def coloured(code: str, lexer: Any) -> Iterator[tuple[str | None, str]]:
 
 def coloured_files(files: Sequence[tuple[str, list[str]]]) -> list[list[Line]]:
     """Return the lines of each pair of a file's name and its lines, coloured where that is possible. This blocks."""
-    command, asked = _launch.command(__name__), json.dumps(files).encode()
+    command, asked = launch.command(__name__), json.dumps(files).encode()
     try:
         output = subprocess.run(command, input=asked, capture_output=True, timeout=PATIENCE_S).stdout
     except subprocess.TimeoutExpired as late:

@@ -11,7 +11,7 @@ import msgspec
 from frontends.web.colours import Line, coloured_files
 from wire.text import clean
 from zenmesh import Client
-from zenmesh._submission import work_of
+from zenmesh.client.submission import work_of
 from zenmesh.errors import UsageError
 from zenmesh.files.borrower import origins
 from zenmesh.files.git.diffing import cut_warning, missing_from

@@ -53,8 +53,8 @@ from mesh.protocol.agent_io import Lack, Pool, Project, RunEnded
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ZenmeshError
 from zenmesh import files
-from zenmesh._checker import CHECKER
-from zenmesh._manifest import read_root
+from zenmesh.common.checker import CHECKER
+from zenmesh.common.manifest import read_root
 
 LOGGER = logging.getLogger("zenmesh.agents")
 

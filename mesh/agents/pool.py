@@ -83,7 +83,8 @@ from mesh.protocol.agent_io import (
 )
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ZenmeshError
-from zenmesh import _own_files, files
+from zenmesh import files
+from zenmesh.common import own_files
 
 DISK_S = 0.25  # the interval between checks of the machine, such as its free disk
 ROOM = SPARE_DISK * 5 // 4  # free space needed before agents take work again
@@ -178,7 +179,7 @@ class Agents:
     def change(self, pools: Sequence[Pool], sandbox: Sandbox, blocked: tuple[str, ...] = ()) -> None:
         """Replace the pools. Running tasks go on, except those of `blocked` swarms."""
         self.pools, self.sandbox = tuple(pools), sandbox
-        if _own_files.look():
+        if own_files.look():
             self._heed_upgrade()
         self._apply()
         self._host.warm.recall_all()
@@ -373,7 +374,7 @@ class Agents:
             await self._changes.until(lambda: self._kept)
             await trio.sleep(DISK_S)
             self._watch_disk()
-            if _own_files.have_changed():
+            if own_files.have_changed():
                 self._heed_upgrade()
             if self._full:
                 self._host.cache.clear()
@@ -472,7 +473,7 @@ class Agents:
 
     def _run_task(self, order: RunTask) -> None:
         agent = self._agents.get(order.agent)
-        if agent is not None and agent.context.pool.coding_agent and _own_files.look():  # its adapter needs them
+        if agent is not None and agent.context.pool.coding_agent and own_files.look():  # its adapter needs them
             self._heed_upgrade()
         if agent is None:
             error = f"there is no agent {order.agent}"

@@ -28,10 +28,10 @@ from mesh.api import files, metrics, process, routes, sockets
 from mesh.api.metrics import Metrics
 from mesh.protocol.commands import Failure, FailureKind, GetStatus, Operation, Outcome, Success
 from mesh.protocol.features import FEATURES
-from mesh.protocol.work.talk.conversation_list import ShowConversation
+from mesh.protocol.work.borrower.conversations.listing import ShowConversation
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ConfigError, ZenmeshError, no_listening
-from zenmesh._version import VERSION
+from zenmesh.common.version import VERSION
 
 READY = "OPERATIONAL"
 _METRICS, _HEALTH = "/metrics", "/healthz"

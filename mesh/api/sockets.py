@@ -14,11 +14,11 @@ import struct
 from pathlib import Path
 
 from wire.errors import Busy, ConfigError
-from zenmesh._sockets import MAX_ADDRESS as MAX_ADDRESS
-from zenmesh._sockets import UCRED
-from zenmesh._sockets import address_of as address_of
-from zenmesh._sockets import connect as connect
-from zenmesh._sockets import suspended_peer as suspended_peer
+from zenmesh.common.sockets import MAX_ADDRESS as MAX_ADDRESS
+from zenmesh.common.sockets import UCRED
+from zenmesh.common.sockets import address_of as address_of
+from zenmesh.common.sockets import connect as connect
+from zenmesh.common.sockets import suspended_peer as suspended_peer
 
 BACKLOG = 512
 _XUCRED = struct.Struct("II68x")  # macOS: version, uid, groups

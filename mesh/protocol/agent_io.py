@@ -19,9 +19,9 @@ from msgspec import Meta
 
 from mesh.protocol.spending import NO_LIMITS, Limits, Quota, Usage
 from mesh.protocol.task_events import Name
-from zenmesh._needs import HOST, MAX_NAME, MAX_NEEDS, MAX_VARIABLE, TOOL, VARIABLE
-from zenmesh._services import MAX_READY_S, MAX_SERVICES, SERVICE_NAME
-from zenmesh._shell import hiding_filter
+from zenmesh.project.needs import HOST, MAX_NAME, MAX_NEEDS, MAX_VARIABLE, TOOL, VARIABLE
+from zenmesh.project.services import MAX_READY_S, MAX_SERVICES, SERVICE_NAME
+from zenmesh.project.shell import hiding_filter
 
 WAITS = "it waits for"  # an `AgentGone` whose reason begins with this text is not a failure
 TOKENS_PER_DAY = 2_000_000  # for each borrower of a pool, unless the lender names another number

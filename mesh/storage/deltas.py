@@ -30,7 +30,7 @@ from wire.delta import (
 from wire.errors import DecodeError
 from wire.manifest import CHUNK, Entry, Kind, Root, hashes_of, read_page, read_root, start_of_page
 from wire.types import KIB
-from zenmesh._manifest import FILES, order
+from zenmesh.common.manifest import FILES, order
 
 MAX_PLAIN = 128 * KIB  # bytes of chunks that replace nothing. The receiver may have them from elsewhere
 MAX_LEFT_OUT = 8  # after so many chunks that do not fit, the directory counts as new

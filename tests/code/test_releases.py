@@ -9,7 +9,7 @@ from consensus.governance.state import RULES, RULES_SINCE
 from mesh.protocol.features import Feature, first_release_with, release_of
 from tests.code.sources import ROOT
 from tests.support.releases import COMMITS
-from zenmesh._version import VERSION
+from zenmesh.common.version import VERSION
 
 
 def assigned(commit: str, path: str) -> dict[str, str]:

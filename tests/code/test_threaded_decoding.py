@@ -1,4 +1,4 @@
-"""Types that threads decode are prepared first, since msgspec can crash otherwise (`zenmesh._structs`)."""
+"""Types that threads decode are prepared first, since msgspec can crash otherwise (`zenmesh.common.structs`)."""
 
 import ast
 import builtins
@@ -14,7 +14,7 @@ PLAIN = {*dir(builtins), "msgspec"}  # these have no annotations to read
 TWO_THREADS = """
 from __future__ import annotations
 import msgspec, threading
-from zenmesh._structs import prepare
+from zenmesh.common.structs import prepare
 begun, decoded = threading.Event(), threading.Event()
 def slow():
     if threading.current_thread() is not threading.main_thread():
@@ -38,7 +38,10 @@ def test_two_threads_decode_a_prepared_type() -> None:
 
 def test_the_modules_that_run_in_threads_prepare_the_types_that_they_decode() -> None:
     folders = "zenmesh/files/*", "mesh/agents", "mesh/agents/run", "mesh/agents/sandbox", "mesh/agents/workspaces"
-    paths = [ROOT / "zenmesh/_manifest.py", *(path for folder in folders for path in ROOT.glob(f"{folder}/*.py"))]
+    paths = [
+        ROOT / "zenmesh/common/manifest.py",
+        *(path for folder in folders for path in ROOT.glob(f"{folder}/*.py")),
+    ]
     decoding, unprepared = set(), {}
     for path in paths:
         calls = [node for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.Call)]

@@ -10,7 +10,7 @@ import pytest
 from tests.support.agents import bubblewrap
 from tests.support.coding import git, repository, submit, typed
 from tests.support.processes import QUICK, Federation, patiently
-from zenmesh._own_files import PACKAGES, RESTART, ROOT
+from zenmesh.common.own_files import PACKAGES, RESTART, ROOT
 
 pytestmark = pytest.mark.processes
 

@@ -17,7 +17,7 @@ from tests.support.commands import conforms
 from tests.support.processes import ZENMESH, Federation
 from tests.support.trees import LINES, exactly, repository, scramble, sh, write
 from wire.types import MIB
-from zenmesh._submission import MAX_DATA
+from zenmesh.client.submission import MAX_DATA
 
 pytestmark = [pytest.mark.processes, pytest.mark.usefixtures("forks")]
 

@@ -10,9 +10,9 @@ from chaos.coding import Workspaces
 from chaos.runner import run
 from chaos.scenario import Scenario
 from mesh.protocol.work.borrower import submission
+from mesh.protocol.work.borrower.conversations.steering import Steering
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.lender import runs
-from mesh.protocol.work.talk.steering import Steering
 from wire.time import SECOND
 
 TALK = Scenario(

@@ -34,7 +34,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, NoReturn
 
-from zenmesh._launch import LAUNCHER
+from zenmesh.common.launch import LAUNCHER
 
 ROOT = Path(__file__).parents[2]
 AVAILABLE = hasattr(os, "pidfd_open")  # on Linux

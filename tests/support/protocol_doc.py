@@ -56,7 +56,7 @@ from tests.support.protocol_examples import ABOUT, EXAMPLES
 from tests.support.protocol_tables import PROTOCOL_TABLES
 from wire import delta
 from wire.types import MIB
-from zenmesh import _manifest as manifest
+from zenmesh.common import manifest
 
 ROOT = Path(__file__).parents[2]
 CHAPTERS = ROOT / "docs" / "protocol"

@@ -1,10 +1,10 @@
-"""Writes the manual's tables of a task's settings from `zenmesh._settings`."""
+"""Writes the manual's tables of a task's settings from `zenmesh.common.settings`."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from zenmesh._settings import SETTINGS, Derived, Gets, Setting
+from zenmesh.common.settings import SETTINGS, Derived, Gets, Setting
 
 FRONT_ENDS = {
     "chat": "chat",

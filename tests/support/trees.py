@@ -14,7 +14,7 @@ from pathlib import Path
 
 from mesh.storage.chunks import MissingChunk
 from zenmesh import files
-from zenmesh._manifest import CHUNK, SMALL
+from zenmesh.common.manifest import CHUNK, SMALL
 
 LINES = "".join(f"line {number}\n" for number in range(1, 21))
 NAMES = ("a", "b", "a.b", "a-b", "-rf", "two words", "line\nbreak", "grüße", os.fsdecode(b"\xff"), ":x", '"', "...")

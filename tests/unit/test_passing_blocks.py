@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from zenmesh import Rejected
-from zenmesh._submission import option_fields
+from zenmesh.client.submission import option_fields
 from zenmesh.conversation import settings
 from zenmesh.conversation.conversation import Conversation
 

@@ -10,7 +10,7 @@ from frontends.cli.work.user_settings import offer_personal
 from mesh.agents.presets import PRESETS
 from mesh.storage.chunks import ChunkStore
 from zenmesh import UsageError, files
-from zenmesh._settings import Derived
+from zenmesh.common.settings import Derived
 from zenmesh.conversation.opening import Wishes
 from zenmesh.conversation.settings import user_settings, with_defaults
 from zenmesh.personal import front_matter, receiving, sending

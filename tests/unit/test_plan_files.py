@@ -7,10 +7,10 @@ import pytest
 from frontends.cli.work.plans import _show_order
 from tests.support.trees import repository, sh
 from zenmesh import UsageError
-from zenmesh._plan import _check_branches
-from zenmesh._plan_draft import _check, _file_in, _offers
-from zenmesh._plan_file import PlanFile
-from zenmesh._plan_steps import with_merges, with_types
+from zenmesh.plans.draft import _check, _file_in, _offers
+from zenmesh.plans.plan import _check_branches
+from zenmesh.plans.plan_file import PlanFile
+from zenmesh.plans.steps import with_merges, with_types
 
 GOOD = '[steps.second]\ntype = "t"\ntext = """\nÄ\n[steps.no]\n"""\nneeds = "first"\n'
 GOOD += '[steps.first]\nswarm = "alice"\ntext = "x"\n'

@@ -6,9 +6,9 @@ import pytest
 
 from tests.support.trees import MemoryChunks, repository, sh
 from zenmesh import UsageError
-from zenmesh._plan_base import Bases
-from zenmesh._plan_file import PlanFile
-from zenmesh._plan_steps import step_fields, with_merges
+from zenmesh.plans.base import Bases
+from zenmesh.plans.plan_file import PlanFile
+from zenmesh.plans.steps import step_fields, with_merges
 
 
 class Node:

@@ -9,7 +9,7 @@ import subprocess
 
 import pytest
 
-from zenmesh._shell import hiding_filter, strict
+from zenmesh.project.shell import hiding_filter, strict
 
 SHELLS = ["sh", *filter(shutil.which, ["bash"])]
 FAILING = [

@@ -19,9 +19,9 @@ from mesh.protocol.work.borrower.derivation import derive
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.commands import TaskSubmit
 from zenmesh import TaskOptions
-from zenmesh._plan_file import STEP_FIELDS, Step
-from zenmesh._plan_steps import with_merges
-from zenmesh._settings import SETTINGS, Derived, Gets, offered_by
+from zenmesh.common.settings import SETTINGS, Derived, Gets, offered_by
+from zenmesh.plans.plan_file import STEP_FIELDS, Step
+from zenmesh.plans.steps import with_merges
 
 VALUES = {
     "history": True,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from zenmesh._test_files import touched_tests
+from zenmesh.common.test_files import touched_tests
 
 TESTS = """
     tests/helpers.py shop/test_cart.py shop/cart_test.py shop/tests.py conftest.py shop/conftest.py pytest.ini

@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
-from zenmesh._text import counted, shortened
-from zenmesh._version import node_too_old
+from zenmesh.common.text import counted, shortened
+from zenmesh.common.version import node_too_old
 from zenmesh.conversation.conversation import Conversation
 from zenmesh.conversation.offers import coding_offers
 from zenmesh.conversation.user import User, waiting

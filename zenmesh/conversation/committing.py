@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from functools import partial
 
-from zenmesh._async import in_thread
-from zenmesh._task import Task, _path
-from zenmesh._text import clean, counted
+from zenmesh.client.async_client import in_thread
+from zenmesh.client.task import Task, _path
+from zenmesh.common.text import clean, counted
 from zenmesh.conversation.conversation import Conversation
 from zenmesh.conversation.drafts import Drafts
 from zenmesh.conversation.hooks import Hooks

@@ -9,13 +9,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Unpack, cast
 
-from zenmesh._client import Client
-from zenmesh._conversation_list import LAST, last_of_branch, show, turn_to_continue
-from zenmesh._session import given
-from zenmesh._submission import Patterns, TaskOptions, blocked_swarms, is_rewind, several, work_of
-from zenmesh._target import StrPath
-from zenmesh._task import ENDED, Task, _path, printable
+from zenmesh.client.client import Client
+from zenmesh.client.session import given
+from zenmesh.client.submission import Patterns, TaskOptions, blocked_swarms, is_rewind, several, work_of
+from zenmesh.client.target import StrPath
+from zenmesh.client.task import ENDED, Task, _path, printable
 from zenmesh.conversation import notes
+from zenmesh.conversation.listing import LAST, last_of_branch, show, turn_to_continue
 from zenmesh.errors import NotRunning, UsageError, ZenmeshError
 
 if TYPE_CHECKING:
@@ -364,7 +364,7 @@ class Conversation:
 
     def _place(self, sent: str) -> Path:
         """Return the directory that corresponds to the files of a turn now. Raises DirectoryError."""
-        from zenmesh._manifest import read_root
+        from zenmesh.common.manifest import read_root
         from zenmesh.files.borrower import origins
         from zenmesh.files.borrower.conversation import place_of
         from zenmesh.files.trees.errors import explained
@@ -408,7 +408,7 @@ class Conversation:
 
     def _tell_taken_away(self, work: Task) -> None:
         """Name the applied work of earlier turns that git has taken away since. The last turn's patch lacks it."""
-        from zenmesh._manifest import shown
+        from zenmesh.common.manifest import shown
         from zenmesh.files.borrower.pending import taken_away
         from zenmesh.files.git.sent_tree import SentTree
         from zenmesh.files.trees.errors import explained, some

@@ -13,11 +13,11 @@ from functools import cached_property, partial
 from hashlib import sha256
 from pathlib import Path
 
-from zenmesh._client import Client
-from zenmesh._draft_jobs import COMMIT, PULL_REQUEST
-from zenmesh._submission import TaskOptions
-from zenmesh._task import Task
-from zenmesh._text import clean, shortened
+from zenmesh.client.client import Client
+from zenmesh.client.submission import TaskOptions
+from zenmesh.client.task import Task
+from zenmesh.common.draft_jobs import COMMIT, PULL_REQUEST
+from zenmesh.common.text import clean, shortened
 from zenmesh.conversation.conversation import next_turn
 from zenmesh.conversation.settings import has_coding_agent
 from zenmesh.errors import UsageError, ZenmeshError

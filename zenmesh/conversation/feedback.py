@@ -8,9 +8,9 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from zenmesh._client import Client
-from zenmesh._submission import work_of
-from zenmesh._text import clean, counted
+from zenmesh.client.client import Client
+from zenmesh.client.submission import work_of
+from zenmesh.common.text import clean, counted
 from zenmesh.conversation.conversation import Conversation
 from zenmesh.conversation.publishing import is_uncommitted
 from zenmesh.conversation.pulls.destination import Wishes

@@ -13,7 +13,7 @@ from contextlib import suppress
 from hashlib import file_digest, sha256
 from pathlib import Path
 
-from zenmesh._manifest import MIB
+from zenmesh.common.manifest import MIB
 from zenmesh.files.borrower import origins
 from zenmesh.files.git import git
 from zenmesh.files.git.hooks import OF_A_COMMIT, commit_hooks, configured_hooks, hooks_directory

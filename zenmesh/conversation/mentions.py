@@ -11,8 +11,8 @@ from itertools import islice
 from pathlib import Path
 from urllib.parse import unquote
 
-from zenmesh._async import in_thread
-from zenmesh._submission import MAX_ATTACHMENTS, several
+from zenmesh.client.async_client import in_thread
+from zenmesh.client.submission import MAX_ATTACHMENTS, several
 from zenmesh.conversation.conversation import Conversation
 from zenmesh.conversation.settings import restrictions
 from zenmesh.conversation.user import User

@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
-from zenmesh._checker import CHECKER
-from zenmesh._client import Client
-from zenmesh._conversation_list import rows as conversations
-from zenmesh._policy import access_text, allowed_text, forbidden_text, payer_text, withdrawn_text
+from zenmesh.client.client import Client
+from zenmesh.common.checker import CHECKER
+from zenmesh.common.policy import access_text, allowed_text, forbidden_text, payer_text, withdrawn_text
+from zenmesh.conversation.listing import rows as conversations
 from zenmesh.errors import Rejected
 
 STARTING_S = 10  # after its start, a node may not have all offers

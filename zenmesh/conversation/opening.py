@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from zenmesh._client import Client
-from zenmesh._settings import Derived, TaskOptions
+from zenmesh.client.client import Client
+from zenmesh.common.settings import Derived, TaskOptions
 from zenmesh.conversation.conversation import Conversation
 from zenmesh.conversation.offers import Offer
 from zenmesh.conversation.settings import with_defaults

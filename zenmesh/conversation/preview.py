@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from zenmesh._task import Task
+from zenmesh.client.task import Task
 from zenmesh.files.borrower.conversation import Conversation
 from zenmesh.files.borrower.forks import fork_on_disk
 from zenmesh.files.borrower.merging import Merge, Overlay

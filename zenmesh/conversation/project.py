@@ -8,16 +8,16 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from zenmesh._project import FILE, known_to_node, project_fields
-from zenmesh._session import Session
-from zenmesh._settings import TaskOptions
-from zenmesh._submission import several
-from zenmesh._text import clean
-from zenmesh._version import node_too_old
+from zenmesh.client.session import Session
+from zenmesh.client.submission import several
+from zenmesh.common.settings import TaskOptions
+from zenmesh.common.text import clean
+from zenmesh.common.version import node_too_old
 from zenmesh.conversation import notes
 from zenmesh.errors import UsageError
 from zenmesh.files.borrower import origins
 from zenmesh.images.choosing import with_image
+from zenmesh.project.project_file import FILE, known_to_node, project_fields
 
 _OPTIONS = ("setup", "check", "check_rounds")
 # The node passes on a field that a turn does not name. These values take one back.

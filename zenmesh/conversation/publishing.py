@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from zenmesh._task import Task
+from zenmesh.client.task import Task
 from zenmesh.conversation.committing import Committing
 from zenmesh.conversation.conversation import Conversation
 from zenmesh.conversation.pulls.destination import Wishes

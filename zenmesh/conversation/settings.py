@@ -10,9 +10,9 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
-from zenmesh._session import Session
-from zenmesh._settings import Derived, TaskOptions
-from zenmesh._submission import blocked_swarms, several
+from zenmesh.client.session import Session
+from zenmesh.client.submission import blocked_swarms, several
+from zenmesh.common.settings import Derived, TaskOptions
 from zenmesh.errors import Rejected
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ def user_settings(warn: Callable[[str], None] = lambda _: None, *, ignored: bool
     """Read the settings file, unless an agent runs this program: its HOME may be the lender's. Raises UsageError."""
     if ignored or os.environ.get("ZENMESH_SOCKET"):
         return None
-    from zenmesh._directories import settings_file
+    from zenmesh.common.directories import settings_file
     from zenmesh.personal.settings_file import UserSettings
 
     return UserSettings(settings_file(), warn)

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import zenmesh._conversation_list as listing
-from zenmesh._checker import CHECKER
-from zenmesh._project import NEEDS
-from zenmesh._session import Session
-from zenmesh._settings import TaskOptions
-from zenmesh._submission import data_fields, new_key, option_fields
-from zenmesh._task import Task
-from zenmesh._version import node_too_old
+import zenmesh.conversation.listing as listing
+from zenmesh.client.session import Session
+from zenmesh.client.submission import data_fields, new_key, option_fields
+from zenmesh.client.task import Task
+from zenmesh.common.checker import CHECKER
+from zenmesh.common.settings import TaskOptions
+from zenmesh.common.version import node_too_old
 from zenmesh.conversation.project import Project
 from zenmesh.conversation.settings import restricted
+from zenmesh.project.project_file import NEEDS
 
 
 def submit_trial(session: Session, type_: str, title: str, options: TaskOptions) -> Task:

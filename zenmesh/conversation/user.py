@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
-from zenmesh._async import in_thread
+from zenmesh.client.async_client import in_thread
 
 if TYPE_CHECKING:
     from zenmesh.files import Change

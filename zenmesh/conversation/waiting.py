@@ -16,10 +16,10 @@ from collections.abc import Iterator
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING
 
-from zenmesh import _conversation_list as listing
-from zenmesh._checker import CHECKER
-from zenmesh._client import Client
-from zenmesh._text import shortened
+from zenmesh.client.client import Client
+from zenmesh.common.checker import CHECKER
+from zenmesh.common.text import shortened
+from zenmesh.conversation import listing
 
 if TYPE_CHECKING:
     from zenmesh.results import ConversationInfo, TaskInfo, Waiting, WaitingKind

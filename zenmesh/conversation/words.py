@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from zenmesh._target import StrPath
-from zenmesh._task import Task
+from zenmesh.client.target import StrPath
+from zenmesh.client.task import Task
 from zenmesh.conversation.conversation import Conversation
 
 

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from uuid import uuid4
 
-from zenmesh._session import Session
-from zenmesh._target import StrPath
-from zenmesh._task import ENDED
+from zenmesh.client.session import Session
+from zenmesh.client.target import StrPath
+from zenmesh.client.task import ENDED
 from zenmesh.errors import UsageError
 from zenmesh.handover.authorship import verified
 from zenmesh.handover.messages import newest, note

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from zenmesh._manifest import MIB
+from zenmesh.common.manifest import MIB
 from zenmesh.files.borrower.secret_files import TOKEN, looks_secret
 from zenmesh.files.borrower.survey import Survey
 from zenmesh.files.git import git

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 from uuid import uuid4
 
-from zenmesh._manifest import FILES, KIB, MIB, Entry, Kind, order
+from zenmesh.common.manifest import FILES, KIB, MIB, Entry, Kind, order
 from zenmesh.errors import UsageError
 from zenmesh.files.trees.errors import explained
 from zenmesh.files.trees.packer import Packer

@@ -14,7 +14,7 @@ from typing import IO, Any, ClassVar, NamedTuple
 
 import zstandard
 
-from zenmesh._manifest import MIB
+from zenmesh.common.manifest import MIB
 from zenmesh.errors import UsageError
 from zenmesh.handover.messages import Kept, Message
 

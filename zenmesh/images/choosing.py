@@ -12,14 +12,14 @@ from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any
 
-from zenmesh._checker import CHECKER
-from zenmesh._version import node_too_old
+from zenmesh.common.checker import CHECKER
+from zenmesh.common.version import node_too_old
 from zenmesh.errors import Rejected, UsageError
 from zenmesh.images import devcontainer
 from zenmesh.images.names import allows, parse
 
 if TYPE_CHECKING:
-    from zenmesh._session import Session
+    from zenmesh.client.session import Session
 
 FEATURE = "root-images"
 Read = Callable[[str], bytes]  # returns a file of the project, or nothing if it is missing

@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 
-from zenmesh._manifest import FILES, Kind
+from zenmesh.common.manifest import FILES, Kind
 from zenmesh.files.trees.errors import Report, Tell, explained
 from zenmesh.files.trees.store import Caps, Chunks, Contents, entries_of
 from zenmesh.personal import front_matter, tools

@@ -6,7 +6,7 @@ import re
 from pathlib import PurePosixPath
 from typing import NamedTuple
 
-from zenmesh._manifest import MIB
+from zenmesh.common.manifest import MIB
 from zenmesh.files.borrower.secret_files import TOKEN, looks_secret
 from zenmesh.personal import front_matter, tools
 

@@ -10,8 +10,8 @@ from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
-from zenmesh._manifest import MIB, Entry, Kind, order
-from zenmesh._target import StrPath
+from zenmesh.client.target import StrPath
+from zenmesh.common.manifest import MIB, Entry, Kind, order
 from zenmesh.errors import UsageError
 from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.store import Chunks

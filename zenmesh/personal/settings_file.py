@@ -15,10 +15,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from zenmesh._project import FILE as PROJECT_FILE
-from zenmesh._project import MAX_BYTES, parse_toml, read_toml_text
-from zenmesh._settings import Derived, Gets, Setting, offered_by
+from zenmesh.common.settings import Derived, Gets, Setting, offered_by
 from zenmesh.errors import UsageError
+from zenmesh.project.project_file import FILE as PROJECT_FILE
+from zenmesh.project.project_file import MAX_BYTES, parse_toml, read_toml_text
 
 PERSONAL = "personal"
 FORGES = "forges"

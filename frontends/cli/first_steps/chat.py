@@ -20,8 +20,8 @@ from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import task_options as shared
 from frontends.cli.work.user_settings import NoSettingsOption, offer_personal
 from zenmesh import Client, TaskOptions, UsageError, ZenmeshError
-from zenmesh._submission import several
-from zenmesh._target import is_home
+from zenmesh.client.submission import several
+from zenmesh.client.target import is_home
 from zenmesh.conversation.settings import user_settings, with_defaults
 
 if TYPE_CHECKING:

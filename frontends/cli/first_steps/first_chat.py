@@ -17,7 +17,7 @@ from bootstrap.home.format import FILE, holder_of, locate
 from frontends.cli.asking import ask, home_of, warn
 from frontends.cli.console import say
 from wire.errors import ConfigError, NotRunning, UsageError
-from zenmesh._checker import CHECKER
+from zenmesh.common.checker import CHECKER
 
 if TYPE_CHECKING:
     from mesh.agents.gateway.apis import Api

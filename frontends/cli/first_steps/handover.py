@@ -11,7 +11,7 @@ from frontends.cli.console import say, show_text
 from frontends.text.times import ago
 from wire.text import counted, shortened
 from zenmesh import Client, Rejected, UsageError
-from zenmesh._submission import several
+from zenmesh.client.submission import several
 from zenmesh.conversation.offers import Offer, coding_offers
 from zenmesh.conversation.opening import Wishes
 from zenmesh.handover.messages import Role

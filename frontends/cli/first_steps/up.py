@@ -30,7 +30,7 @@ from frontends.cli.options import HomeOption, JsonOption, MapPortOption
 from mesh.protocol.commands import Join
 from wire.errors import NotRunning, Rejected, UsageError
 from wire.ids import peer_id_of
-from zenmesh._session import given
+from zenmesh.client.session import given
 
 if TYPE_CHECKING:
     from bootstrap.client.lan_discover import Found

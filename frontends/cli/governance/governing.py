@@ -15,8 +15,8 @@ from frontends.cli.governance.members import GONE
 from frontends.cli.options import CredentialsOption, DeadlineOption, JsonOption, NodeOption, WaitOption
 from frontends.text.times import duration_text
 from wire.errors import Rejected, UsageError
-from zenmesh._session import given
-from zenmesh._version import node_too_old
+from zenmesh.client.session import given
+from zenmesh.common.version import node_too_old
 
 ACTIONS = (
     "allocate_agents, preempt_lease, set_priority, admit, expel, reinstate, set_weight, set_parameter, set_policy, "

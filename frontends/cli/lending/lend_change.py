@@ -35,8 +35,8 @@ from mesh.agents.workspaces.knows import known_files
 from mesh.protocol.agent_io import Engine, Lack, Pool
 from mesh.protocol.work.check_io import CHECKER
 from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
-from zenmesh._own_files import RESTART
-from zenmesh._version import node_too_old
+from zenmesh.common.own_files import RESTART
+from zenmesh.common.version import node_too_old
 from zenmesh.files import DirectoryError
 from zenmesh.images.registry import has_login
 

@@ -13,8 +13,7 @@ from mesh.agents.sandbox.sandbox import Sandbox
 from mesh.agents.workspaces.works_on import project_in
 from mesh.protocol.agent_io import Pool
 from wire.errors import UsageError
-from zenmesh._manifest import Kind, shown
-from zenmesh._project import FILE
+from zenmesh.common.manifest import Kind, shown
 from zenmesh.conversation.settings import own_excludes
 from zenmesh.files import DirectoryError
 from zenmesh.files.borrower.survey import Survey
@@ -23,6 +22,7 @@ from zenmesh.files.project.commit_packing import file_of, rows_of
 from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.trees.errors import some
 from zenmesh.files.trees.paths import IGNORE_FILE
+from zenmesh.project.project_file import FILE
 
 
 def project_fields(table: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:

@@ -14,8 +14,8 @@ from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import pull_requests as pulls
 from frontends.cli.work.task_changes import show_patch
 from zenmesh import UsageError
-from zenmesh._session import given
-from zenmesh._target import is_home
+from zenmesh.client.session import given
+from zenmesh.client.target import is_home
 
 if TYPE_CHECKING:
     from zenmesh.files.project.proposal import Proposal

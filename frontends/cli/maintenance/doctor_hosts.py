@@ -17,7 +17,7 @@ from mesh.agents.gateway.private.tokens import IndexToken
 from mesh.agents.gateway.reach import TRY_S, Targets, Tried
 from mesh.protocol.agent_io import Pool
 from wire.errors import ZenmeshError
-from zenmesh import _launch
+from zenmesh.common import launch
 
 _RESTART = (
     "it works in this shell, so the node lacks your proxy or certificates: run `zenmesh down` and `zenmesh up` here,"
@@ -56,7 +56,7 @@ def _variables_of_node(home: Path, pid: int | None) -> Mapping[str, str]:
 def _tried(pools: Sequence[Pool], variables: Mapping[str, str]) -> list[list[Tried]]:
     try:
         ran = subprocess.run(
-            _launch.command("mesh.agents.gateway.reach"),
+            launch.command("mesh.agents.gateway.reach"),
             input=msgspec.json.encode([_targets_of(pool) for pool in pools]),
             env=variables,
             cwd="/",

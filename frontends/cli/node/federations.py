@@ -16,7 +16,7 @@ from frontends.cli.node.fleet import SecretOption, ticket_from
 from frontends.cli.options import CredentialsOption, HomeOption, JsonOption, NodeOption, between
 from mesh.protocol.commands import Join
 from wire.errors import NotMember, NotRunning, Rejected, UsageError
-from zenmesh._session import given
+from zenmesh.client.session import given
 
 if TYPE_CHECKING:
     from bootstrap.home.home import Home

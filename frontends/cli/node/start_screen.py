@@ -27,8 +27,8 @@ from frontends.cli.console import clean, on_terminal, rich_console
 from frontends.cli.node.status_text import pairing_text
 from mesh.protocol.peers.reach import Reach, reach_of
 from wire.errors import ZenmeshError
-from zenmesh._session import result_of
-from zenmesh._transport import SocketTransport
+from zenmesh.client.session import result_of
+from zenmesh.client.transport import SocketTransport
 
 if TYPE_CHECKING:
     from rich.console import Console

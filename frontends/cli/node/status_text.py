@@ -15,8 +15,8 @@ from frontends.cli.work.waiting import waiting_lines
 from frontends.text.times import duration_text
 from mesh.storage.slow_syncs import slow_disk_warning
 from wire.text import counted, shortened
-from zenmesh._policy import access_text, payer_text
-from zenmesh._version import VERSION
+from zenmesh.common.policy import access_text, payer_text
+from zenmesh.common.version import VERSION
 from zenmesh.errors import UsageError
 
 if TYPE_CHECKING:  # the node imports this module too, and needs no client

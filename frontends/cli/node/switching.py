@@ -33,7 +33,7 @@ from mesh.runtime import clock
 from wire.errors import NotRunning, Rejected, Unavailable, ZenmeshError
 from wire.ids import peer_id_of, swarm_id_of
 from wire.keys import SigningKey
-from zenmesh._policy import payer_text
+from zenmesh.common.policy import payer_text
 
 RESTART_S = 90.0
 _POLL_S = 0.1

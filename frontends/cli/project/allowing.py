@@ -7,9 +7,9 @@ from pathlib import Path
 from frontends.cli.asking import Result, home_of, warn
 from frontends.cli.console import agrees, can_ask
 from zenmesh import UsageError
-from zenmesh._checker import CHECKER
-from zenmesh._needs import lend_options
-from zenmesh._target import is_home
+from zenmesh.client.target import is_home
+from zenmesh.common.checker import CHECKER
+from zenmesh.project.needs import lend_options
 
 
 def allow(home: str | None, top: Path, settings: Result) -> None:

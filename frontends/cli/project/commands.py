@@ -24,14 +24,14 @@ from frontends.cli.work.task_progress import Bar, follow
 from frontends.cli.work.tasks import SILENT_S
 from wire.errors import FailureKind
 from zenmesh import Client, NotRunning, Task, UsageError
-from zenmesh._checker import CHECKER
-from zenmesh._needs import lend_options
-from zenmesh._project import FILE, project_fields
-from zenmesh._session import given
-from zenmesh._settings import TaskOptions
+from zenmesh.client.session import given
+from zenmesh.common.checker import CHECKER
+from zenmesh.common.settings import TaskOptions
 from zenmesh.conversation.offers import STARTING_S, offline_members
 from zenmesh.conversation.trial import submit_trial
 from zenmesh.images.names import parse
+from zenmesh.project.needs import lend_options
+from zenmesh.project.project_file import FILE, project_fields
 
 LOG_LINES = 30
 LOOK_S = 0.2

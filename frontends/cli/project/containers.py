@@ -11,11 +11,11 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from frontends.cli.project.managers import Directory
-from zenmesh._needs import are_variables
-from zenmesh._text import counted
+from zenmesh.common.text import counted
 from zenmesh.errors import UsageError
 from zenmesh.images import devcontainer
 from zenmesh.images.names import parse
+from zenmesh.project.needs import are_variables
 
 _LIFECYCLE = ("onCreateCommand", "updateContentCommand", "postCreateCommand")  # in the order in which they run
 _VARIABLE = re.compile(r"\$\{(\w+)(?::?-([^}]*))?\}|\$(\w+)")

@@ -14,8 +14,8 @@ from frontends.cli.work.all_agents import show_all_agents, show_policy
 from frontends.cli.work.bookings import give_back, show_bookings, show_negotiation
 from frontends.text.times import duration_text
 from mesh.protocol.agent_io import WAITS
-from zenmesh._checker import CHECKER
-from zenmesh._policy import access_text
+from zenmesh.common.checker import CHECKER
+from zenmesh.common.policy import access_text
 
 _ABILITIES = {"steer": "take words in a turn", "questions": "ask", "plan": "plan", "images": "see images"}
 

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from frontends.cli.asking import Result
 from frontends.cli.console import say, table
 from frontends.text.times import duration_text
-from zenmesh._policy import allowed_text
-from zenmesh._times import time_text
+from zenmesh.common.policy import allowed_text
+from zenmesh.common.times import time_text
 
 _LATEST_MS = 1 << 47  # a member may report a time that no calendar has
 _NO_HOLDERS = {

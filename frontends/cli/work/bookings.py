@@ -9,7 +9,7 @@ from frontends.cli.asking import Result, hand_over
 from frontends.cli.console import say, table
 from frontends.text.times import duration_text
 from wire.errors import UsageError
-from zenmesh._times import time_text
+from zenmesh.common.times import time_text
 
 if TYPE_CHECKING:
     import zenmesh

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Any
 
 from frontends.cli.asking import Result, home_of, warn
 from wire.errors import ZenmeshError
-from zenmesh._checker import CHECKER
-from zenmesh._project import project_fields
-from zenmesh._session import given
-from zenmesh._target import is_home
-from zenmesh._test_files import commands_in
+from zenmesh.client.session import given
+from zenmesh.client.target import is_home
+from zenmesh.common.checker import CHECKER
+from zenmesh.common.test_files import commands_in
+from zenmesh.project.project_file import project_fields
 
 if TYPE_CHECKING:
     from mesh.protocol.agent_io import Pool

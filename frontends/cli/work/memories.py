@@ -17,7 +17,7 @@ from frontends.cli.console import table
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from wire.errors import UsageError
 from wire.text import clean, escape
-from zenmesh._session import given
+from zenmesh.client.session import given
 
 Key = Annotated[str, typer.Argument(metavar="KEY", help="The key.")]
 SwarmOption = Annotated[

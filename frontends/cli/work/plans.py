@@ -28,12 +28,12 @@ from frontends.text.costs import usd_text
 from frontends.text.times import ago
 from wire.errors import FailureKind, UsageError
 from zenmesh import NotRunning, Plan
-from zenmesh._plan_file import PlanFile
-from zenmesh._plan_steps import works_on
-from zenmesh._submission import several
+from zenmesh.client.submission import several
 from zenmesh.conversation.offers import coding_offers
 from zenmesh.conversation.settings import restrictions
 from zenmesh.files.trees.errors import some
+from zenmesh.plans.plan_file import PlanFile
+from zenmesh.plans.steps import works_on
 
 if TYPE_CHECKING:
     from zenmesh.results import Agents
@@ -92,7 +92,7 @@ def status(
     name: PlanArgument, home: NodeOption = None, credentials: CredentialsOption = None, as_json: JsonOption = False
 ) -> None:
     """Show the steps of a plan."""
-    from zenmesh._new_rules import warn_of_open_steps
+    from zenmesh.client.new_rules import warn_of_open_steps
 
     plan = node_of(home, credentials).plan(_name_of(name))
     hand_over(plan.info, as_json, _show_with_advice)
@@ -123,7 +123,7 @@ def draft(
     as_json: JsonOption = False,
 ) -> None:
     """Have a borrowed agent write a plan for the agents on offer. You read it, and run it."""
-    from zenmesh._plan_draft import draft as written
+    from zenmesh.plans.draft import draft as written
 
     if out.exists() or not out.parent.is_dir():
         raise UsageError(f"{out} exists, or its directory does not: name another file with --out")

@@ -20,7 +20,7 @@ from frontends.cli.work.user_settings import NoSettingsOption
 from frontends.text.controls import harmless
 from wire.text import counted
 from zenmesh import Client, Task, TaskOptions, UsageError
-from zenmesh._target import StrPath
+from zenmesh.client.target import StrPath
 
 if TYPE_CHECKING:
     from zenmesh import Conversation

@@ -16,15 +16,15 @@ from frontends.cli.console import say
 from frontends.cli.work.task_branches import branch_row
 from frontends.text.controls import harmless
 from zenmesh import OperationFailed, Task, UsageError, ZenmeshError
-from zenmesh._target import StrPath
-from zenmesh._task import _path
+from zenmesh.client.target import StrPath
+from zenmesh.client.task import optional_path
 
 if TYPE_CHECKING:
     from zenmesh import Plan
-    from zenmesh._plan_file import PlanFile
     from zenmesh.conversation.pulls.destination import Wishes
     from zenmesh.conversation.pulls.pull import Pull, PullRequest
     from zenmesh.files import Branch
+    from zenmesh.plans.plan_file import PlanFile
     from zenmesh.results import Review
 
 KINDS = ("ci", "uncommitted", "unpushed", "messages", "hook", "removed", "private")
@@ -72,7 +72,7 @@ class Publisher:
             raise UsageError("--pr needs a repository: add --repo DIR")
         wishes = Wishes(None, self.wishes.base, self.wishes.prompts) if may_exist else self.wishes
         with _explained():
-            to = sources.task_destination(turn, _path(repo), wishes)
+            to = sources.task_destination(turn, optional_path(repo), wishes)
             sources.local_name(to)
         if not may_exist:
             warn(f"the pull request will go {to}")
@@ -85,8 +85,8 @@ class Publisher:
         from zenmesh.conversation.pulls.pull import NothingNew, Pull
 
         with _explained(f"`zenmesh task apply {task.id[:8]} --pr`"):
-            to = sources.task_destination(task, _path(repo), self.wishes)
-            branch, work = sources.task_work(task, to, _path(repo), source, include)
+            to = sources.task_destination(task, optional_path(repo), self.wishes)
+            branch, work = sources.task_work(task, to, optional_path(repo), source, include)
             try:
                 pulls = [Pull(to, work)] if work.tip else []
             except NothingNew:

@@ -11,7 +11,7 @@ from frontends.cli.console import say
 from wire.errors import UsageError
 from wire.text import counted
 from zenmesh import OperationFailed, Task
-from zenmesh._target import StrPath
+from zenmesh.client.target import StrPath
 
 if TYPE_CHECKING:
     from zenmesh.files import Branch

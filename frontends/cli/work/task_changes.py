@@ -21,7 +21,7 @@ from frontends.cli.work.task_reviews import check_own_files
 from wire.errors import UsageError
 from wire.text import counted
 from zenmesh import Client, OperationFailed, Task, ZenmeshError
-from zenmesh._task import UNFINISHED
+from zenmesh.client.task import UNFINISHED
 
 if TYPE_CHECKING:
     from zenmesh.files import Change, Preview

@@ -12,7 +12,7 @@ import typer
 
 from frontends.cli.options import between
 from wire.errors import UsageError
-from zenmesh._settings import SETTINGS, Setting, offered_by
+from zenmesh.common.settings import SETTINGS, Setting, offered_by
 
 if TYPE_CHECKING:
     from zenmesh.results import Priority

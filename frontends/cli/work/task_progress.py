@@ -13,7 +13,7 @@ from frontends.cli.console import clean, on_terminal, rich_console
 from frontends.cli.work.task_questions import ask
 from frontends.text.task_events import EventView, LastWords, Row, is_note, plain_row, styled_row
 from zenmesh import Event, Task
-from zenmesh._times import expected_text
+from zenmesh.common.times import expected_text
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

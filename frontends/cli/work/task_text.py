@@ -17,7 +17,7 @@ from frontends.text.costs import cost_text
 from frontends.text.turns import question_lines, review_lines, review_text
 from wire.text import shortened
 from zenmesh import Task
-from zenmesh._times import expected_text
+from zenmesh.common.times import expected_text
 
 CHECK_LINES = 20
 BRIEF = 60  # characters in a list

@@ -32,11 +32,11 @@ from frontends.text.costs import cost_text
 from wire.errors import FailureKind
 from wire.text import counted, dump_json
 from zenmesh import Client, NotRunning, Task, TaskOptions, UsageError
-from zenmesh._batch import MAX_KEY
-from zenmesh._conversation_list import turn_to_continue
-from zenmesh._session import given
-from zenmesh._settings import Derived
-from zenmesh._submission import text_bytes
+from zenmesh.client.batch import MAX_KEY
+from zenmesh.client.session import given
+from zenmesh.client.submission import text_bytes
+from zenmesh.common.settings import Derived
+from zenmesh.conversation.listing import turn_to_continue
 from zenmesh.conversation.settings import user_settings, with_defaults
 
 if TYPE_CHECKING:

@@ -9,9 +9,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from zenmesh._quoting import quoted
-from zenmesh._session import Session, given
-from zenmesh._target import open_transport
+from zenmesh.client.session import Session, given
+from zenmesh.client.target import open_transport
+from zenmesh.common.quoting import quoted
 
 PAGE = 100  # keys
 

@@ -44,8 +44,8 @@ from mesh.agents.gateway.refused import RefusedHosts
 from mesh.protocol.agent_io import Mode, Pool, RunUsage
 from mesh.protocol.spending import NO_LIMITS, NO_USAGE, Limits, Quota, Usage
 from mesh.protocol.task_events import Wait
-from zenmesh import _launch
-from zenmesh._own_files import FilesChanged
+from zenmesh.common import launch
+from zenmesh.common.own_files import FilesChanged
 
 __all__ = ["Gateway", "UpstreamError", "json_lines", "key_problem", "uses_gateway"]
 
@@ -273,7 +273,7 @@ class Gateway:
     async def _run_process(self, running: trio.CancelScope) -> None:
         """Run the gateway process until it exits. It exits when its stdin closes, so it never outlives the node."""
         process = await trio.lowlevel.open_process(
-            _launch.command("mesh.agents.gateway", *filter(None, [self._pool.price_table])),
+            launch.command("mesh.agents.gateway", *filter(None, [self._pool.price_table])),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             start_new_session=True,

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Sequence
 
 from wire.errors import ZenmeshError
-from zenmesh import _launch
+from zenmesh.common import launch
 
 PACKAGE = "genai-prices"
 TRIAL_S = 120
@@ -37,7 +37,7 @@ def version_in(directory: str) -> str:
 
 def rates_in(directory: str, models: Sequence[tuple[str, str]]) -> list[Rates]:
     """Return the rates of each pair of server and model. Raises ZenmeshError if the gateway cannot use the table."""
-    command, asked = _launch.command(__name__, directory), json.dumps(models).encode()
+    command, asked = launch.command(__name__, directory), json.dumps(models).encode()
     try:
         ran = subprocess.run(command, input=asked, capture_output=True, timeout=TRIAL_S)
     except subprocess.TimeoutExpired:

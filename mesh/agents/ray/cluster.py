@@ -14,7 +14,7 @@ from pathlib import Path
 import trio
 
 from mesh.agents.ray.messages import READ_BYTES, RemoteError
-from zenmesh import _launch
+from zenmesh.common import launch
 
 AVOID_S = 60.0  # then a Ray node that refused is tried again
 END_S = 3.0
@@ -98,7 +98,7 @@ class Cluster:
         mine, its = socket.socketpair()
         with mine, its:
             process = await trio.lowlevel.open_process(
-                _launch.command("mesh.agents.ray.bridge", self._address),
+                launch.command("mesh.agents.ray.bridge", self._address),
                 stdin=its,
                 stdout=subprocess.DEVNULL,
                 env=os.environ | _SETTINGS | {"PYTHONWARNINGS": "ignore"},

@@ -11,7 +11,7 @@ import trio
 
 from mesh.agents.ray.channel import Channel
 from mesh.agents.ray.messages import Connect, Disconnect, Read, RemoteError, Service, Write
-from zenmesh._sockets import address_of
+from zenmesh.common.sockets import address_of
 
 MAX_CONNECTIONS = 64  # to one socket; more wait
 PART_BYTES = 256 * 1024

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from zenmesh._text import shortened
+from zenmesh.common.text import shortened
 
 FIRST_ERRORS, LAST_LINES, MAX_LINE = 4, 3, 240
 

@@ -38,9 +38,8 @@ from mesh.agents.workspaces.kept_workspaces import EntryInfo, Key
 from mesh.agents.workspaces.workspace import Tell
 from mesh.protocol.agent_io import MAX_CHECK_OUTPUT, MAX_NAMED, Check, CheckedTree, Project, RunTask
 from wire.manifest import read_root
-from zenmesh._checker import CHECKER
-from zenmesh._manifest import Kind, shown
-from zenmesh._shell import strict
+from zenmesh.common.checker import CHECKER
+from zenmesh.common.manifest import Kind, shown
 from zenmesh.files.git.returned import differing, tree_id
 from zenmesh.files.lender.left_behind import whole_directories
 from zenmesh.files.lender.lending import paths_in
@@ -49,6 +48,7 @@ from zenmesh.files.trees.disk import names_in, opened
 from zenmesh.files.trees.errors import DirectoryError, some
 from zenmesh.files.trees.paths import parents
 from zenmesh.files.trees.store import entries_of
+from zenmesh.project.shell import strict
 
 Step = Callable[[tuple[str, ...], Show], Awaitable[Ended]]  # runs a command within the limits of its run
 

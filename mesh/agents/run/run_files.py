@@ -33,7 +33,7 @@ from mesh.agents.workspaces.workspace import Tell
 from mesh.protocol.agent_io import MAX_RECORDED, Mode, RunEnded, RunTask
 from wire.errors import ZenmeshError
 from zenmesh import files
-from zenmesh._manifest import Kind, ManifestError, hashes_of, read_root, shown
+from zenmesh.common.manifest import Kind, ManifestError, hashes_of, read_root, shown
 from zenmesh.files.git.returned import edits_of, tree_id
 from zenmesh.files.git.sent_tree import SentTree
 from zenmesh.files.lender.inventory import await_tick

@@ -13,7 +13,7 @@ from hashlib import file_digest, sha256
 from pathlib import Path
 
 from mesh.protocol.agent_io import Project
-from zenmesh._manifest import KIB
+from zenmesh.common.manifest import KIB
 from zenmesh.files.trees.disk import READ, opened, parent_of
 
 # The files that declare a project's dependencies, unless `setup_files` names others.

@@ -17,8 +17,8 @@ import msgspec
 from mesh.agents.sandbox.tool_search import find_tools
 from mesh.agents.sandbox.tools import needs_of
 from wire.errors import UsageError
-from zenmesh._needs import lend_options
-from zenmesh._structs import prepare
+from zenmesh.common.structs import prepare
+from zenmesh.project.needs import lend_options
 
 
 class Consent(msgspec.Struct, frozen=True):

@@ -12,8 +12,8 @@ from mesh.agents.gateway.own_settings import own_indexes
 from mesh.agents.sandbox.packages import index_host
 from mesh.agents.sandbox.program import Setup
 from mesh.protocol.agent_io import Lack, Pool, Project
-from zenmesh._checker import CHECKER
-from zenmesh._needs import effect_of, lend_options
+from zenmesh.common.checker import CHECKER
+from zenmesh.project.needs import effect_of, lend_options
 
 
 def lack_in(setup: Setup, project: Project) -> Lack | None:

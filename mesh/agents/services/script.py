@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from mesh.protocol.agent_io import Service
-from zenmesh._shell import strict
+from zenmesh.project.shell import strict
 
 FAILED = 125  # the exit status if a service does not get ready. The command has not run then
 SAVED = ".local/services"  # in the home, where it counts as installed and does not travel with the history

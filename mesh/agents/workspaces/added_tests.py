@@ -9,8 +9,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from zenmesh._manifest import Kind
-from zenmesh._test_files import has_test_name, is_test_setting
+from zenmesh.common.manifest import Kind
+from zenmesh.common.test_files import has_test_name, is_test_setting
 from zenmesh.files.trees.blobs import Edit
 
 MAX_FILE = 1024 * 1024  # bytes

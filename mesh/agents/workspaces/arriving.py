@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from mesh.storage.chunks import ChunkStore, MissingChunk
-from zenmesh._manifest import Root, hashes_of
+from zenmesh.common.manifest import Root, hashes_of
 
 SAMPLE = 8  # pages
 _LOOK_S = 0.01

@@ -29,7 +29,7 @@ from mesh.agents.workspaces.cache import Cache, Entry, Limit, size_of
 from mesh.agents.workspaces.trash import Trash
 from mesh.protocol.work.messages import CONVERSATION_S
 from wire.errors import ZenmeshError
-from zenmesh._structs import prepare
+from zenmesh.common.structs import prepare
 
 _LOGGER = logging.getLogger("zenmesh.agents")
 

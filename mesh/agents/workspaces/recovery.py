@@ -18,7 +18,7 @@ import msgspec
 
 from mesh.agents.workspaces.kept_workspaces import EntryInfo, Key
 from mesh.protocol.agent_io import RunEnded, RunTask
-from zenmesh._structs import prepare
+from zenmesh.common.structs import prepare
 from zenmesh.files import Baseline
 
 RUNNING, ENDED, LEFT, PLANNING = "running", "ended", "left", "planning"

@@ -14,14 +14,14 @@ import threading
 from collections.abc import Callable
 from typing import TypeVar
 
-from zenmesh import _launch
+from zenmesh.common import launch
 
 Result = TypeVar("Result")
 
 
 def in_process(work: Callable[[], Result]) -> Result:
     """Return what `work` returns, or raise what it raises. This blocks. Raises OSError if the process fails."""
-    command, pipe = _launch.command(__name__), subprocess.PIPE
+    command, pipe = launch.command(__name__), subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, start_new_session=True) as process:
         assert process.stdin is not None
         assert process.stdout is not None

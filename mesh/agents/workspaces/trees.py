@@ -17,7 +17,7 @@ from mesh.agents.workspaces.arriving import ArrivingChunks
 from mesh.agents.workspaces.side_process import in_process
 from mesh.agents.workspaces.trash import Trash
 from mesh.storage.chunks import ChunkStore, MissingChunk
-from zenmesh._manifest import Entry, read_root
+from zenmesh.common.manifest import Entry, read_root
 from zenmesh.files.lender.inventory import Inventory, await_tick, notes_mapped_writes, prune, size_on_disk
 from zenmesh.files.lender.lending import Baseline, receive_repository
 from zenmesh.files.lender.repository import PackJob, Packs, UsedTree, write_packs_in

@@ -29,10 +29,9 @@ from mesh.protocol.agent_io import (
 from mesh.protocol.work.commands import ServiceSetting
 from mesh.storage.chunks import ChunkStore
 from wire.errors import UsageError, ZenmeshError
-from zenmesh._manifest import shown
-from zenmesh._project import FILE, settings_in
-from zenmesh._structs import prepare
-from zenmesh._test_files import touched_tests
+from zenmesh.common.manifest import shown
+from zenmesh.common.structs import prepare
+from zenmesh.common.test_files import touched_tests
 from zenmesh.files import Tell
 from zenmesh.files.git.diffing import cut_warning, missing_from
 from zenmesh.files.project.commit_packing import CommitPacker, packed_file
@@ -42,6 +41,7 @@ from zenmesh.files.project.starting import AcceptedChange, lacking, merged
 from zenmesh.files.trees.errors import Unusable, some
 from zenmesh.images.choosing import choose
 from zenmesh.images.names import allows, lack_of
+from zenmesh.project.project_file import FILE, settings_in
 
 LOGGER = logging.getLogger("zenmesh.agents")
 

@@ -57,7 +57,7 @@ from wire.errors import Equivocation, ProtocolViolation, RemoteError
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant
 from wire.types import KIB, Channel, MessageType
-from zenmesh._version import VERSION
+from zenmesh.common.version import VERSION
 
 SOFTWARE = f"zenmesh/{VERSION}"
 OTHER_FEDERATION = "other-federation"

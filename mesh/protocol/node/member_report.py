@@ -10,7 +10,7 @@ from mesh.protocol.governance import expiry, margin
 from mesh.protocol.governance.proofs import name_of
 from mesh.protocol.members.terms import backups_of
 from wire.time import Instant
-from zenmesh._version import VERSION
+from zenmesh.common.version import VERSION
 
 
 def membership(context: Context, health: HealthOf, now: Instant) -> dict[str, object]:

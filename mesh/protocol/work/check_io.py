@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from zenmesh._checker import CHECKER as CHECKER
+from zenmesh.common.checker import CHECKER as CHECKER
 
 
 class StartChecker(msgspec.Struct, frozen=True, kw_only=True):

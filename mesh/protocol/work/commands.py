@@ -24,7 +24,7 @@ from mesh.protocol.agent_io import (
 from mesh.protocol.commands import ServiceOperation, at_most, operation, rule
 from mesh.protocol.task_events import MAX_FIELDS, MAX_OPTIONS
 from mesh.protocol.work.messages import MAX_ATTACHMENTS, MAX_VALUE, Choice, Presence
-from zenmesh._services import MAX_SERVICES
+from zenmesh.project.services import MAX_SERVICES
 
 MAX_WAIT_S = 60
 MAX_BATCH = 1000  # tasks in one call

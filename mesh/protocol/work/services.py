@@ -19,8 +19,12 @@ from mesh.protocol.work.backups.receiver import Receiver
 from mesh.protocol.work.backups.takeovers import Takeovers
 from mesh.protocol.work.borrower.answers import Answers
 from mesh.protocol.work.borrower.borrowing import Borrowing
+from mesh.protocol.work.borrower.conversations.listing import ConversationList
+from mesh.protocol.work.borrower.conversations.rewinding import Rewinding
+from mesh.protocol.work.borrower.conversations.steering import Steering
 from mesh.protocol.work.borrower.negotiation.orders import BookingOrders
 from mesh.protocol.work.borrower.negotiation.waiting import WaitingTasks
+from mesh.protocol.work.borrower.notifications import Notifications
 from mesh.protocol.work.borrower.offers import ReceivedOffers
 from mesh.protocol.work.borrower.operations import TaskOperations
 from mesh.protocol.work.borrower.reports import Reports
@@ -28,6 +32,7 @@ from mesh.protocol.work.borrower.requests import (
     LeaseRequests,
 )
 from mesh.protocol.work.borrower.reservations import Reservations
+from mesh.protocol.work.borrower.reviews import AskedReviews
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.submission import Submission
 from mesh.protocol.work.borrower.task_socket.calls import Calls
@@ -53,11 +58,6 @@ from mesh.protocol.work.plans.checks import Checks
 from mesh.protocol.work.plans.dependencies import Dependencies
 from mesh.protocol.work.plans.plans import Plans
 from mesh.protocol.work.status import WorkStatus
-from mesh.protocol.work.talk.conversation_list import ConversationList
-from mesh.protocol.work.talk.notifications import Notifications
-from mesh.protocol.work.talk.reviews import AskedReviews
-from mesh.protocol.work.talk.rewinding import Rewinding
-from mesh.protocol.work.talk.steering import Steering
 from mesh.protocol.work.transfers import Transfers
 from mesh.protocol.work.usage import Ledger
 

@@ -12,7 +12,7 @@ from tests.support import workshop
 from tests.support.commands import Machine
 from tests.support.processes import Home
 from tests.support.trees import repository, sh
-from zenmesh._transport import SocketTransport
+from zenmesh.client.transport import SocketTransport
 from zenmesh.files import Conflict
 
 pytestmark = pytest.mark.processes

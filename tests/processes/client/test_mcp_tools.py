@@ -18,7 +18,7 @@ from tests.support.coding import typed
 from tests.support.commands import command
 from tests.support.documents import ROOT
 from tests.support.processes import Home
-from zenmesh._quoting import MAX_BYTES
+from zenmesh.common.quoting import MAX_BYTES
 
 pytestmark = pytest.mark.processes
 Call = Callable[..., str]

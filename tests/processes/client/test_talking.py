@@ -27,7 +27,7 @@ from frontends.web.scopes import SCOPES, Scope
 from tests.support import small_acp_agent
 from tests.support.commands import Machine
 from tests.support.processes import ZENMESH, Federation, Home, all_vote
-from zenmesh._manifest import Entry
+from zenmesh.common.manifest import Entry
 from zenmesh.files import entries_of
 
 pytestmark = [pytest.mark.processes, pytest.mark.sandbox]

@@ -3,7 +3,7 @@
 import pytest
 
 from mesh.agents.workspaces.added_tests import only_adds_tests
-from zenmesh._manifest import Kind
+from zenmesh.common.manifest import Kind
 from zenmesh.files.trees.blobs import Blob, Edit
 
 PYTHON = "from cart import total\n\n@slow\ndef test_a():\n    cart = []\n    assert total(cart) == 0\n"

@@ -10,7 +10,7 @@ from mesh.protocol.agent_io import Check, CheckedTree, Project, check_shown
 from tests.support.agents import bubblewrap, working
 from tests.support.trees import write
 from tests.unit.agents.test_workspaces import POOL, changed, turn
-from zenmesh._manifest import encode, read_root
+from zenmesh.common.manifest import encode, read_root
 from zenmesh.files.git.returned import edits_of, tree_id
 from zenmesh.files.git.sent_tree import SentTree
 from zenmesh.files.lender.left_behind import summary

@@ -26,7 +26,7 @@ from tests.support.governed import sim_of, swarm_hex
 from tests.support.small_swarms import CREATORS_RULE, SimFederation, formed
 from wire.errors import NoQuorum, NotRunning
 from zenmesh import Client
-from zenmesh._version import VERSION
+from zenmesh.common.version import VERSION
 from zenmesh.errors import StorageError
 
 DETAILS = '{"kind": "task", "target": "t1", "priority": "critical"}'

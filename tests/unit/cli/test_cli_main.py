@@ -197,7 +197,7 @@ def test_submitting_a_task_loads_no_pydantic(tmp_path: Path) -> None:
     line = "task submit --type=coder --text=work --repo=. --exclude=a --apply"
     modules = imported_by(*line.split(), "--home", str(tmp_path))
     assert modules & {"frontends.cli.work.tasks", "pydantic"} == {"frontends.cli.work.tasks"}
-    assert not modules & {"mesh.protocol.commands", "zenmesh.results", "zenmesh._plan"}
+    assert not modules & {"mesh.protocol.commands", "zenmesh.results", "zenmesh.plans.plan"}
 
 
 @pytest.mark.long

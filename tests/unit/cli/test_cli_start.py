@@ -13,7 +13,7 @@ import pytest
 
 from bootstrap.system.systemd_service import SystemdService
 from tests.code.sources import PACKAGES, modules
-from zenmesh import _launch
+from zenmesh.common import launch
 
 SCRIPT = Path(sys.executable).with_name("zenmesh")
 LOADING = """
@@ -34,7 +34,7 @@ sys.addaudithook(hold)
 def test_ctrl_c_while_modules_load_shows_no_traceback(words: tuple[str, ...], tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text(LOADING)
     environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
-    command = _launch.command(*words)
+    command = launch.command(*words)
     with subprocess.Popen(
         command,
         stdout=subprocess.PIPE,
@@ -63,7 +63,7 @@ def test_a_projects_modules_replace_nothing_in_a_command_a_service_or_a_child(tm
     names = (*PACKAGES, "typer", "trio", "secrets", "signal")
     assert beside(tmp_path, names, SCRIPT, "version").startswith("zenmesh ")
     assert "--listen" in beside(tmp_path, names, *SystemdService(tmp_path).command, "--help")
-    assert beside(tmp_path, names, *_launch.command("mesh.agents.gateway")) == ""
+    assert beside(tmp_path, names, *launch.command("mesh.agents.gateway")) == ""
 
 
 def test_the_command_of_an_earlier_service_still_starts(tmp_path: Path) -> None:

@@ -1,6 +1,6 @@
 """MCP results pass no invisible text from other swarms to the model."""
 
-from zenmesh._quoting import quoted
+from zenmesh.common.quoting import quoted
 
 
 def test_invisible_characters_are_shown():

@@ -21,9 +21,9 @@ from mesh.api import routes
 from mesh.api.server import Limits
 from mesh.protocol.commands import Failure, FailureKind, Success
 from tests.support.fakecontrol import FakeControl, serving, serving_in_thread
-from zenmesh._async import in_thread
-from zenmesh._batch import AHEAD, GROUP
-from zenmesh._session import Session
+from zenmesh.client.async_client import in_thread
+from zenmesh.client.batch import AHEAD, GROUP
+from zenmesh.client.session import Session
 from zenmesh.errors import code_of
 
 

@@ -15,13 +15,13 @@ from frontends.cli.lending.lend_change import _warnings
 from mesh.agents.sandbox.images import manifests
 from mesh.agents.sandbox.sandbox import Sandbox
 from mesh.protocol.agent_io import Pool
-from zenmesh._project import project_fields
 from zenmesh.conversation.project import Project
 from zenmesh.errors import UsageError
 from zenmesh.images.choosing import with_image
 from zenmesh.images.devcontainer import image_in
 from zenmesh.images.names import allows, parse, rule_of
 from zenmesh.images.registry import pinned
+from zenmesh.project.project_file import project_fields
 
 OLD = f"sha256:{'0' * 64}"
 NOW = f"sha256:{hashlib.sha256(b'{}').hexdigest()}"

@@ -13,8 +13,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from zenmesh import _sockets, _transport
-from zenmesh._transport import SocketTransport
+from zenmesh.client import transport
+from zenmesh.client.transport import SocketTransport
+from zenmesh.common import sockets
 
 
 class Numbered(BaseHTTPRequestHandler):
@@ -42,7 +43,7 @@ class Server(socketserver.ThreadingUnixStreamServer):
 
 @pytest.fixture
 def server(tmp_path):
-    with _sockets.address_of(tmp_path / "s") as address, Server(address, Numbered) as server:
+    with sockets.address_of(tmp_path / "s") as address, Server(address, Numbered) as server:
         server.numbers, server.closed = count(), threading.Event()
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         yield server
@@ -51,7 +52,7 @@ def server(tmp_path):
 
 @pytest.fixture
 def ask(server, tmp_path, monkeypatch):
-    monkeypatch.setattr(_transport, "_REUSE_S", 60)
+    monkeypatch.setattr("zenmesh.client.transport._REUSE_S", 60)
     transport = SocketTransport(lambda: tmp_path / "s", keep_alive=True)
     yield lambda path: transport.request("POST", path)[1].decode()
     transport.close()
@@ -63,7 +64,7 @@ def test_requests_share_a_connection_until_the_node_closes_it(ask, server):
     assert ask("/b") == "1 /b"
 
 
-@pytest.mark.parametrize("change", [(os, "getpid", lambda: 1), (_transport, "_REUSE_S", 0)], ids=["fork", "old"])
+@pytest.mark.parametrize("change", [(os, "getpid", lambda: 1), (transport, "_REUSE_S", 0)], ids=["fork", "old"])
 def test_a_connection_of_the_parent_or_an_old_one_is_not_used(ask, change):
     ask("/a")
     with pytest.MonkeyPatch.context() as patch:
@@ -80,7 +81,7 @@ def test_each_thread_gets_its_own_answer(ask):
 def test_a_suspended_client_does_not_blame_the_node(ask, monkeypatch):
     woken, answer, hours = threading.Event(), Numbered.do_POST, count(step=3600)
     monkeypatch.setattr(Numbered, "do_POST", lambda handler: woken.wait(30) and answer(handler))
-    monkeypatch.setattr(_transport, "_LOOK_S", 0.01)
-    monkeypatch.setattr(_transport, "pause", woken.set)
-    monkeypatch.setattr(_transport, "time", Mock(wraps=time, monotonic=lambda: next(hours)))
+    monkeypatch.setattr(transport, "_LOOK_S", 0.01)
+    monkeypatch.setattr(transport, "pause", woken.set)
+    monkeypatch.setattr(transport, "time", Mock(wraps=time, monotonic=lambda: next(hours)))
     assert ask("/a") == "0 /a"

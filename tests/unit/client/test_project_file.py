@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from tests.support.trees import repository, sh
-from zenmesh._command_text import slip_in
-from zenmesh._project import FILE, project_fields
 from zenmesh.errors import UsageError
 from zenmesh.files import DirectoryError
 from zenmesh.files.project.commit_packing import rows_of
 from zenmesh.files.project.own_repository import OwnRepository
+from zenmesh.project.command_text import slip_in
+from zenmesh.project.project_file import FILE, project_fields
 
 TEXT = '# für alle\nsetup = "npm ci"\nsetup_files = ["package-lock.json"]\ncheck = "npm test"\n'
 FIELDS = {"setup": "npm ci", "setup_files": ["package-lock.json"], "check": "npm test"}

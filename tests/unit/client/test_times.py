@@ -6,7 +6,7 @@ from datetime import datetime
 
 import pytest
 
-from zenmesh._times import parse_time, time_text
+from zenmesh.common.times import parse_time, time_text
 from zenmesh.errors import UsageError
 
 NOW = datetime.fromisoformat("2027-03-26T14:00:20+01:00").timestamp()  # a Friday; the clocks go forward on Sunday

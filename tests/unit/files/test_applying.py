@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.trees import LINES, as_git_sees, exactly, killed_at, sh, write
 from zenmesh import files
-from zenmesh._manifest import CHUNK, Entry, Kind
+from zenmesh.common.manifest import CHUNK, Entry, Kind
 from zenmesh.files.borrower import working_tree
 from zenmesh.files.trees.packer import Packer
 

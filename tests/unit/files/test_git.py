@@ -9,7 +9,7 @@ import pytest
 from tests.support.git_talk import Talk
 from tests.support.trees import MemoryChunks, exactly, repository, sh, write
 from zenmesh import files
-from zenmesh._manifest import read_root
+from zenmesh.common.manifest import read_root
 from zenmesh.files.borrower.history import pack_history
 from zenmesh.files.lender.git_lending import receive_git, stamp_of_refs
 from zenmesh.files.trees.node import GET, MISSING, NodeChunks

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.trees import MemoryChunks, exactly, sh, write
 from zenmesh import files
-from zenmesh._manifest import CHUNK, Entry, Kind
+from zenmesh.common.manifest import CHUNK, Entry, Kind
 from zenmesh.files.trees import disk
 from zenmesh.files.trees.packer import Packer
 

@@ -15,8 +15,8 @@ import pytest
 from bootstrap.system import git_variables
 from tests.support.trees import LentDirectory, MemoryChunks, repository, sh, write
 from zenmesh import UsageError, files
-from zenmesh._manifest import Kind
-from zenmesh._submission import file_fields
+from zenmesh.client.submission import file_fields
+from zenmesh.common.manifest import Kind
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.git_sending import add_git
 from zenmesh.files.borrower.patch import Patch, Target

@@ -6,7 +6,7 @@ import pytest
 
 from mesh.storage.chunks import ChunkStore
 from tests.support.coding import git, repository
-from zenmesh._manifest import Kind
+from zenmesh.common.manifest import Kind
 from zenmesh.files import entries_of, send_repository
 from zenmesh.files.borrower.working_tree import working_tree
 

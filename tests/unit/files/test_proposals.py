@@ -10,7 +10,7 @@ from mesh.agents.workspaces.works_on import change_of
 from tests.support.coding import repository
 from tests.support.trees import MemoryChunks, exactly, sh, write
 from zenmesh import files
-from zenmesh._manifest import Kind
+from zenmesh.common.manifest import Kind
 from zenmesh.files.borrower.combining import pack_writes
 from zenmesh.files.git.base_tree import BaseTree
 from zenmesh.files.git.commits import BASE, WORK, Commit, Version, Work, write_files

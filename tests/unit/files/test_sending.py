@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.trees import LINES, LentDirectory, MemoryChunks, as_git_sees, repository, sh, write
 from zenmesh import files
-from zenmesh._manifest import CHUNK
+from zenmesh.common.manifest import CHUNK
 
 
 def test_a_repository_travels_as_it_is_without_what_git_ignores(loan):

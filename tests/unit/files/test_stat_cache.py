@@ -13,10 +13,10 @@ from mesh.api.files import carry_out
 from mesh.storage.chunks import ChunkStore, chunks_of, missing
 from tests.support.trees import MemoryChunks, repository, scramble, sh
 from zenmesh import NotRunning, files
-from zenmesh._manifest import Kind
-from zenmesh._packing_ahead import PackingAhead
-from zenmesh._session import Session
-from zenmesh._transport import SocketTransport
+from zenmesh.client.packing_ahead import PackingAhead
+from zenmesh.client.session import Session
+from zenmesh.client.transport import SocketTransport
+from zenmesh.common.manifest import Kind
 from zenmesh.files.borrower import borrowing, comparison, conversation, origins, stat_cache
 from zenmesh.files.borrower.stored_tree import StoredTree
 from zenmesh.files.git.commits import GitData, digest_of

@@ -10,7 +10,7 @@ import pytest
 from frontends.acp.patches import _diff
 from frontends.mcp.tools import _page_of
 from tests.support.trees import as_git_sees, sh
-from zenmesh._manifest import MIB, Kind
+from zenmesh.common.manifest import MIB, Kind
 from zenmesh.files.git import unreadable as causes
 from zenmesh.files.git.diffing import count_lines, cut_warning, missing_from, patch_of
 from zenmesh.files.git.line_endings import normalized

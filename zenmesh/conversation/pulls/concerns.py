@@ -7,7 +7,7 @@ import re
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
-from zenmesh._text import clean, counted, shortened
+from zenmesh.common.text import clean, counted, shortened
 from zenmesh.conversation.pulls.authorship import changes_of
 from zenmesh.conversation.pulls.pushing import Push
 from zenmesh.conversation.pulls.work import Work

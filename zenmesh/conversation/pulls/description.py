@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, cast
 
-from zenmesh._text import shortened
+from zenmesh.common.text import shortened
 from zenmesh.files.git.commit_writer import plain_message
 from zenmesh.files.git.inert import BREAK, inert
 

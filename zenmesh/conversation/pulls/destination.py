@@ -11,8 +11,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from zenmesh._directories import settings_file
-from zenmesh._text import is_text
+from zenmesh.common.directories import settings_file
+from zenmesh.common.text import is_text
 from zenmesh.conversation.pulls.forges import KNOWN, Found, forge_for, setting_for
 from zenmesh.conversation.pulls.notes import HERS, Notes, Pushed
 from zenmesh.conversation.pulls.programs import Programs

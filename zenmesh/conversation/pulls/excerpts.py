@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from zenmesh._text import clean, counted, shortened
+from zenmesh.common.text import clean, counted, shortened
 from zenmesh.handover.masking import Secrets
 
 MAX_COMMENT = 4_000  # characters

@@ -8,8 +8,8 @@ from hashlib import sha256
 
 import msgspec
 
-from zenmesh._task import Task
-from zenmesh._text import clean, counted
+from zenmesh.client.task import Task
+from zenmesh.common.text import clean, counted
 from zenmesh.conversation.pulls.forges import Comment
 from zenmesh.conversation.pulls.standing import Standing
 from zenmesh.conversation.words import Words

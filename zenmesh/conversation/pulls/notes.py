@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from zenmesh._structs import prepare
+from zenmesh.common.structs import prepare
 from zenmesh.files.borrower import origins
 from zenmesh.files.git import git
 

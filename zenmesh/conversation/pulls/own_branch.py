@@ -6,8 +6,8 @@ import os
 import tempfile
 from pathlib import Path
 
-from zenmesh._submission import work_of
-from zenmesh._task import Task
+from zenmesh.client.submission import work_of
+from zenmesh.client.task import Task
 from zenmesh.conversation.drafts import Drafts
 from zenmesh.conversation.pulls.authorship import Authorship
 from zenmesh.conversation.pulls.destination import Wishes

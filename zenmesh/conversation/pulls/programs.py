@@ -9,7 +9,7 @@ import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from zenmesh._text import clean, shortened
+from zenmesh.common.text import clean, shortened
 from zenmesh.errors import OperationFailed, UsageError
 from zenmesh.files.git import git
 from zenmesh.files.git.command import git_command

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TypedDict
 
-from zenmesh._text import clean, counted
+from zenmesh.common.text import clean, counted
 from zenmesh.conversation.pulls.concerns import concerns_of
 from zenmesh.conversation.pulls.description import BEGIN, END, description_of, split, text_of, within
 from zenmesh.conversation.pulls.destination import Destination

@@ -9,11 +9,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
-from zenmesh._plan import Plan, branch_owner
-from zenmesh._plan_file import PlanFile
-from zenmesh._submission import is_rewind, work_of
-from zenmesh._task import UNFINISHED, Task
-from zenmesh._text import counted
+from zenmesh.client.submission import is_rewind, work_of
+from zenmesh.client.task import UNFINISHED, Task
+from zenmesh.common.text import counted
 from zenmesh.conversation.drafts import Drafts
 from zenmesh.conversation.pulls.authorship import Authorship
 from zenmesh.conversation.pulls.description import Facts, code, review_description
@@ -30,6 +28,8 @@ from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.project.proposal import MARK
 from zenmesh.files.trees.errors import explained
 from zenmesh.handover.masking import Secrets
+from zenmesh.plans.plan import Plan, branch_owner
+from zenmesh.plans.plan_file import PlanFile
 
 if TYPE_CHECKING:
     from zenmesh.results import ConversationTurns, Review, TaskInfo, Turn

@@ -9,7 +9,7 @@ import os
 import re
 from hashlib import sha256
 
-from zenmesh._text import clean
+from zenmesh.common.text import clean
 from zenmesh.conversation.pulls.destination import Destination
 from zenmesh.conversation.pulls.excerpts import comment_text, failed_part, one_line
 from zenmesh.conversation.pulls.forges import Check, Comment, Found

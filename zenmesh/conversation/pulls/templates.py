@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from zenmesh._manifest import KIB, Kind
+from zenmesh.common.manifest import KIB, Kind
 from zenmesh.files.git import git
 from zenmesh.files.git.rules import decoded
 from zenmesh.files.git.versions import versions_in

@@ -9,7 +9,7 @@ import os
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
-from zenmesh._manifest import Kind, stays_inside
+from zenmesh.common.manifest import Kind, stays_inside
 from zenmesh.files.borrower.conversation import Conversation
 from zenmesh.files.borrower.working_tree import working_tree
 from zenmesh.files.git import git

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from zenmesh._manifest import ManifestError
+from zenmesh.common.manifest import ManifestError
 from zenmesh.files.borrower.branch_files import Changes
 from zenmesh.files.borrower.history import was_sent
 from zenmesh.files.borrower.other_work import other_work

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from zenmesh._manifest import shown
+from zenmesh.common.manifest import shown
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.comparison import Comparison, begin_comparison
 from zenmesh.files.borrower.last_walk import Candidates

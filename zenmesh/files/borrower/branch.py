@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from zenmesh._manifest import shown
+from zenmesh.common.manifest import shown
 from zenmesh.files.borrower.agent_history import AgentHistory, read_work
 from zenmesh.files.borrower.branch_files import BranchFiles, Changes
 from zenmesh.files.borrower.conversation import Conversation

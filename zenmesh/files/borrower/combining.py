@@ -21,7 +21,7 @@ from hashlib import sha1
 import msgspec
 from msgspec.structs import replace
 
-from zenmesh._manifest import Checkout, Entry, Kind, ManifestError, order, read_root, shown
+from zenmesh.common.manifest import Checkout, Entry, Kind, ManifestError, order, read_root, shown
 from zenmesh.files.borrower.admission import unsafe
 from zenmesh.files.borrower.forks import files_of, paths_of
 from zenmesh.files.borrower.merging import Fork, Merge, Overlay, SentFiles, Writes

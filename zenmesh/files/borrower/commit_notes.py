@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from zenmesh._manifest import shown
-from zenmesh._text import counted, shortened
+from zenmesh.common.manifest import shown
+from zenmesh.common.text import counted, shortened
 from zenmesh.files.git import git
 from zenmesh.files.git.building import MAX_COMPARED
 from zenmesh.files.git.versions import changed_between, versions_in

@@ -10,7 +10,7 @@ import re
 from collections.abc import Collection, Container, Mapping, Sequence
 from typing import NamedTuple
 
-from zenmesh._manifest import shown
+from zenmesh.common.manifest import shown
 from zenmesh.files.borrower.agent_history import AgentHistory, read_work
 from zenmesh.files.borrower.branch_files import BranchFiles, Changes
 from zenmesh.files.borrower.conversation import Conversation

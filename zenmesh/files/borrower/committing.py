@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
-from zenmesh._text import counted
+from zenmesh.common.text import counted
 from zenmesh.files.borrower.branch import Branch
 from zenmesh.files.borrower.commit_notes import CommitNotes, Made
 from zenmesh.files.borrower.commit_plan import REST, Plan

@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
 
-from zenmesh._manifest import Checkout, ManifestError
+from zenmesh.common.manifest import Checkout, ManifestError
 from zenmesh.errors import ZenmeshError
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.survey import Survey

@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Collection
 from pathlib import Path
 
-from zenmesh._manifest import Kind
+from zenmesh.common.manifest import Kind
 from zenmesh.files.borrower.branch_files import Changes
 from zenmesh.files.git import git
 from zenmesh.files.git.commit_writer import CommitWriter

@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from zenmesh._manifest import Entry, Listing, ManifestError, encode, hashes_of, shown
+from zenmesh.common.manifest import Entry, Listing, ManifestError, encode, hashes_of, shown
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.comparison import comparison_of_packed
 from zenmesh.files.borrower.conversation import Conversation, place_of

@@ -16,8 +16,8 @@ from pathlib import Path
 
 import msgspec
 
-from zenmesh._manifest import CHUNK, Listing, ManifestError, chunks_of_page, hashes_of
-from zenmesh._structs import prepare
+from zenmesh.common.manifest import CHUNK, Listing, ManifestError, chunks_of_page, hashes_of
+from zenmesh.common.structs import prepare
 from zenmesh.files.borrower import origins
 from zenmesh.files.git import git
 from zenmesh.files.git.commits import History, Sent, write_files

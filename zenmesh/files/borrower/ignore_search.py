@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Container, Iterator
 from pathlib import Path
 
-from zenmesh._manifest import MAX_PATH, shown
+from zenmesh.common.manifest import MAX_PATH, shown
 from zenmesh.files.borrower.spellings import folded
 from zenmesh.files.git import git
 from zenmesh.files.git.ignore_text import MISNAMED, is_misnamed, may_name_it

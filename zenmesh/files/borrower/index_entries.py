@@ -13,7 +13,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from zenmesh._manifest import position
+from zenmesh.common.manifest import position
 from zenmesh.files.git import git
 
 GROUP = 128  # entries, on average

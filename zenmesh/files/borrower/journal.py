@@ -18,8 +18,8 @@ from typing import BinaryIO
 
 import msgspec
 
-from zenmesh._manifest import CHUNK, Kind
-from zenmesh._structs import prepare
+from zenmesh.common.manifest import CHUNK, Kind
+from zenmesh.common.structs import prepare
 from zenmesh.files.borrower import origins
 from zenmesh.files.trees.blobs import Blob, Edit, Edits
 from zenmesh.files.trees.errors import DirectoryError

@@ -24,8 +24,8 @@ from operator import attrgetter
 import msgspec
 from msgspec.structs import replace
 
-from zenmesh._manifest import position
-from zenmesh._structs import prepare
+from zenmesh.common.manifest import position
+from zenmesh.common.structs import prepare
 from zenmesh.files.borrower.comparison import Comparison
 from zenmesh.files.borrower.index_entries import Groups, IndexEntries
 from zenmesh.files.borrower.survey import Survey

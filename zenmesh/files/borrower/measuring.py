@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass, field
 
-from zenmesh._test_files import is_test_setting, touched_tests
+from zenmesh.common.test_files import is_test_setting, touched_tests
 from zenmesh.files.borrower.combining import pack_writes
 from zenmesh.files.borrower.merging import Writes
 from zenmesh.files.borrower.patch import Patch, Target, describe

@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Protocol
 
-from zenmesh._manifest import MIB, Kind, shown
+from zenmesh.common.manifest import MIB, Kind, shown
 from zenmesh.files.git.diffing import renames_in
 from zenmesh.files.git.git_merge import MAX_MERGE, Unmerged, merge_files
 from zenmesh.files.git.sent_tree import SentTree

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import msgspec
 
-from zenmesh._structs import prepare
+from zenmesh.common.structs import prepare
 from zenmesh.files.git.rules import Rules
 
 KEPT_S = 90 * 24 * 3600  # longer than any task keeps its files

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from zenmesh._manifest import ManifestError, shown
+from zenmesh.common.manifest import ManifestError, shown
 from zenmesh.files.git.commits import GitData, Work
 from zenmesh.files.trees.errors import Tell, some
 from zenmesh.files.trees.store import Chunks

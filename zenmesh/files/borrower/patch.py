@@ -15,7 +15,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Literal
 
-from zenmesh._manifest import ManifestError, shown
+from zenmesh.common.manifest import ManifestError, shown
 from zenmesh.files.borrower.admission import ANY, TAKEN_BY_INCLUDE, Admission
 from zenmesh.files.borrower.conversation import Conversation
 from zenmesh.files.borrower.other_work import name_other_work

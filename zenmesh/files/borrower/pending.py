@@ -12,7 +12,7 @@ from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-from zenmesh._manifest import shown
+from zenmesh.common.manifest import shown
 from zenmesh.files.borrower import journal, origins
 from zenmesh.files.borrower.forks import fork_on_disk
 from zenmesh.files.borrower.merging import Merge, Overlay

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import IO
 
-from zenmesh._manifest import Kind, read_root
+from zenmesh.common.manifest import Kind, read_root
 from zenmesh.files.trees.errors import explained
 from zenmesh.files.trees.store import Chunks, entries_of
 

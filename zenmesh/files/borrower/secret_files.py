@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
-from zenmesh._manifest import KIB
+from zenmesh.common.manifest import KIB
 
 TOKEN = re.compile(  # the well-known forms
     r"\b(?:(?:sk|[sr]k_live|xox[a-z]|glpat)[-_](?=[\w-]{0,40}\d)|gh[pousr]_|github_pat_|AKIA|AIza|AGE-SECRET-KEY-)"

@@ -20,9 +20,9 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from zenmesh._manifest import FILES, HASH_SIZE, MIB, Checkout, Entry, Kind, Listing, hashes_of, position
-from zenmesh._structs import prepare
-from zenmesh._waiting import pause
+from zenmesh.common.manifest import FILES, HASH_SIZE, MIB, Checkout, Entry, Kind, Listing, hashes_of, position
+from zenmesh.common.structs import prepare
+from zenmesh.common.waiting import pause
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.index_entries import read_entries
 from zenmesh.files.borrower.last_walk import STAMP, Candidates, LastWalk, stamps_of

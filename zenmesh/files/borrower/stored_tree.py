@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 
-from zenmesh._manifest import Entry, Kind, Listing, hashes_of, order
+from zenmesh.common.manifest import Entry, Kind, Listing, hashes_of, order
 from zenmesh.files.borrower.stat_cache import ends_section
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.packer import ListingWriter, Packer

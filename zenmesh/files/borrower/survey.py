@@ -11,7 +11,7 @@ from functools import cached_property, partial
 from itertools import chain
 from pathlib import Path
 
-from zenmesh._manifest import Checkout
+from zenmesh.common.manifest import Checkout
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.ignore_search import IgnoreSearch
 from zenmesh.files.borrower.withheld import withheld_in

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from zenmesh._manifest import shown
+from zenmesh.common.manifest import shown
 from zenmesh.files.borrower import origins
 from zenmesh.files.git import git
 from zenmesh.files.git.versions import pathspecs

@@ -14,7 +14,7 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
-from zenmesh._manifest import shown
+from zenmesh.common.manifest import shown
 from zenmesh.files.borrower import journal
 from zenmesh.files.borrower.admission import unsafe
 from zenmesh.files.borrower.borrowing import note, send

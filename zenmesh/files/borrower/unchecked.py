@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 
-from zenmesh._manifest import Entry, Kind, shown
+from zenmesh.common.manifest import Entry, Kind, shown
 from zenmesh.files.borrower.conversation import Conversation
 from zenmesh.files.borrower.git_sending import differing_paths
 from zenmesh.files.borrower.patch import Patch

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from zenmesh._manifest import Kind, shown
+from zenmesh.common.manifest import Kind, shown
 from zenmesh.files.borrower.patch import Patch, Target
 from zenmesh.files.git.base_tree import BaseTree
 from zenmesh.files.trees.blobs import Blob

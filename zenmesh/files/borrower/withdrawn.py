@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 
-from zenmesh._manifest import ManifestError, shown
+from zenmesh.common.manifest import ManifestError, shown
 from zenmesh.errors import ZenmeshError
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.conversation import Conversation, place_of

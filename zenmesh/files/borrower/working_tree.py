@@ -14,7 +14,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import cached_property, partial
 from pathlib import Path
 
-from zenmesh._manifest import MIB, SMALL, Kind, shown
+from zenmesh.common.manifest import MIB, SMALL, Kind, shown
 from zenmesh.files.borrower.modes import kinds_in_git
 from zenmesh.files.borrower.spellings import folded
 from zenmesh.files.trees.blobs import Blob

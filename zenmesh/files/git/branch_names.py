@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from zenmesh._manifest import shown
+from zenmesh.common.manifest import shown
 from zenmesh.files.git import git
 from zenmesh.files.trees.errors import DirectoryError
 from zenmesh.files.trees.paths import parents

@@ -9,8 +9,8 @@ import os
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from zenmesh._manifest import MIB, shown
-from zenmesh._text import counted
+from zenmesh.common.manifest import MIB, shown
+from zenmesh.common.text import counted
 from zenmesh.files.git.commit_writer import CommitWriter, Entries, subject_of
 from zenmesh.files.git.commits import BASE
 from zenmesh.files.trees.blobs import Blob

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from zenmesh._manifest import shown
+from zenmesh.common.manifest import shown
 from zenmesh.files.git.loading import Loaded, files_within, loaded_by, runs_installed_module
 from zenmesh.files.trees.errors import DirectoryError
 

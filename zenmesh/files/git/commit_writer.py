@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from hashlib import file_digest
 from pathlib import Path
 
-from zenmesh._manifest import MIB, Kind
+from zenmesh.common.manifest import MIB, Kind
 from zenmesh.files.git import git
 from zenmesh.files.git.commits import MODES
 from zenmesh.files.git.hooks import check_programs

@@ -22,7 +22,7 @@ from typing import Annotated, Literal, TypeVar
 import msgspec
 from msgspec import Meta
 
-from zenmesh._manifest import (
+from zenmesh.common.manifest import (
     FILES,
     GIB,
     MAX_PATH,
@@ -34,7 +34,7 @@ from zenmesh._manifest import (
     check_path,
     shown,
 )
-from zenmesh._structs import prepare
+from zenmesh.common.structs import prepare
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.errors import explained
 from zenmesh.files.trees.packer import ListingWriter

@@ -8,7 +8,7 @@ import tempfile
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 
-from zenmesh._manifest import GIB, MIB, Checkout, Kind, shown
+from zenmesh.common.manifest import GIB, MIB, Checkout, Kind, shown
 from zenmesh.files.git import git
 from zenmesh.files.git.git_writer import GitWriter
 from zenmesh.files.git.unreadable import Form, form_of, line_count

@@ -20,7 +20,7 @@ from hashlib import sha1
 from pathlib import Path
 from typing import IO
 
-from zenmesh._manifest import KIB, MIB, Checkout, shown
+from zenmesh.common.manifest import KIB, MIB, Checkout, shown
 from zenmesh.files.git.command import git_command, scratch_command
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained

@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from subprocess import CompletedProcess
 
-from zenmesh._manifest import MIB, Checkout, Kind
+from zenmesh.common.manifest import MIB, Checkout, Kind
 from zenmesh.files.git import git
 from zenmesh.files.git.git_writer import GitWriter
 from zenmesh.files.trees.blobs import Blob

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from zenmesh._manifest import Checkout
+from zenmesh.common.manifest import Checkout
 from zenmesh.files.git import git
 
 

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from hashlib import file_digest, sha1
 from typing import Self
 
-from zenmesh._manifest import CHUNK, Checkout, Kind
+from zenmesh.common.manifest import CHUNK, Checkout, Kind
 from zenmesh.files.trees.disk import CREATE, opened, parent_of, write_pieces
 
 PACKS = b".git/objects/pack/"

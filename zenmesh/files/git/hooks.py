@@ -6,7 +6,7 @@ import os
 from collections.abc import Container, Sequence
 from pathlib import Path
 
-from zenmesh._manifest import shown
+from zenmesh.common.manifest import shown
 from zenmesh.files.git import git
 from zenmesh.files.git.command import changed_files, named_programs, refusal
 from zenmesh.files.trees.errors import DirectoryError

@@ -12,7 +12,7 @@ from codecs import BOM_UTF8
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from zenmesh._manifest import KIB, Checkout
+from zenmesh.common.manifest import KIB, Checkout
 from zenmesh.files.trees.errors import DirectoryError
 from zenmesh.files.trees.paths import parents
 

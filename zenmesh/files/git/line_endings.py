@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from zenmesh._manifest import MIB, Checkout, Kind
+from zenmesh.common.manifest import MIB, Checkout, Kind
 from zenmesh.files.git import git
 from zenmesh.files.git.git_writer import GitWriter
 from zenmesh.files.trees.blobs import Blob, Edit

@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from zenmesh._manifest import MIB
+from zenmesh.common.manifest import MIB
 
 _SCRIPTS = frozenset(".awk .bash .cjs .jq .js .lua .mjs .php .pl .pm .py .r .rb .sh .ts .zsh".split())  # noqa: SIM905
 _VARIABLE = re.compile(r"\$\{?\w+\}?")

@@ -6,7 +6,7 @@ import os
 from collections.abc import Mapping
 from hashlib import sha256
 
-from zenmesh._manifest import Entry, Kind
+from zenmesh.common.manifest import Entry, Kind
 from zenmesh.files.git.sent_tree import SentTree
 from zenmesh.files.trees.blobs import Blob, Edit
 from zenmesh.files.trees.paths import parents, safe_target

@@ -17,7 +17,7 @@ from functools import cache
 from pathlib import Path
 from typing import TypeVar
 
-from zenmesh._manifest import MIB, shown
+from zenmesh.common.manifest import MIB, shown
 from zenmesh.files.git.git_rules import GitRules
 from zenmesh.files.git.ignore_text import flaw_in, patterns_in
 from zenmesh.files.git.ignoring import never_matches, rules_of

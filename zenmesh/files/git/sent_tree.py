@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterator
 from dataclasses import replace
 
-from zenmesh._manifest import Entry, Kind
+from zenmesh.common.manifest import Entry, Kind
 from zenmesh.files.git.git_rules import GitRules
 from zenmesh.files.git.rules import IgnoreFile, Rules, decoded
 from zenmesh.files.trees.blobs import Blob

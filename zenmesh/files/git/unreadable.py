@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 from enum import Enum, auto
 from hashlib import sha256
 
-from zenmesh._manifest import MIB, Kind
+from zenmesh.common.manifest import MIB, Kind
 from zenmesh.files.git.visible import MAX_BLANKS, MAX_LINE, decoded, has_shapeless, has_wide_gap
 from zenmesh.files.trees.blobs import Blob, Edit
 from zenmesh.files.trees.errors import Report

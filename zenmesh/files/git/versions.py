@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 from functools import cache
 from pathlib import Path
 
-from zenmesh._manifest import Kind
+from zenmesh.common.manifest import Kind
 from zenmesh.files.git import git
 from zenmesh.files.git.building import lines_of
 from zenmesh.files.git.commits import MODES

@@ -13,7 +13,7 @@ from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 
-from zenmesh._manifest import KIB
+from zenmesh.common.manifest import KIB
 from zenmesh.files.trees.caches import is_cache, is_disposable, matching
 from zenmesh.files.trees.disk import READ, Found, opened, parent_of, walk
 

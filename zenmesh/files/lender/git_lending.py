@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from zenmesh._manifest import Entry, Kind, Listing, ManifestError, check_path
+from zenmesh.common.manifest import Entry, Kind, Listing, ManifestError, check_path
 from zenmesh.files.git.commits import FILE_NAME, MAX_RECORD, MODES, WORK, GitData, Sent, Work, decode
 from zenmesh.files.git.git_writer import PACKS
 from zenmesh.files.git.ignoring import rule_for

@@ -19,8 +19,8 @@ from pathlib import Path
 
 import msgspec
 
-from zenmesh._manifest import Entry, Kind
-from zenmesh._structs import prepare
+from zenmesh.common.manifest import Entry, Kind
+from zenmesh.common.structs import prepare
 from zenmesh.files.git.git_writer import PACKS, index_stamp
 from zenmesh.files.trees.disk import CREATE, READ, Found, opened, read_pieces, stamp, walk
 from zenmesh.files.trees.errors import explained

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 
-from zenmesh._manifest import FILES, ManifestError, shown
+from zenmesh.common.manifest import FILES, ManifestError, shown
 from zenmesh.files.trees.caches import is_cache, is_disposable
 from zenmesh.files.trees.disk import parent_of, walk
 from zenmesh.files.trees.errors import NAMED, DirectoryError

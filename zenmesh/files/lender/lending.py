@@ -14,8 +14,8 @@ from pathlib import Path
 
 import msgspec
 
-from zenmesh._manifest import MAX_PATH, Checkout, Entry, Kind, Listing, read_root, shown
-from zenmesh._structs import prepare
+from zenmesh.common.manifest import MAX_PATH, Checkout, Entry, Kind, Listing, read_root, shown
+from zenmesh.common.structs import prepare
 from zenmesh.files.git.ignoring import MAX_TEXT, Ignores
 from zenmesh.files.lender.git_lending import is_worktree, pack_work
 from zenmesh.files.lender.inventory import Inventory

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 
-from zenmesh._manifest import MAX_DEPTH
+from zenmesh.common.manifest import MAX_DEPTH
 from zenmesh.files.trees.disk import names_in, opened, parent_of, remove
 
 

@@ -15,7 +15,7 @@ from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
 
-from zenmesh._manifest import (
+from zenmesh.common.manifest import (
     FILES,
     Checkout,
     Entry,

@@ -23,7 +23,7 @@ from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from zenmesh._manifest import (
+from zenmesh.common.manifest import (
     FILES,
     MAX_ENTRIES,
     Entry,

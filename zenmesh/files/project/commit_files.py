@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import cache
 
-from zenmesh._manifest import Kind
+from zenmesh.common.manifest import Kind
 from zenmesh.files.git import git
 from zenmesh.files.git.commits import MODES
 from zenmesh.files.git.rules import under

@@ -15,7 +15,7 @@ from typing import IO, NamedTuple, Protocol
 
 import msgspec
 
-from zenmesh._manifest import (
+from zenmesh.common.manifest import (
     CHUNK,
     Checkout,
     Entry,
@@ -28,7 +28,6 @@ from zenmesh._manifest import (
     shown,
     stays_inside,
 )
-from zenmesh._project import FILE, misnamed
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.stat_cache import ends_section
 from zenmesh.files.git import git
@@ -42,6 +41,7 @@ from zenmesh.files.trees.errors import DirectoryError, explained
 from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.paths import IGNORE_FILE, in_git, parents, plain_target
 from zenmesh.files.trees.store import Chunks
+from zenmesh.project.project_file import FILE, misnamed
 
 _KINDS = {b"100755": Kind.PROGRAM, b"120000": Kind.LINK}
 _SUBMODULE = b"160000"

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
-from zenmesh._manifest import KIB, ManifestError, shown
+from zenmesh.common.manifest import KIB, ManifestError, shown
 from zenmesh.files.borrower.admission import unsafe
 from zenmesh.files.git.building import Gate
 from zenmesh.files.git.commit_writer import plain_message, why_git_refuses

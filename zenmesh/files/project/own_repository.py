@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 from typing import IO
 
-from zenmesh._manifest import shown
+from zenmesh.common.manifest import shown
 from zenmesh.files.git import git
 from zenmesh.files.trees.errors import DirectoryError
 

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from zenmesh._manifest import ManifestError, shown
+from zenmesh.common.manifest import ManifestError, shown
 from zenmesh.files.borrower.other_work import other_work
 from zenmesh.files.borrower.patch import Change, Patch, Target, describe
 from zenmesh.files.borrower.unchecked import tell_unchecked

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from zenmesh._manifest import shown
+from zenmesh.common.manifest import shown
 from zenmesh.files.borrower.admission import unsafe
 from zenmesh.files.borrower.merging import Fork, Merge, Writes
 from zenmesh.files.git.commit_writer import CommitWriter

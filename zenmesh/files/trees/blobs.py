@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from hashlib import sha256
 
-from zenmesh._manifest import SMALL, Entry, Kind
+from zenmesh.common.manifest import SMALL, Entry, Kind
 from zenmesh.files.trees.store import Contents
 
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from itertools import chain, islice
 from pathlib import Path
 
-from zenmesh._manifest import CHUNK, MAX_DEPTH, MAX_PATH, Kind
+from zenmesh.common.manifest import CHUNK, MAX_DEPTH, MAX_PATH, Kind
 from zenmesh.files.trees.errors import explained
 
 READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
-from zenmesh._manifest import ManifestError, shown
+from zenmesh.common.manifest import ManifestError, shown
 from zenmesh.errors import ZenmeshError
 
 Tell = Callable[[str], None]  # gets one sentence, which is safe to print

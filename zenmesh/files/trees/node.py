@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from hashlib import sha256
 
-from zenmesh._manifest import HASH_SIZE, hashes_of
+from zenmesh.common.manifest import HASH_SIZE, hashes_of
 from zenmesh.files.trees.background import in_background
 
 MISSING, PUT, GET = "files/missing", "files/put", "files/get"

@@ -7,7 +7,7 @@ from typing import IO
 
 from msgspec.structs import astuple, replace
 
-from zenmesh._manifest import (
+from zenmesh.common.manifest import (
     CHUNK,
     GIB,
     MAX_FILE,

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from zenmesh._manifest import GIB, MAX_FILE, Entry, Kind, shown
+from zenmesh.common.manifest import GIB, MAX_FILE, Entry, Kind, shown
 from zenmesh.files.trees.disk import READ, REPLACED, UNREADABLE, Found, kind_of_file, opened, read_pieces, walk
 from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained
 from zenmesh.files.trees.packer import Packer

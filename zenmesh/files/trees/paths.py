@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 
-from zenmesh._manifest import Entry, stays_inside
+from zenmesh.common.manifest import Entry, stays_inside
 
 IGNORE_FILE = ".zenmeshignore"
 STAGING = ".zenmesh-apply"  # a directory at the top, while an apply runs

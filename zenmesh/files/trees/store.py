@@ -11,7 +11,7 @@ from functools import lru_cache
 from itertools import takewhile
 from typing import Protocol
 
-from zenmesh._manifest import (
+from zenmesh.common.manifest import (
     FILES,
     MAX_ENTRIES,
     MAX_SIZE,

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from zenmesh._manifest import SMALL, Entry, Kind, ManifestError
+from zenmesh.common.manifest import SMALL, Entry, Kind, ManifestError
 from zenmesh.files.trees.disk import CREATE, DIRECTORY, empty, opened, remove, write_pieces
 from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained
 from zenmesh.files.trees.paths import LEADS_OUT, in_git, is_git_head, safe_target

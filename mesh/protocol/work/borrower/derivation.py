@@ -1,7 +1,7 @@
 """Derives a task from its parent: a next turn, an attempt, a check or a subtask.
 
-`zenmesh._settings` says which settings each kind inherits. Nothing else copies a setting from one task to another.
-A retry is the same task, so `Task.order` gives it what is left.
+`zenmesh.common.settings` says which settings each kind inherits. Nothing else copies a setting from one task
+to another. A retry is the same task, so `Task.order` gives it what is left.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from mesh.protocol.work.borrower.answers import Refused
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.check_io import CHECKER
 from mesh.protocol.work.commands import TaskState
-from zenmesh._settings import SETTINGS, Derived, Gets, inherit
+from zenmesh.common.settings import SETTINGS, Derived, Gets, inherit
 
 MAX_SENT_BACK = 10  # turns in a row that an owner's comments may start
 TURNS = (Derived.TURN, Derived.CHAT, Derived.SAY, Derived.SEND_BACK)

@@ -26,7 +26,7 @@ from mesh.protocol.work.messages import ONLY_WORDS, Choices, Offer
 from mesh.protocol.work.permits import MAX_SWARMS
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant, seconds
-from zenmesh._policy import access_text, forbidden_text, withdrawn_text
+from zenmesh.common.policy import access_text, forbidden_text, withdrawn_text
 from zenmesh.images.names import lack_of
 
 FAILURES = 3  # in a row

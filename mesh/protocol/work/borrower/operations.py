@@ -35,7 +35,7 @@ from mesh.protocol.work.commands import (
 )
 from wire.time import SECOND, Instant
 from wire.types import MIB
-from zenmesh._batch_names import BATCH_CANCELLED
+from zenmesh.common.batch_names import BATCH_CANCELLED
 
 WAIT_BYTES = 4 * MIB  # of results in one answer
 PAGE_BYTES = 128 * MIB

@@ -29,7 +29,7 @@ from mesh.protocol.task_events import TALK, Cost
 from mesh.protocol.work.borrower.checkpoints import Checkpoints
 from mesh.protocol.work.borrower.live import next_line
 from mesh.protocol.work.borrower.notices import TaskAsks, TaskCharged
-from mesh.protocol.work.borrower.steps.resolutions import Resolutions
+from mesh.protocol.work.borrower.resolutions import Resolutions
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Attempt, Effect, Task, task_of
 from mesh.protocol.work.borrower.tasks import Tasks

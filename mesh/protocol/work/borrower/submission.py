@@ -22,7 +22,7 @@ from mesh.protocol.work.borrower.derivation import derive, derive_anew
 from mesh.protocol.work.borrower.notices import Attached, CheckSubmitted
 from mesh.protocol.work.borrower.offers import ReceivedOffers, Requirements, milli, unknown_swarm
 from mesh.protocol.work.borrower.queue import requirements_of
-from mesh.protocol.work.borrower.steps.inputs import changed_inputs, step_key
+from mesh.protocol.work.borrower.step_inputs import changed_inputs, step_key
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task, judged_turn, no_history
 from mesh.protocol.work.borrower.tasks import CHECKPOINT_WITHIN, Tasks
@@ -35,8 +35,8 @@ from mesh.protocol.work.priorities import lease_priority
 from wire.ids import PeerId, SwarmId, sha256
 from wire.time import MILLISECOND, SECOND, Instant
 from wire.types import MIB
-from zenmesh._keys import is_default_key
-from zenmesh._settings import Derived
+from zenmesh.common.keys import is_default_key
+from zenmesh.common.settings import Derived
 
 MAX_QUEUE = 10_000
 MAX_BYTES = 192 * MIB  # of inputs and results in memory; a snapshot must hold them

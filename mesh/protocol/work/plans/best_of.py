@@ -41,7 +41,7 @@ from mesh.protocol.work.comparison import Candidate, Comparison, Verdict
 from mesh.protocol.work.plans.checks import NO_SANDBOX, Checks
 from wire.errors import StoreError
 from wire.time import Instant, seconds
-from zenmesh._settings import Derived
+from zenmesh.common.settings import Derived
 
 MEASURING = 4  # results at once, each of another comparison, so that slow results delay only their own
 LOOK_AGAIN = seconds(5)  # while the archive cannot be read

@@ -24,7 +24,7 @@ from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.check_io import CHECKER, CheckerStarted, StartChecker
 from mesh.protocol.work.commands import TaskState
 from wire.time import Instant
-from zenmesh._settings import Derived
+from zenmesh.common.settings import Derived
 
 NO_SANDBOX = "this machine has no closed sandbox: "  # begins the error of a check
 

@@ -23,7 +23,7 @@ from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.answers import output_of
 from mesh.protocol.work.borrower.notices import TaskBlocked, TaskEnded, TaskReviewed
-from mesh.protocol.work.borrower.steps.resolutions import some_paths
+from mesh.protocol.work.borrower.resolutions import some_paths
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.submission import MAX_BYTES
 from mesh.protocol.work.borrower.task import Combination, Review, Task, judged_turn, proposed_by

@@ -22,7 +22,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import USD, dollars, micro_usd
 from mesh.protocol.work.borrower.answers import Answers, Refused, Row, refusable
 from mesh.protocol.work.borrower.notices import PlanEnded, TaskCharged, TaskEnded, TaskReviewed, TasksRemoved
-from mesh.protocol.work.borrower.steps.inputs import changed_inputs
+from mesh.protocol.work.borrower.step_inputs import changed_inputs
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.submission import Submission
 from mesh.protocol.work.borrower.task import ENDED, SUMMARY, Task

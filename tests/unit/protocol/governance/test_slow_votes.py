@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from mesh.protocol.commands import FailureKind, Invite, Propose, Vote
-from mesh.protocol.work.talk.notifications import Notifications
+from mesh.protocol.work.borrower.notifications import Notifications
 from tests.support.governed import decisions, refused, result, sim_of, status, swarm_hex
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND

@@ -13,7 +13,7 @@ from mesh.protocol.events import DamageFound
 from tests.support.governed import ask_to_suspend, propose, result, settled, sim_of, status, suspend, voting
 from tests.support.small_swarms import SimFederation
 from wire.time import SECOND
-from zenmesh._version import VERSION
+from zenmesh.common.version import VERSION
 
 DAY_MS = 86_400_000
 

@@ -12,6 +12,7 @@ from chaos.coding import Lines, host_of
 from chaos.workers import Run
 from mesh.protocol.agent_io import HISTORY_SHARE, Lack, Mode, Pool, PoolsChanged, Project, RunEnded, RunUsage, Service
 from mesh.protocol.features import Feature
+from mesh.protocol.work.borrower.conversations.rewinding import RewindConversation
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.commands import (
     AgentHistory,
@@ -27,7 +28,6 @@ from mesh.protocol.work.commands import (
 from mesh.protocol.work.lender.conversations import Conversations
 from mesh.protocol.work.messages import Checkpoint, LeaseRenew, TaskOrder, TaskProgress, TaskResult
 from mesh.protocol.work.migration.source import Moves
-from mesh.protocol.work.talk.rewinding import RewindConversation
 from mesh.protocol.work.transfers import Transfers
 from tests.support.borrower import batch, name_of, refused
 from tests.support.lenders import (

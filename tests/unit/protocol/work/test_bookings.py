@@ -33,7 +33,7 @@ from tests.support.small_swarms import SimFederation
 from wire.frame import code_of
 from wire.time import SECOND
 from wire.types import MessageType
-from zenmesh._times import time_text
+from zenmesh.common.times import time_text
 
 HOUR_S = 3600
 

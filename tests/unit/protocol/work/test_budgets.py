@@ -5,10 +5,10 @@ import pytest
 from mesh.protocol.agent_io import RunUsage
 from mesh.protocol.features import Feature
 from mesh.protocol.spending import micro_usd
+from mesh.protocol.work.borrower.conversations.rewinding import RewindConversation
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.commands import Drain, TaskOptions, TaskRemove, TaskSay, TaskStop, TaskSubmit
 from mesh.protocol.work.plan_commands import CancelPlan, PlanStep, RunPlan, ShowPlan
-from mesh.protocol.work.talk.rewinding import RewindConversation
 from tests.support.borrower import refused
 from tests.support.lenders import (
     ask,

@@ -4,9 +4,9 @@ import pytest
 
 from mesh.protocol.chunk_io import DeleteChunks
 from mesh.protocol.features import Feature
+from mesh.protocol.work.borrower.conversations.rewinding import RewindConversation
 from mesh.protocol.work.commands import MoveAgent, TaskSay, TaskSubmit
 from mesh.protocol.work.copies.removals import RemoveConversation
-from mesh.protocol.work.talk.rewinding import RewindConversation
 from tests.support.lenders import ask, coder, ended, forget_feature, lenders, needed, pool, start_at, submit
 from wire.time import SECOND
 

@@ -6,8 +6,8 @@ import pytest
 
 from mesh.protocol.agent_io import Lack, RunOutput
 from mesh.protocol.task_events import Answered, Field, Question, ToolEnd, encode
+from mesh.protocol.work.borrower.conversations.listing import DismissConversation, ShowConversation
 from mesh.protocol.work.commands import GetAgents, TaskAnswer, TaskEvents, TaskSubmit
-from mesh.protocol.work.talk.conversation_list import DismissConversation, ShowConversation
 from tests.support.borrower import refused
 from tests.support.lenders import ask, coder, ended, lenders, restart, shown, start_at, submit, tell
 from wire.time import SECOND

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import shlex
 
-from zenmesh._directories import settings_file
+from zenmesh.common.directories import settings_file
 from zenmesh.conversation.pulls.forges.forge import Check, Comment, Forge, Found
 from zenmesh.conversation.pulls.forges.github import GitHub
 from zenmesh.conversation.pulls.forges.gitlab import GitLab

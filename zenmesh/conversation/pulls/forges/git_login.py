@@ -13,7 +13,7 @@ from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined
 import httpx
 import truststore
 
-from zenmesh._text import clean, shortened
+from zenmesh.common.text import clean, shortened
 from zenmesh.conversation.pulls.programs import FORGE_S, Programs
 from zenmesh.errors import OperationFailed
 from zenmesh.files.git import git

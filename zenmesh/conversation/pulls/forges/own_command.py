@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from zenmesh._structs import prepare
+from zenmesh.common.structs import prepare
 from zenmesh.conversation.pulls.forges.forge import Check, Comment, Forge, Found
 from zenmesh.errors import OperationFailed
 

@@ -34,7 +34,7 @@ from mesh.protocol.work.messages import TaskOrder
 from mesh.protocol.work.usage import DAY_MS, KEEP_DAYS
 from wire import cbor
 from wire.time import Instant
-from zenmesh._draft_jobs import job_of
+from zenmesh.common.draft_jobs import job_of
 
 MAX_ENTRIES = 10_000  # per borrower, so that one borrower cannot push out the entries of others
 MAX_NAMES = 32  # the most models, and the most hosts, in one entry

@@ -8,6 +8,7 @@ from mesh.protocol.call_io import ForTask
 from mesh.protocol.outbox import pack
 from mesh.protocol.work.backups.extras import PASSED_OVER
 from mesh.protocol.work.backups.messages import Parcel, WorkCopy
+from mesh.protocol.work.borrower.conversations.listing import ListConversations, ShowConversation
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.commands import (
     TaskOptions,
@@ -18,7 +19,6 @@ from mesh.protocol.work.commands import (
 from mesh.protocol.work.copies.removals import RemoveConversation
 from mesh.protocol.work.plan_commands import PlanStep, RunPlan, ShowPlan
 from mesh.protocol.work.review_commands import AcceptReview, ShowReview
-from mesh.protocol.work.talk.conversation_list import ListConversations, ShowConversation
 from tests.support.backed import (
     DECOY,
     SPARE,

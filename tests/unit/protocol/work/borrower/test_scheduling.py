@@ -27,7 +27,7 @@ from tests.support.small_swarms import SimFederation
 from wire import cbor
 from wire.time import SECOND
 from wire.types import MessageType
-from zenmesh._submission import new_key
+from zenmesh.client.submission import new_key
 
 
 def pauses_ms(task: dict) -> list[int]:

@@ -14,6 +14,7 @@ from mesh.protocol.features import Feature
 from mesh.protocol.replication.shared import SharedGet, SharedList, SharedPut, SharedRemove
 from mesh.protocol.spending import Usage
 from mesh.protocol.task_events import Plan, encode
+from mesh.protocol.work.borrower.conversations.listing import ListConversations
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.commands import (
     Drain,
@@ -26,7 +27,6 @@ from mesh.protocol.work.commands import (
     TaskWaitMany,
 )
 from mesh.protocol.work.messages import MAX_VALUE, CallAnswer, TaskCall, TaskOrder, TaskProgress, TaskSteer
-from mesh.protocol.work.talk.conversation_list import ListConversations
 from tests.support.borrower import (
     ask,
     batch,

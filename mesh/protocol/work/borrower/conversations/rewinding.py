@@ -1,0 +1,89 @@
+"""Takes a conversation back to the end of an earlier turn.
+
+The node adds a turn that no agent runs. It continues the earlier turn, and has that one's files and checkpoint. So
+the next turn goes on from there, whoever sends it, and the turns in between stay as they are.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+import msgspec
+
+from mesh.protocol.archive_io import Search
+from mesh.protocol.commands import FailureKind, ServiceOperation, operation
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
+from mesh.protocol.work.borrower.derivation import derive
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.borrower.tasks import Tasks
+from mesh.protocol.work.commands import Id, TaskState
+from wire.time import Instant
+from zenmesh.common.settings import Derived
+
+PROMPT = "/rewind"
+
+
+@operation("conversation/rewind")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RewindConversation(ServiceOperation):
+    """Go back to the end of the turn `task`. The next turn has its files and its history, and nothing of later turns.
+    The answer is a new last turn, which has ended, and which no agent has run."""
+
+    task: Id
+
+
+class Rewinding(Service):
+    """Answers `conversation/rewind`."""
+
+    def __init__(self, context: Context, store: TaskStore, tasks: Tasks, answers: Answers) -> None:
+        self._context = context
+        self._store = store
+        self._tasks = tasks
+        self._answers = answers
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {RewindConversation: refusable(self._rewind)}
+
+    def _rewind(self, request_id: int, operation: RewindConversation, now: Instant, out: Outbox) -> None:
+        target = self._answers.find(operation.task)
+        if not target.conversation_id:
+            raise Refused(FailureKind.USAGE, f"task {target.id[:8]} is in no conversation")
+        last = next(iter(self._store.search(Search(conversation=target.conversation_id), 1)), target)
+        self._check(self._tasks.origin(target), last, now)
+        turn = self._turn(target, last, now)
+        self._store.add(turn, now)
+        self._answers.reply(request_id, self._answers.row(turn, now), now, out)
+
+    def _check(self, target: Task, last: Task, now: Instant) -> None:
+        lacks_history = last.keeper and not target.has_history
+        rules = {
+            f"task {last.id[:8]} has not ended": not last.ended,
+            "it changes a project of its lender": last.works_on,
+            "it is a step of a plan": last.in_plan,
+            f"the files of task {target.id[:8]} are older than 7 days": not self._store.has_files(target, now),
+            f"task {target.id[:8]} has left no history: choose another turn": lacks_history and last.has_history,
+            "its history stays with its lender, who has only the newest": lacks_history,
+        }
+        if why := next((rule for rule, broken in rules.items() if broken), ""):
+            raise Refused(FailureKind.REJECTED, f"this conversation cannot go back: {why}")
+
+    def _turn(self, target: Task, last: Task, now: Instant) -> Task:
+        id_, wall_ms = self._context.rng.bytes(16).hex(), self._context.wall_ms(now)
+        turn = Task(id=id_, number=0, key=id_, type="", input=b"", submitted_ms=wall_ms, repo=target.repo)
+        derive(Derived.CHAT, turn, last)
+        turn.continues, turn.keeper, turn.at = target.id, last.keeper, last.at
+        turn.files, turn.want_files, turn.combination = target.files, target.want_files, target.combination
+        turn.personal = last.personal if self._store.has_files(last, now) else None  # for `task say`
+        turn.first_turn = (target.first_turn or target.id) if target.files else ""
+        turn.start_from(self._tasks.origin(target))
+        turn.result_files = target.result_files
+        # A record has an outcome only beside the commands that gave it, and this turn has those of the last one.
+        turn.check = target.check if turn.project == target.project else None
+        turn.state, turn.ended_ms, turn.prompt, turn.summary = TaskState.DONE, wall_ms, PROMPT, PROMPT
+        turn.value = msgspec.json.encode(f"The conversation is back at the end of task {target.id[:8]}.")
+        return turn

@@ -1,0 +1,212 @@
+"""The borrower's side of reviews: the owner's decision reaches the task that asked for the change.
+
+    TASK_RESULT with a proposal ──► DONE, its review waits ──REVIEW_DECISION──► on disk ──► REVIEW_ACK
+                                                                  └──sent back──► her comment is the next turn
+
+That turn is the borrower's task, and gets only what is left of his limits (`Submission.next_turn`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from mesh.protocol.archive_io import Search
+from mesh.protocol.commands import FailureKind
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct, Heard
+from mesh.protocol.core.notices import Departed
+from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.task_events import Reviewed, encode, escaped
+from mesh.protocol.work.borrower.answers import Answers, Refused, Row, refusable
+from mesh.protocol.work.borrower.conversations.steering import Steering
+from mesh.protocol.work.borrower.notices import TaskEnded, TaskReviewed, TasksHandedOver
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.task import Line, Task, judged_turn
+from mesh.protocol.work.borrower.tasks import Tasks
+from mesh.protocol.work.commands import TaskState
+from mesh.protocol.work.messages import DECIDED, ReviewAck, ReviewDecision, ReviewState
+from mesh.protocol.work.review_commands import TaskReview
+from mesh.protocol.work.senders import Sender, guarded
+from wire.errors import StoreError
+from wire.ids import PeerId
+from wire.time import SECOND, Instant
+from wire.types import MessageType
+
+UNWANTED = "its borrower has cancelled or removed the task"
+HANDED_OVER_WITHIN = 600 * SECOND  # after a replaced queen has linked
+MAX_EARLY = 256  # further decisions wait until their lenders repeat them
+
+
+class AskedReviews(Service):
+    """Takes REVIEW_DECISION, and answers `task/review`."""
+
+    def __init__(
+        self,
+        context: Context,
+        direct: Direct,
+        store: TaskStore,
+        tasks: Tasks,
+        answers: Answers,
+        steering: Steering,
+        is_dropped: Callable[[Task], bool],
+    ) -> None:
+        self._context = context
+        self._direct = direct
+        self._store = store
+        self._tasks = tasks
+        self._answers = answers
+        self._steering = steering
+        self._is_dropped = is_dropped  # tells whether a task's plan no longer waits for its change
+        self._waiting: dict[int, TaskReview] = {}  # by request
+        self._early: dict[tuple[PeerId, bytes], ReviewDecision] = {}  # a replaced queen may have their tasks
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        kind = MessageType.REVIEW_DECISION
+        heard, parties = {kind: Heard(ReviewDecision, self._on_decision)}, {Sender.REVIEW_LENDER: self._has_review}
+        return self._direct.table(guarded(self._context, heard, parties, {kind: self._turn_away}))
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {TaskReview: refusable(self._show)}
+
+    def notices(self) -> Mapping[type[Struct], OnNotice]:
+        return {
+            TaskEnded: self._on_news,
+            TaskReviewed: self._on_news,
+            Departed: self._on_departed,
+            TasksHandedOver: self._on_handed_over,
+        }
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        """Recheck the waiting requests, since the project's owner may have left the federation."""
+        self._on_news(None, now, out)
+
+    # decisions of the owner
+
+    def _has_review(self, peer: PeerId, decision: ReviewDecision) -> bool:
+        with suppress(StoreError):
+            task = self._store.get(decision.task)
+            review = task and task.review
+            return review is not None and (review.lender, review.id) == (peer, decision.review)
+        return False
+
+    def _turn_away(self, peer: PeerId, decision: ReviewDecision, now: Instant, out: Outbox) -> None:
+        """Acknowledge and drop an unexpected decision. If its task may still come, send nothing: it is resent."""
+        self._early.pop((peer, decision.review), None)
+        if (is_early := self._expects_handover(now)) and len(self._early) < MAX_EARLY:
+            self._early[peer, decision.review] = decision
+        with suppress(StoreError):
+            if (task := self._store.get(decision.task)) is None or task.ended:
+                self._store.commit(now, out)
+                if not is_early:
+                    self._direct.send(peer, MessageType.REVIEW_ACK, ReviewAck(decision.review, UNWANTED), now, out)
+                out.notify(TaskReviewed(decision.task))
+
+    def _expects_handover(self, now: Instant) -> bool:
+        context = self._context
+        links = (
+            context.links.get(PeerId(one.peer)) for one in context.own_backups() if one.peer in context.successors()
+        )
+        return any(link is None or now - link.since < HANDED_OVER_WITHIN for link in links)
+
+    def _on_handed_over(self, notice: TasksHandedOver, now: Instant, out: Outbox) -> None:
+        for (peer, review), decision in list(self._early.items()):
+            if self._has_review(peer, decision):
+                self._on_decision(peer, self._early.pop((peer, review)), now, out)
+
+    def _on_decision(self, peer: PeerId, decision: ReviewDecision, now: Instant, out: Outbox) -> None:
+        if decision.state not in DECIDED:
+            return
+        with suppress(StoreError, Refused):  # without an answer, the lender repeats it
+            task = self._answers.whole(self._answers.find(decision.task))
+            assert task.review is not None, "the sender has its review"
+            if task.review.state is ReviewState.WAITING:
+                self._take(task, decision, now, out)
+            self._store.commit(now, out)
+            self._direct.send(peer, MessageType.REVIEW_ACK, ReviewAck(decision.review, task.review.note), now, out)
+
+    def _take(self, task: Task, decision: ReviewDecision, now: Instant, out: Outbox, note: str = "") -> None:
+        """Record the owner's decision. Raises Refused if the queue has no room for the next turn now."""
+        assert task.review is not None, "the sender has its review"
+        turn = self._store.get(decision.next_task)
+        if decision.state == ReviewState.SENT_BACK:
+            try:
+                if self._is_dropped(task):
+                    raise Refused(FailureKind.REJECTED, "the borrower's plan no longer waits for this change")
+                turn = self._steering.send_back(task, decision.comment, now, out)
+            except Refused as refused:
+                if refused.failure.retry_after_s is not None:
+                    raise
+                turn, note = None, f"no next turn begins: {refused}"
+        texts = {name: escaped(getattr(decision, name)) for name in ("comment", "branch", "commit")}
+        warnings = (*task.review.warnings, *filter(None, [decision.warning]))
+        review = replace(task.review, state=ReviewState(decision.state), note=note, warnings=warnings, **texts)
+        task.review = review
+        event = Reviewed(state=review.state.value, text=review.comment, branch=review.branch)
+        task.lines = (*task.lines, Line(task.lines[-1].seq + 1 if task.lines else 1, *encode(event)))
+        self._store.save(task, now)
+        if turn is not None:
+            self._link(task, turn, now)
+        self._tasks.changed(task, now, out)
+        out.notify(TaskReviewed(task.id))
+
+    def _link(self, task: Task, turn: Task, now: Instant) -> None:
+        """Make `turn` the successor of the task's last turn. It is checked, since a lender could name any task."""
+        last = self._store.whole(self._store.with_next_turns(task)[-1])
+        if last and last.ended and turn.conversation == task.conversation and turn.number > last.number:
+            last.next_turn = turn.id
+            self._store.save(last, now)
+
+    def _on_departed(self, departed: Departed, now: Instant, out: Outbox) -> None:
+        """End the reviews at a former member. She deletes them, so no decision will come."""
+        note = f"{self._context.me.name if self._context.is_out() else departed.name} has left the federation"
+        with suppress(StoreError, Refused):  # then they still count as closed: see `_may_change`
+            for task in self._store.search(Search(swarm=departed.name, state=TaskState.DONE), 1 << 62):
+                if task.is_open and task.review is not None and task.review.lender in departed.peers:
+                    expired = ReviewDecision(task.review.id, task.id, ReviewState.EXPIRED)
+                    self._take(self._answers.whole(task), expired, now, out, note)
+        self._store.commit(now, out)
+
+    # commands of the user
+
+    def _show(self, request_id: int, operation: TaskReview, now: Instant, out: Outbox) -> None:
+        self._waiting[request_id] = operation
+        self._context.timers.set(
+            ("review", request_id), now + operation.wait_s * SECOND, partial(self._answer, request_id)
+        )
+        if not (operation.wait_s and self._is_open(operation)):
+            self._answer(request_id, now, out)
+
+    def _on_news(self, notice: TaskEnded | TaskReviewed | None, now: Instant, out: Outbox) -> None:
+        for request_id, operation in list(self._waiting.items()):
+            if not self._is_open(operation):
+                self._answer(request_id, now, out)
+
+    def _turn(self, operation: TaskReview) -> Task:
+        task = self._answers.find(operation.task)
+        return judged_turn(self._store.with_next_turns(task)) if operation.follow else task
+
+    def _is_open(self, operation: TaskReview) -> bool:
+        with suppress(StoreError, Refused):
+            return self._may_change(self._turn(operation))
+        return False
+
+    def _may_change(self, turn: Task) -> bool:
+        """Return True if the turn or its review is still open. An owner who left the federation cannot decide."""
+        return turn.is_open and (turn.review is None or bool(self._context.swarm_of(PeerId(turn.review.lender))))
+
+    def _answer(self, request_id: int, now: Instant, out: Outbox) -> None:
+        operation = self._waiting.pop(request_id)
+        self._context.timers.cancel(("review", request_id))
+
+        def row(then: Instant) -> Row:
+            turn = self._answers.whole(self._turn(operation))
+            diff = {"diff": turn.diff or None, "diff_cut": turn.review is not None and turn.review.cut}
+            return {"task": self._answers.row(turn, then), "open": self._may_change(turn), **diff}
+
+        self._answers.later(request_id, row)(now, out)

@@ -1,1 +1,0 @@
-"""The borrower's side of conversations: listing them, steering their agents, and following reviews."""

@@ -1,0 +1,247 @@
+"""The client for asyncio and trio. Each method runs the method of the synchronous client in a worker thread.
+
+So both have one implementation and the same signatures, and packing a repository never blocks the event loop.
+A cancelled call returns at once. Its thread stops waiting soon after, but finishes a write that it has begun.
+"""
+
+from __future__ import annotations
+
+import functools
+import math
+import threading
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
+from contextlib import suppress
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+
+import anyio
+import anyio.to_thread
+
+from zenmesh.client.client import Client
+from zenmesh.client.memory import Memory
+from zenmesh.client.session import RECONNECT_S, Restrictions
+from zenmesh.client.target import StrPath
+from zenmesh.client.task import Task
+from zenmesh.client.transport import Transport
+from zenmesh.common.waiting import abandoned
+from zenmesh.plans.plan import Plan
+
+if TYPE_CHECKING:
+    from zenmesh.results import PlanInfo, TaskInfo
+
+P = ParamSpec("P")
+R = TypeVar("R")
+S = TypeVar("S")
+
+
+class _Wrapper(Generic[S]):
+    def __init__(self, sync: S) -> None:
+        self._sync = sync
+
+
+async def in_thread(work: Callable[[], R]) -> R:
+    """Run `work`, which uses the synchronous client, in a thread. Cancellation interrupts the client's waits."""
+    gone = threading.Event()
+
+    def run() -> R:
+        abandoned.set(gone)  # in the thread's own copy of the context
+        return work()
+
+    try:
+        unlimited = anyio.CapacityLimiter(math.inf)  # with the default limit, 40 waits would block every other call
+        return await anyio.to_thread.run_sync(run, abandon_on_cancel=True, limiter=unlimited)
+    finally:
+        gone.set()
+
+
+def _call(method: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[_Wrapper[S], P], Coroutine[Any, Any, R]]:
+    @functools.wraps(method)
+    async def call(self: _Wrapper[S], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        return await in_thread(lambda: method(self._sync, *args, **kwargs))
+
+    return call
+
+
+def _iterate(
+    method: Callable[Concatenate[S, P], Generator[R]],
+) -> Callable[Concatenate[_Wrapper[S], P], AsyncGenerator[R]]:
+    @functools.wraps(method)
+    async def iterate(self: _Wrapper[S], /, *args: P.args, **kwargs: P.kwargs) -> AsyncGenerator[R]:
+        items = method(self._sync, *args, **kwargs)
+        try:
+            while step := await in_thread(lambda: list(islice(items, 1))):
+                yield step[0]
+        except BaseException:
+            threading.Thread(target=_close, args=(items,)).start()  # closing a batch calls the node
+            raise
+
+    return iterate
+
+
+def _close(items: Generator[object]) -> None:
+    with suppress(ValueError):  # the generator still runs in its abandoned thread, and stops there
+        items.close()
+
+
+def _async_task(method: Callable[P, Task]) -> Callable[P, AsyncTask]:
+    @functools.wraps(method)
+    def wrapped(*args: P.args, **kwargs: P.kwargs) -> AsyncTask:
+        return AsyncTask(method(*args, **kwargs))
+
+    return wrapped
+
+
+class AsyncTask(_Wrapper[Task]):
+    """`Task`, with methods to await."""
+
+    @property
+    def id(self) -> str:
+        return self._sync.id
+
+    @property
+    def info(self) -> TaskInfo:
+        return self._sync.info
+
+    def __repr__(self) -> str:
+        return repr(self._sync)
+
+    refresh = _call(Task.refresh)
+    wait = _call(Task.wait)
+    events = _iterate(Task.events)
+    typed_events = _iterate(Task.typed_events)
+    say = _call(_async_task(Task.say))
+    answer = _call(_async_task(Task.answer))
+    review = _call(_async_task(Task.review))
+    result = _call(Task.result)
+    output = _call(Task.output)
+    iter_output = _iterate(Task.iter_output)
+    logs = _call(Task.logs)
+    cancel = _call(Task.cancel)
+    download = _call(Task.download)
+    changes = _call(Task.changes)
+    diff = _call(Task.diff)
+    apply = _call(Task.apply)
+    branch = _call(Task.branch)
+    undo = _call(Task.undo)
+    wait_for_checkpoint = _call(Task.wait_for_checkpoint)
+
+
+def _async_tasks(method: Callable[P, Generator[Task]]) -> Callable[P, Generator[AsyncTask]]:
+    @functools.wraps(method)
+    def wrapped(*args: P.args, **kwargs: P.kwargs) -> Generator[AsyncTask]:
+        yield from map(AsyncTask, method(*args, **kwargs))
+
+    return wrapped
+
+
+class AsyncPlan(_Wrapper[Plan]):
+    """`Plan`, with methods to await."""
+
+    @property
+    def name(self) -> str:
+        return self._sync.name
+
+    @property
+    def info(self) -> PlanInfo:
+        return self._sync.info
+
+    refresh = _call(Plan.refresh)
+    wait = _call(Plan.wait)
+    cancel = _call(Plan.cancel)
+    task = _call(_async_task(Plan.task))
+    branches = _call(Plan.branches)
+
+
+def _async_plan(method: Callable[P, Plan]) -> Callable[P, AsyncPlan]:
+    @functools.wraps(method)
+    def wrapped(*args: P.args, **kwargs: P.kwargs) -> AsyncPlan:
+        return AsyncPlan(method(*args, **kwargs))
+
+    return wrapped
+
+
+class AsyncMemory(_Wrapper[Memory]):
+    """`Memory`, with methods to await."""
+
+    put = _call(Memory.put)
+    get = _call(Memory.get)
+    watch = _iterate(Memory.watch)
+    add = _call(Memory.add)
+    discard = _call(Memory.discard)
+    incr = _call(Memory.incr)
+    remove = _call(Memory.remove)
+    keys = _call(Memory.keys)
+
+
+class AsyncClient(_Wrapper[Client]):
+    """`Client`, with methods to await. Callbacks run in worker threads."""
+
+    def __init__(
+        self,
+        target: StrPath | Transport | None = None,
+        *,
+        credentials: StrPath | None = None,
+        reconnect_s: float = RECONNECT_S,
+        on_warning: Callable[[str], None] | None = None,
+        on_transfer: Callable[[int, int], None] | None = None,
+        restrictions: Restrictions = None,
+    ) -> None:
+        sync = Client(
+            target,
+            credentials=credentials,
+            reconnect_s=reconnect_s,
+            on_warning=on_warning,
+            on_transfer=on_transfer,
+            restrictions=restrictions,
+        )
+        super().__init__(sync)
+        self.memory = AsyncMemory(sync.memory)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        self._sync.close()
+
+    close = _call(Client.close)
+    call = _call(Client.call)
+    request = _call(Client.request)
+    submit = _call(_async_task(Client.submit))
+    check = _call(_async_task(Client.check))
+    preview = _call(Client.preview)
+    task = _call(_async_task(Client.task))
+    tasks = _iterate(Client.tasks)
+    conversations = _iterate(Client.conversations)
+    conversation = _call(Client.conversation)
+    export_conversation = _call(Client.export_conversation)
+    remove_conversation = _call(Client.remove_conversation)
+    remove_tasks = _call(Client.remove_tasks)
+    map = _iterate(Client.map)
+    map_tasks = _iterate(_async_tasks(Client.map_tasks))
+    run_plan = _call(_async_plan(Client.run_plan))
+    plan = _call(_async_plan(Client.plan))
+    plans = _call(Client.plans)
+    reviews = _call(Client.reviews)
+    review = _call(Client.review)
+    accept_review = _call(Client.accept_review)
+    reject_review = _call(Client.reject_review)
+    send_back = _call(Client.send_back)
+    agents = _call(Client.agents)
+    all_agents = _call(Client.all_agents)
+    lease = _call(Client.lease)
+    release = _call(Client.release)
+    leases = _call(Client.leases)
+    book = _call(Client.book)
+    release_booking = _call(Client.release_booking)
+    cancel_booking = _call(Client.cancel_booking)
+    migrate = _call(Client.migrate)
+    migrations = _call(Client.migrations)
+    cancel_migration = _call(Client.cancel_migration)
+    drain = _call(Client.drain)
+    status = _call(Client.status)
+    members = _call(Client.members)
+    propose = _call(Client.propose)
+    proposals = _call(Client.proposals)
+    vote = _call(Client.vote)
+    decision = _call(Client.decision)
+    decisions = _call(Client.decisions)

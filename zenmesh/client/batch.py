@@ -1,0 +1,116 @@
+"""Many tasks of one type: submitted in groups, a bounded number ahead, and handed back in the order of their inputs.
+
+A task's key is made of the batch's key, its position and its input. So a group can be sent again after a restart
+of the node, and a batch that runs again under the same key finds its finished tasks.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import suppress
+from hashlib import sha256
+from itertools import islice
+from typing import Any
+
+from zenmesh.client.session import Fields, Session, encode
+from zenmesh.client.submission import MAX_JSON, new_key
+from zenmesh.client.task import Task
+from zenmesh.common.batch_names import BATCH_CANCELLED
+from zenmesh.common.waiting import Deadline
+from zenmesh.errors import Rejected, UsageError, ZenmeshError
+
+AHEAD = 1000  # tasks that are submitted and not handed back yet
+MAX_KEY = 128  # characters of a batch's key that the node keeps
+GROUP = 100  # tasks in one request
+
+
+class Batch:
+    """One run of a batch. Without a `key` nobody can resume it, so it cancels its tasks if it is left early."""
+
+    def __init__(self, session: Session, common: Fields, key: str | None, deadline: Deadline) -> None:
+        self._session = session
+        self._key = key or new_key()
+        self._common = {**common, "batch": self._key[:MAX_KEY]}
+        self._resumable = bool(key)
+        self._deadline = deadline
+        self._pending: deque[str] = deque()
+        self._ended: dict[str, dict[str, Any]] = {}
+        self._warned = False
+
+    def run(self, items: Iterable[Fields]) -> Generator[Task]:
+        """Submit a task for each item, and yield the tasks in order as they end."""
+        try:
+            for group in self._groups(items):
+                while len(self._pending) + len(group) > AHEAD:
+                    yield self._next()
+                yield from self._submit(group)
+            while self._pending:
+                yield self._next()
+        finally:
+            if not self._resumable:
+                self._cancel()
+
+    def _groups(self, items: Iterable[Fields]) -> Iterator[list[Fields]]:
+        group: list[Fields] = []
+        size = 0
+        for position, item in enumerate(items):
+            text = encode([self._key, self._common["type"], item])
+            if group and (len(group) == GROUP or size + len(text) > MAX_JSON):
+                yield group
+                group, size = [], 0
+            group.append({**item, "key": f"{sha256(text).hexdigest()[:32]}-{position}"})
+            size += len(text)
+        if group:
+            yield group
+
+    def _submit(self, group: list[Fields]) -> Iterator[Task]:
+        """Submit a group. While the node is full, yield ended tasks: fetching their results makes room."""
+        while True:
+            try:
+                rows = self._session.retry("task/submit-many", {**self._common, "items": group}, self._deadline)
+            except Rejected as error:
+                if error.retry_after_s is None:
+                    raise
+                if not self._pending:
+                    self._warn_once(f"the batch waits: {error}")
+                    self._deadline.pause(error.retry_after_s)
+            except UsageError as error:
+                if "batch" not in str(error) or not self._common.pop("batch", None):  # an older node lacks that field
+                    raise
+                continue
+            else:
+                break
+            for _ in range(min(len(group), len(self._pending))):
+                yield self._next()
+        for row in rows["tasks"]:
+            self._pending.append(row["id"])
+            for warning in row["warnings"]:
+                self._warn_once(warning)
+
+    def _next(self) -> Task:
+        """Wait for the oldest task. Only the results near it are fetched, so that memory stays bounded."""
+        answers = self._session.poll(
+            "task/wait-many",
+            lambda: {"tasks": [id_ for id_ in islice(self._pending, GROUP) if id_ not in self._ended]},
+            self._deadline,
+        )
+        while self._pending[0] not in self._ended:
+            rows = next(answers)["tasks"]
+            self._ended |= {row["id"]: row for row in rows}
+        row = self._ended.pop(self._pending.popleft())
+        if (row["state"], row.get("error")) == ("CANCELLED", BATCH_CANCELLED):
+            self._cancel()  # those that were submitted since
+            raise Rejected(f"batch {self._key} was cancelled")
+        return Task(self._session, row)
+
+    def _cancel(self) -> None:
+        with suppress(ZenmeshError):  # the caller needs the error that ended the batch, not this one
+            while self._pending:  # newest first, or each cancel would let the next task start
+                with suppress(Rejected):
+                    self._session.call("task/cancel", {"task": self._pending.pop()})
+
+    def _warn_once(self, warning: str) -> None:
+        if not self._warned:
+            self._warned = True
+            self._session.warn(warning)

@@ -1,0 +1,84 @@
+"""Warns of tasks that have not ended, and have files that the user has ruled out since she sent them.
+
+The node cannot read her rules, so a retry or a step that waits takes those files along. She can cancel it.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from zenmesh.client.session import Session
+from zenmesh.client.task import ENDED, _follow_excludes
+from zenmesh.conversation.settings import own_excludes
+from zenmesh.errors import ZenmeshError
+from zenmesh.files.borrower import origins
+from zenmesh.files.borrower.withdrawn import withdrawn_from
+from zenmesh.files.git.rules import Rules
+from zenmesh.files.trees.errors import some
+
+if TYPE_CHECKING:
+    from zenmesh.results import PlanInfo
+
+Row = Mapping[str, Any]
+
+
+def warn_of_earlier_tasks(session: Session, sent: str) -> None:
+    """Warn of the other tasks from the directory of the root `sent`, once after each change of its exclusions."""
+    origin = origins.recall(bytes.fromhex(sent))
+    with suppress(ZenmeshError):  # the new task is submitted, so its caller must get it
+        if origin and origin.rules and _note_exclusions(session, place := Path(origin.directory), origin.rules):
+            pages = (session.call("task/list", {"state": state, "results": False}) for state in ("QUEUED", "RUNNING"))
+            rows = (row for page in pages for row in page["tasks"] if row.get("sent_files") != sent)
+            for ids, names in _withdrawn(session, (row for row in rows if _is_from(place, row))):
+                who = f"task {ids[0]} has" if len(ids) == 1 else f"the tasks {some(ids)} have"
+                session.warn(_text(who, names, "task cancel ID"))
+
+
+def warn_of_open_steps(session: Session, plan: PlanInfo) -> None:
+    """Warn if the steps that have not ended have such files. Those of one repository have the same."""
+    tasks = {step["origin"]: step["task"] for step in plan["steps"] if step["origin"] and step["state"] not in ENDED}
+    with suppress(ZenmeshError):
+        rows = [session.call("task/show", {"task": task, "peek": True}) for task in tasks.values()]
+        for _, names in _withdrawn(session, rows):
+            session.warn(_text("the open steps have", names, f"plan cancel {plan['name']}"))
+
+
+def _note_exclusions(session: Session, place: Path, rules: Rules) -> bool:
+    """Record the exclusions that hold for every task from `place`. Return True if they are new."""
+    patterns = own_excludes(ignored=session.restrictions is None)
+    common = Rules(patterns, ignore_files=rules.ignore_files, other_ignore_files=rules.other_ignore_files)
+    if not common.has_exclusions:
+        return False
+    note, digest = origins.state_directory() / "exclusions" / origins.name_of(place).hex(), origins.digest_of(common)
+    with suppress(OSError):
+        if note.read_bytes() == digest:
+            return False
+    origins.write_note(note, digest)
+    return True
+
+
+def _is_from(place: Path, row: Row) -> bool:
+    """Return True if a task has the files of `place`, or of a directory above or below it."""
+    if not ((sent := row.get("sent_files")) and (origin := origins.recall(bytes.fromhex(sent)))):
+        return False
+    return place.is_relative_to(origin.directory) or Path(origin.directory).is_relative_to(place)
+
+
+def _withdrawn(session: Session, rows: Iterable[Row]) -> Iterator[tuple[list[str], str]]:
+    """Yield the short ids of the tasks that share a root, and the names of its files that may no longer leave."""
+    by_root = defaultdict[str, list[Row]](list)
+    for row in rows:
+        if sent := row.get("sent_files"):
+            by_root[sent].append(row)
+    for sent, tasks in by_root.items():
+        _follow_excludes(tasks[0])
+        if names := withdrawn_from(bytes.fromhex(sent), session.chunks()):
+            yield [task["id"][:8] for task in tasks], names
+
+
+def _text(who: str, names: str, command: str) -> str:
+    return f"{who} {names}, which your rules now keep at home: `zenmesh {command}` keeps that from further lenders"

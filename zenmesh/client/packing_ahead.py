@@ -1,0 +1,82 @@
+"""Packs a repository into the user's own node before a turn, so that the turn reads only what has changed since.
+
+No task names these chunks, so the node sends them to nobody. The turn scans the files anew, and this leaves no note
+of the rules. So it changes how long a turn takes, and never what the turn sends.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from zenmesh.client.session import Session, bytes_of
+from zenmesh.client.submission import TaskOptions, check_excludes, several
+from zenmesh.client.transport import SocketTransport
+from zenmesh.common.waiting import Abandoned, abandoned, pause
+from zenmesh.errors import ZenmeshError
+
+if TYPE_CHECKING:
+    from zenmesh.results import TaskInfo
+
+
+class PackingAhead:
+    """The thread that packs for one client. It does not keep the process from ending."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._stopped = threading.Event()
+        self._thread: threading.Thread | None = None
+
+    def start(self, options: TaskOptions, last_turn: Callable[[], TaskInfo | None]) -> None:
+        """Begin to pack, unless that is under way. Nothing is packed for a node on another host."""
+        if isinstance(self._session.transport, SocketTransport) and not (self._thread and self._thread.is_alive()):
+            self._stopped = threading.Event()
+            thread = threading.Thread(target=self._run, args=(options, last_turn, self._stopped), daemon=True)
+            thread.start()
+            self._thread = thread
+
+    def stop(self) -> None:
+        """End the packing, and wait for that. The next send uses what is done."""
+        self._stopped.set()
+        if self._thread is not None:
+            self._thread.join()
+
+    def _run(self, options: TaskOptions, last_turn: Callable[[], TaskInfo | None], stopped: threading.Event) -> None:
+        abandoned.set(stopped)
+        with suppress(Abandoned, ZenmeshError, OSError):  # the turn reports what is wrong
+            self._pack(options, last_turn())
+
+    def _pack(self, options: TaskOptions, last_turn: TaskInfo | None) -> None:
+        from zenmesh.files.borrower.borrowing import pack_allowed
+        from zenmesh.files.borrower.conversation import Conversation
+        from zenmesh.files.borrower.survey import Survey
+        from zenmesh.files.git.rules import Rules
+        from zenmesh.files.trees.errors import explained
+        from zenmesh.files.trees.memo import remembering
+        from zenmesh.files.trees.node import AHEAD, NodeChunks
+
+        def call(operation: str, body: bytes) -> bytes:
+            """Ask once: a node that is down causes no warning. An older node refuses the operation."""
+            pause()
+            return bytes_of(*self._session.transport.request("POST", f"/v1/{AHEAD.get(operation, operation)}", body))
+
+        path = Path(repo).expanduser() if (repo := options.get("repo")) else None
+        exclude, include = several(options.get("exclude")), several(options.get("include"))
+        check_excludes(exclude, path, last_turn)
+        store = NodeChunks(call)
+        with explained(), remembering():
+            if last_turn is None and path is not None:
+                survey = Survey(Path(os.path.realpath(path)), repo=True, note=False)
+                rules = survey.rules
+            elif last_turn and last_turn["ended_ms"] and last_turn["repo"] and (sent := last_turn.get("sent_files")):
+                known = Conversation(bytes.fromhex(sent), store, path, note=False)
+                if not (known.survey and known.origin and known.origin.directory == str(known.place)):
+                    return  # only the turn finds out what it may send from another directory
+                survey, rules = known.survey, known.rules
+            else:
+                return
+            pack_allowed(survey, rules.joined(Rules(tuple(exclude), tuple(include))), store, lambda _: None)

@@ -1,0 +1,175 @@
+"""Operations on top of a transport: JSON, errors as classes, and calls that outlive a restart of the node."""
+
+from __future__ import annotations
+
+import json
+import re
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
+
+from zenmesh.client.transport import Transport
+from zenmesh.common.version import node_too_old
+from zenmesh.common.waiting import Deadline
+from zenmesh.errors import BY_CODE, Busy, NotRunning, OperationFailed, UsageError, ZenmeshError
+
+if TYPE_CHECKING:
+    from zenmesh.files import NodeChunks
+
+RECONNECT_S = 60.0
+POLL_S = 20  # how long the node may hold one long poll
+LONG_POLLS = 128  # the most long polls of one client at once, so that it cannot use up the node's connections
+_RETRY_S = 0.2
+_MAX_DIGITS = 4300  # of an integer that Python reads
+_LAST_SECOND_S = 0.05  # the node waits in whole seconds, so the last one is polled at this pace
+
+T = TypeVar("T")
+Fields = Mapping[str, object]
+Restrictions = Literal["default", "strict"] | None
+
+
+class Session:
+    """The state that a client shares with its tasks and its memory."""
+
+    def __init__(
+        self,
+        transport: Transport,
+        reconnect_s: float,
+        warn: Callable[[str], None],
+        on_transfer: Callable[[int, int], None] | None,
+        restrictions: Restrictions = None,
+    ) -> None:
+        self.restrictions = restrictions
+        self.transport = transport
+        self.warn = warn
+        self._reconnect_s = reconnect_s
+        self._on_transfer = on_transfer
+        self.features: Sequence[str] = ()  # as the node has last named them
+        self._reached = False
+        self._long_polls = threading.Semaphore(LONG_POLLS)
+
+    def call(self, operation: str, fields: Fields | None = None) -> dict[str, Any]:
+        """Send an operation once, and return its result."""
+        try:
+            return result_of(*self._post(operation, encode(fields or {})))
+        except UsageError as error:
+            if str(error).startswith("no operation") and _is_operation(operation):
+                raise node_too_old() from None
+            raise
+
+    def retry(self, operation: str, fields: Fields | None = None, deadline: Deadline | None = None) -> dict[str, Any]:
+        """Send an operation that is safe to repeat, and return its result. Retry while the node restarts."""
+        return self._reconnecting(lambda: self.call(operation, fields), deadline or Deadline())
+
+    def poll(
+        self, operation: str, fields: Callable[[], Fields], deadline: Deadline, most_s: float = POLL_S
+    ) -> Iterator[dict[str, Any]]:
+        """Yield the answers of an operation that takes `wait_s`, at least one. Raises WaitTimeout at the deadline."""
+
+        def ask() -> dict[str, Any]:
+            held = self._long_polls.acquire(timeout=min(1.0, deadline.left_s))
+            try:
+                return self.call(operation, {**fields(), "wait_s": int(min(most_s, deadline.left_s)) if held else 0})
+            finally:
+                if held:
+                    self._long_polls.release()
+
+        while True:
+            yield self._reconnecting(ask, deadline)
+            deadline.pause(_LAST_SECOND_S if deadline.left_s < 1 else 0)
+
+    def has(self, feature: str) -> bool:
+        """Return True if the node has a feature. One that it lacked is asked for again: it may have been upgraded."""
+        if feature not in self.features:
+            self.features = self.retry("status").get("features", ())
+        return feature in self.features
+
+    def chunks(self) -> NodeChunks:
+        from zenmesh.files import NodeChunks
+
+        def call_raw(operation: str, body: bytes) -> bytes:
+            return self._reconnecting(lambda: bytes_of(*self._post(operation, body)), Deadline())
+
+        return NodeChunks(call_raw, self._on_transfer)
+
+    def _post(self, operation: str, body: bytes) -> tuple[int, bytes]:
+        if not re.fullmatch(r"[\w/-]+", operation, re.ASCII):
+            raise UsageError(f"no operation {operation!r}")
+        answer = self.transport.request("POST", f"/v1/{operation}", body)
+        self._reached = True
+        return answer
+
+    def _reconnecting(self, attempt: Callable[[], T], deadline: Deadline) -> T:
+        """Retry `attempt` while the node is down or busy. If the node has never answered, fail at once instead."""
+        outage: Deadline | None = None
+        while True:
+            try:
+                return attempt()
+            except (NotRunning, Busy) as error:
+                if outage is None and self._reached and self._reconnect_s:
+                    outage = Deadline(self._reconnect_s)
+                    self.warn(f"{error}; trying again for {self._reconnect_s:g} s")
+                if outage is None or not outage.left_s:
+                    raise
+                deadline.pause(_RETRY_S)
+
+
+def given(**fields: object) -> dict[str, object]:
+    """Drop the fields that are None. An older node refuses fields that it does not know, even empty ones."""
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def encode(value: object) -> bytes:
+    """Return `value` as JSON in UTF-8. Raises UsageError."""
+    try:
+        return json.dumps(value, ensure_ascii=False, allow_nan=False).encode()
+    except UnicodeEncodeError as error:
+        wrong = error.object[error.start : error.end]
+        for name, text in value.items() if isinstance(value, dict) else ():
+            if isinstance(text, str) and wrong in text:
+                raise UsageError(f"{name} = {text[:200]!r}: not a text in UTF-8") from None
+        raise UsageError(f"{wrong!r} is not a text in UTF-8") from None
+    except (TypeError, ValueError, RecursionError) as error:
+        raise UsageError(f"this cannot be sent as JSON: {error}") from None
+
+
+def _is_operation(name: str) -> bool:
+    """Return True if a node of this version has the operation. In a sandbox without msgspec that is unknown."""
+    try:
+        from zenmesh.results import RESULTS
+    except ImportError:
+        return False
+    return name in RESULTS
+
+
+def result_of(status: int, body: bytes) -> dict[str, Any]:
+    """Return the result in an answer, or raise the error in it."""
+    try:
+        return dict(_loads(bytes_of(status, body))["result"])
+    except (ValueError, KeyError, TypeError, RecursionError) as error:
+        raise _unreadable(status) from error
+
+
+def bytes_of(status: int, body: bytes) -> bytes:
+    """Return the body of an answer, or raise the error in it."""
+    if status == 200:
+        return body
+    try:
+        told = json.loads(body)["error"]
+        failure = BY_CODE.get(told["code"], OperationFailed)(str(told["message"]))
+        failure.retry_after_s, failure.faults = told["retry_after_s"], told.get("faults")
+    except (ValueError, KeyError, TypeError) as error:
+        raise _unreadable(status) from error
+    raise failure
+
+
+def _loads(body: bytes) -> Any:
+    """Parse JSON, keeping integers that are too long for Python as text. Older nodes stored any lender's number."""
+    try:
+        return json.loads(body)
+    except ValueError:
+        return json.loads(body, parse_int=lambda text: text if len(text) > _MAX_DIGITS else int(text))
+
+
+def _unreadable(status: int) -> ZenmeshError:
+    return OperationFailed(f"the node answered HTTP {status} without valid JSON")

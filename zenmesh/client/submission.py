@@ -1,0 +1,313 @@
+"""Converts the arguments of `submit` and `map` to the fields of a request, and uploads files and large inputs."""
+
+from __future__ import annotations
+
+import base64
+import math
+import os
+import shutil
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO
+
+from zenmesh.client.session import Session, encode, given
+from zenmesh.client.target import StrPath
+from zenmesh.common.keys import RANDOM_BYTES, default_key
+from zenmesh.common.settings import SETTINGS
+from zenmesh.common.settings import TaskOptions as TaskOptions
+from zenmesh.common.version import node_too_old
+from zenmesh.errors import Rejected, UsageError
+from zenmesh.project.command_text import check_commands
+
+if TYPE_CHECKING:
+    from zenmesh.files import Chunks, Preview
+    from zenmesh.results import TaskInfo
+
+# A request has at most 1 MiB. Larger inputs travel as files.
+MAX_JSON = 1_000_000
+MAX_DATA = MAX_JSON * 3 // 4  # before base64
+MAX_ATTACHMENTS = 10
+MAX_ATTACHMENT = 20 * 1024 * 1024  # bytes
+
+Patterns = str | Sequence[str]
+Paths = StrPath | Sequence[StrPath]
+
+# All other settings go to the node as they are.
+_OF_FILES = ("repo", "dir", "exclude", "include", "history", "attach", "personal")
+_CONVERTED = (*_OF_FILES, "to", "despite_block", "deadline_s", "after", "attached", "handover", "checks", "start_in")
+
+
+def new_key() -> str:
+    """Return a key that no task has. It makes a submission safe to repeat when its answer is lost."""
+    return default_key(os.urandom(RANDOM_BYTES))
+
+
+def option_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | None = None) -> dict[str, object]:
+    """Return the fields for `options`, after uploading the directory or repository that they name."""
+    if unknown := sorted(options.keys() - TaskOptions.__optional_keys__):
+        raise TypeError(f"unexpected keyword argument {unknown[0]!r}")
+    check_commands(options)
+    swarms, deadline_s = several(options.get("to")), options.get("deadline_s")
+    plain = {name: options.get(name) for name in SETTINGS if name not in _CONVERTED}
+    fields = given(
+        **{name: value for name, value in plain.items() if value is not False},
+        swarm=swarms[0] if len(swarms) == 1 else None,
+        swarms=swarms if len(swarms) > 1 else None,
+        despite_block=_despite_block(session, options),
+        deadline_s=None if deadline_s is None else math.ceil(deadline_s),
+        handover=None if last_turn else _handover(session, options),
+        after=several(options.get("after")) or None,
+        attachments=attachments(session, options.get("attach") or ()),
+        attached=(options.get("attached") and can_steer(session)) or None,
+        personal=_personal(session, options),
+    ) | file_fields(session, options, last_turn, session.chunks)
+    return fields | _chat_fields(session, options, last_turn, str(fields["files"])) if fields.get("repo") else fields
+
+
+def blocked_swarms(session: Session) -> list[str]:
+    """Return the members that get tasks only by name."""
+    return _blocked(session) or []
+
+
+def _blocked(session: Session) -> list[str] | None:
+    """Ask the node for its blocks. An older node and the socket of a task do not tell them."""
+    with suppress(Rejected):
+        blocked: list[str] | None = session.retry("status").get("blocked")
+        return blocked
+    return None
+
+
+def _despite_block(session: Session, options: TaskOptions) -> Sequence[str] | None:
+    """Return the field, unless the node is too old to know it."""
+    passed = options.get("despite_block")
+    if passed is None or not options.get("to") or _blocked(session) is None:
+        return None
+    return several(passed)
+
+
+def _chat_fields(session: Session, options: TaskOptions, last: TaskInfo | None, files: str) -> dict[str, object]:
+    """Return the fields that only a turn of a chat has. An older node knows none, and checks each turn."""
+    if not (options.get("checks") and session.has("chats")):
+        return {}
+    fields = given(checks=options.get("checks"), start_in=options.get("start_in"))
+    if last and (check := last.get("check")) and check["status"] == "passed" and (sent := last.get("sent_files")):
+        from zenmesh.files.borrower.unchecked import still_checked
+
+        result = bytes.fromhex(last["files"]) if last["files"] else None
+        tree = still_checked(bytes.fromhex(sent), result, check.get("tree"), bytes.fromhex(files), session.chunks())
+        fields |= given(checked_tree=tree)
+    return fields
+
+
+def _handover(session: Session, options: TaskOptions) -> dict[str, str] | None:
+    """Upload the history that a new conversation begins with, and return its field."""
+    if (handover := options.get("handover")) is None:
+        return None
+    from zenmesh.handover.state import pack
+
+    return {"coding_agent": handover[0], "root": pack(*handover, session.chunks()).hex()}
+
+
+def type_fields(types: str | Sequence[str] | None) -> dict[str, object]:
+    """Return the fields for one type, or for the types of several attempts."""
+    names = several(types)
+    return given(type=names[0] if names else None, other_types=names[1:] or None)
+
+
+def attachments(session: Session, paths: Paths) -> list[str] | None:
+    """Upload images and documents, and return their roots."""
+    named = [Path(path).expanduser() for path in ([paths] if isinstance(paths, str | os.PathLike) else paths)]
+    if not named:
+        return None
+    if len(named) > MAX_ATTACHMENTS:
+        raise UsageError(f"{len(named)} files are attached, and the limit is {MAX_ATTACHMENTS}")
+    from zenmesh.files import pack_file
+
+    return [pack_file(path.name, _attachment(path), session.chunks()).hex() for path in named]
+
+
+def _attachment(path: Path) -> bytes:
+    try:
+        if path.exists() and not path.is_file():
+            raise UsageError(f"{path} cannot be attached: it is not a regular file")
+        with path.open("rb") as file:
+            content = file.read(MAX_ATTACHMENT + 1)
+    except OSError as error:
+        raise UsageError(f"{path} cannot be attached: {error.strerror}") from None
+    if len(content) > MAX_ATTACHMENT:
+        raise UsageError(f"{path} cannot be attached: it has more than {MAX_ATTACHMENT >> 20} MiB")
+    return content
+
+
+def _personal(session: Session, options: TaskOptions) -> str | None:
+    """Upload the personal files that `options` name, and return their root."""
+    if not (named := options.get("personal")):
+        return None
+    from zenmesh.personal.sending import Personal
+
+    personal = Personal(named)
+    if remarks := personal.remarks:
+        more = f" (and {len(remarks) - 1} more: `zenmesh chat --dry-run`)" * (len(remarks) > 1)
+        session.warn(f"warning: {remarks[0]}{more}")
+    if not personal.files:
+        return None
+    if not session.has("personal"):
+        raise node_too_old("personal files")
+    return personal.pack(session.chunks()).hex()
+
+
+def can_steer(session: Session) -> bool:
+    """Return True if the node supports steering. An older node and the socket of a task do not."""
+    with suppress(Rejected):
+        return session.has("steering")
+    return False
+
+
+def preview_of(session: Session, options: TaskOptions, last_turn: TaskInfo | None) -> Preview:
+    """List the files that `option_fields` would upload."""
+    from zenmesh.files import preview
+    from zenmesh.personal.sending import Personal, shown
+
+    def send(store: Chunks) -> bytes:
+        if (root := file_fields(session, options, last_turn, lambda: store).get("files")) is None:
+            raise UsageError("the task would send no files: it has no repository and no directory")
+        return bytes.fromhex(str(root))
+
+    listed, personal = preview(send, session.chunks()), Personal(options.get("personal") or {})
+    listed.personal.update({shown(file.source): len(file.data) for file in personal.files.values()})
+    for remark in personal.remarks:
+        session.warn(remark)
+    return listed
+
+
+def json_fields(session: Session, value: object) -> dict[str, object]:
+    """Return the fields for an input in JSON."""
+    text = encode(value)
+    return {"input": value} if len(text) <= MAX_JSON else {**_as_file(session, text), "input_json": True}
+
+
+def data_fields(session: Session, data: str | bytes | BinaryIO) -> dict[str, object]:
+    """Return the fields for an input of exact bytes."""
+    if isinstance(data, str):
+        return data_fields(session, text_bytes(data))
+    if isinstance(data, bytes | bytearray):
+        return {"data": base64.b64encode(data).decode()} if len(data) <= MAX_DATA else _as_file(session, bytes(data))
+    import tempfile
+
+    with tempfile.TemporaryFile() as copy:  # a pipe does not tell its size, and may hold more than fits in memory
+        shutil.copyfileobj(data, copy)
+        size = copy.tell()
+        copy.seek(0)
+        return data_fields(session, copy.read()) if size <= MAX_DATA else _as_file(session, copy)
+
+
+def text_bytes(text: str) -> bytes:
+    """Return `text` in UTF-8. Bytes that Python escaped in an argument or a file name come back as they were."""
+    try:
+        return text.encode(errors="surrogateescape")
+    except UnicodeEncodeError as error:
+        raise UsageError(f"the text holds an unpaired surrogate at position {error.start}") from None
+
+
+def _as_file(session: Session, content: bytes | BinaryIO) -> dict[str, object]:
+    from zenmesh.files import pack_file
+
+    return {"input_files": pack_file("input", content, session.chunks()).hex()}
+
+
+def file_fields(
+    session: Session, options: TaskOptions, last_turn: TaskInfo | None, chunks: Callable[[], Chunks]
+) -> dict[str, object]:
+    """Upload the directory or repository that `options` name, and return its fields."""
+    repo, directory, exclude = options.get("repo"), options.get("dir"), several(options.get("exclude"))
+    include = several(options.get("include"))
+    if repo is not None and directory is not None:
+        raise UsageError("send a repository or a directory, not both")
+    if options.get("history") and repo is None and not (last_turn and last_turn.get("repo")):
+        raise UsageError("only a repository has a history: add --repo DIR")
+    named = directory if repo is None else repo
+    if named == "":  # an unset variable must not send the current directory
+        raise UsageError("the name of the directory is empty; the current directory is '.'")
+    path = None if named is None else Path(named).expanduser()
+    if exclude:
+        check_excludes(exclude, path, last_turn)
+    if last_turn is not None and (sent := last_turn.get("sent_files")):
+        from zenmesh.files import send_next_turn
+        from zenmesh.files.trees.memo import remembering
+
+        result = None if last_turn["files"] is None else bytes.fromhex(last_turn["files"])
+        chosen, own = (path, exclude, include, work_of(last_turn)), list[bytes]()
+        with remembering():
+            root = send_next_turn(bytes.fromhex(sent), result, chunks(), session.warn, *chosen, own.append)
+            made = given(made_from=own[0].hex() if own != [root] and session.has("made-from") else None)
+            if last_turn["repo"]:
+                return made | _repository_fields(
+                    session, chunks(), root, path, options, (bytes.fromhex(sent), result)
+                )
+        return made | {"files": root.hex(), "repo": False, "want_files": True}
+    if last_turn is not None and last_turn.get("repo"):
+        expired = f"the node no longer has the files of task {last_turn['id'][:8]}, nor their excludes"
+        if path is None:
+            raise UsageError(f"{expired}: start a new conversation, or name the repository again")
+        session.warn(f"{expired}: the repository is sent as for a new task")
+    if path is not None:
+        from zenmesh.files import send_directory, send_repository
+        from zenmesh.files.trees.memo import remembering
+
+        if repo is None:
+            return {"files": send_directory(path, chunks(), session.warn, exclude, include).hex()}
+        with remembering():
+            root = send_repository(path, chunks(), session.warn, exclude, include)
+            return _repository_fields(session, chunks(), root, path, options, None)
+    if exclude or include:
+        raise UsageError("there is nothing to exclude or include: the task has no repository and no directory")
+    return {}
+
+
+def check_excludes(patterns: list[str], directory: Path | None, last_turn: TaskInfo | None) -> None:
+    """Raise UsageError for a pattern that cannot match what it was meant to keep at home."""
+    from zenmesh.files.borrower import origins
+    from zenmesh.files.git.ignore_text import flaw_in_exclude
+
+    if last_turn and (sent := last_turn.get("sent_files")) and (origin := origins.recall(bytes.fromhex(sent))):
+        directory = Path(origin.directory)
+    for pattern in patterns:
+        if flaw := flaw_in_exclude(pattern, directory):
+            raise UsageError(f"--exclude {pattern} has {flaw}")
+
+
+def _repository_fields(
+    session: Session,
+    store: Chunks,
+    root: bytes,
+    path: Path | None,
+    options: TaskOptions,
+    last: tuple[bytes, bytes | None] | None,
+) -> dict[str, object]:
+    from zenmesh.files import add_git, has_history
+
+    if not session.has("history"):  # an older node passes on no git data
+        if options.get("history"):
+            raise node_too_old("--history")
+        return {"files": root.hex(), "repo": True, "want_files": True}
+    history = options.get("history", False) or (last is not None and has_history(last[0], store))
+    root = add_git(
+        root, store, session.warn, path, history=history, last_turn=last, on_branch=bool(options.get("checks"))
+    )
+    return given(files=root.hex(), repo=True, want_files=True, history=history or None)
+
+
+def work_of(turn: TaskInfo) -> str:
+    """Return the id under which `apply` records a turn. Turns with the same files share it; the last one wins."""
+    return turn.get("first_turn") or turn["id"]
+
+
+def is_rewind(turn: TaskInfo) -> bool:
+    """Return True if a turn only records a rewind. It is done, although no agent has run it."""
+    return turn["state"] == "DONE" and not turn["attempts"] and turn.get("summary") == "/rewind"
+
+
+def several(value: str | Sequence[str] | None) -> list[str]:
+    """Return an argument that may be one text or many as a list."""
+    return [value] if isinstance(value, str) else list(value or ())

@@ -1,0 +1,1 @@
+"""The words and formats that the node and its clients share. Nothing here knows a client."""

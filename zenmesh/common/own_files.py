@@ -1,0 +1,85 @@
+"""Keeps a node on one version when `git pull` or pip replaces zenmesh's files under it.
+
+A node loads some modules late, and starts child processes from its files. After `watch`, a module whose file has
+changed is refused, and so is every new child. Other processes never call `watch`, and nothing is refused to them.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from importlib.machinery import PathFinder
+from types import ModuleType
+
+from zenmesh.errors import Unavailable
+
+ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
+PACKAGES = ("bootstrap", "chaos", "consensus", "crdt", "frontends", "mesh", "wire", "zenmesh")
+RESTART = "zenmesh's files have changed since the node started: restart the node"
+
+
+class FilesChanged(Unavailable):
+    """The node would need a file of another version."""
+
+    def __init__(self) -> None:
+        super().__init__(RESTART)
+
+
+class _Watch:
+    """The stamps of the files at the start. As an import finder, it only refuses: Python loads the others."""
+
+    def __init__(self) -> None:
+        self.stamps = frozenset(_stamps())
+        self.changed = False
+
+    def look(self) -> None:
+        self.changed = self.changed or frozenset(_stamps()) != self.stamps
+
+    def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> None:
+        if name.partition(".")[0] not in PACKAGES:
+            return
+        spec = PathFinder.find_spec(name, path)
+        if spec is not None and spec.origin is not None and _stamp(spec.origin) in self.stamps:
+            return
+        self.look()
+        if self.changed:
+            raise FilesChanged
+
+
+_watch: _Watch | None = None
+
+
+def watch() -> None:
+    """Note the files as they are now, and refuse those that change from now on."""
+    global _watch
+    _watch = _Watch()
+    sys.meta_path.insert(0, _watch)
+
+
+def look() -> bool:
+    """Compare all files with their stamps, which takes a few milliseconds. Return `have_changed()`."""
+    if _watch is not None:
+        _watch.look()
+    return have_changed()
+
+
+def have_changed() -> bool:
+    """Return True once a change has been noticed."""
+    return _watch is not None and _watch.changed
+
+
+def _stamps() -> Iterator[int]:
+    for package in PACKAGES:
+        for directory, directories, names in os.walk(os.path.join(ROOT, package)):
+            directories[:] = [name for name in directories if name != "__pycache__"]
+            modules = (name for name in names if name.endswith(".py") and name[:-3].isidentifier())
+            yield from (_stamp(os.path.join(directory, name)) for name in modules)
+
+
+def _stamp(path: str) -> int:
+    with suppress(OSError):
+        facts = os.stat(path)
+        return hash((os.path.basename(path), facts.st_size, facts.st_mtime_ns))
+    return 0

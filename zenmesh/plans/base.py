@@ -1,0 +1,161 @@
+"""Chooses the files from which the steps of a plan start: those of the last run, or the user's as they are now.
+
+The node keeps a step only if it gets the very same root again. But a root also has times, the commit and the plan's
+own file. So the last run's root is sent again if the new one differs in nothing else, or if the plan keeps its base.
+
+After a takeover, that root comes from another machine. A clone here then takes the place of its directory.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from zenmesh.client.session import Session
+from zenmesh.common.manifest import shown
+from zenmesh.errors import Rejected, UsageError
+from zenmesh.files.borrower import origins
+from zenmesh.files.borrower.git_sending import differing_paths
+from zenmesh.files.borrower.withdrawn import withdrawn_from
+from zenmesh.files.git import git
+from zenmesh.files.git.base_tree import BaseTree
+from zenmesh.files.git.commits import Sent
+from zenmesh.files.git.rules import Rules
+from zenmesh.files.trees.errors import DirectoryError, explained, some
+from zenmesh.files.trees.store import root_of
+
+if TYPE_CHECKING:
+    from zenmesh.results import PlanStepInfo
+
+
+class Bases:
+    """The files of a plan's last run. With `keep`, they count although the user has changed hers since.
+
+    A function as `keep` gets the change in words, if that would repeat a step that is done.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        plan_file: Path,
+        last_run: Sequence[PlanStepInfo],
+        *,
+        keep: bool | Callable[[str], bool],
+    ) -> None:
+        self._session, self._plan_file, self._last_run = session, plan_file, last_run
+        self._keep = not callable(keep) and keep
+        self._decide = keep if callable(keep) else None
+
+    def choose(self, repo: Path, origin: str, now: str, steps: Sequence[str]) -> dict[str, dict[str, str]]:
+        """Return the fields `files` and `origin` for each step of a repository, whose files have the root `now`."""
+        rows = [row for row in self._last_run if row["origin"] == origin]
+        rows = rows or [row for row in self._last_run if row["origin"]]
+        last = {row["name"]: root for row in rows if (root := self._root_of(row["task"]))}
+        named = {root for name, root in last.items() if name in steps}
+        stays = {
+            root
+            for root in dict.fromkeys(last.values())
+            if root == now or (self._is_of(repo, root, now, may_adopt=root in named) and self._stays(repo, root, now))
+        }
+        kept = {
+            row["name"]: {"files": last[row["name"]], "origin": row["origin"] or origin}
+            for row in rows
+            if last.get(row["name"]) in stays
+        }
+        newest = next(reversed(kept.values()), {"files": now, "origin": origin})
+        return {name: kept.get(name, newest) for name in steps}
+
+    def _is_of(self, repo: Path, last: str, now: str, *, may_adopt: bool) -> bool:
+        """Return True if the root `last` belongs to `repo`. One from another machine gets this clone and its rules.
+
+        Raises UsageError if the plan must keep such a root, and this repository could not get its branch.
+        """
+        old, new = bytes.fromhex(last), bytes.fromhex(now)
+        if (note := origins.recall(old)) is not None:
+            return note.directory == os.path.realpath(repo)
+        if not may_adopt:
+            return False
+        try:
+            with explained():
+                chunks = self._session.chunks()
+                was, here = (root_of(root, chunks).checkout for root in (old, new))
+                head = (BaseTree(old, chunks).record or Sent()).head
+        except DirectoryError:  # the node has dropped them
+            return False
+        if was is None or here is None or was.prefix != here.prefix:
+            return False
+        if head and not git.commit_of(repo, head):
+            if not self._keep:
+                return False
+            raise UsageError(
+                f"{repo} lacks the commit {head[:12]}, from which the plan's last run started: fetch it. To run all"
+                " steps again instead, give the plan another name"
+            )
+        origins.copy(new, old)
+        return True
+
+    def _root_of(self, task: str) -> str | None:
+        with suppress(Rejected, UsageError):  # it was removed
+            root: str | None = self._session.retry("task/show", {"task": task, "peek": True}).get("sent_files")
+            return root
+        return None
+
+    def _has_done_step(self, root: str) -> bool:
+        return any(row["state"] == "DONE" and self._root_of(row["task"]) == root for row in self._last_run)
+
+    def _stays(self, repo: Path, last: str, now: str) -> bool:
+        """Decide whether the root `last` is sent in place of `now`, and tell the user how they differ."""
+        old, new, warn = bytes.fromhex(last), bytes.fromhex(now), self._session.warn
+        try:
+            with explained():
+                trees = BaseTree(old, self._session.chunks()), BaseTree(new, self._session.chunks())
+                chosen = _choice_of(old, trees[0]), _choice_of(new, trees[1])
+                if names := [name for name in chosen[0] if chosen[0][name] != chosen[1][name]]:
+                    warn(f"you have changed {' and '.join(names)} for {repo}, so its steps run again")
+                    return False  # files must never leave under rules that the user has replaced
+                decide = self._decide if self._decide is not None and self._has_done_step(last) else None
+                if (self._keep or decide) and (withdrawn := withdrawn_from(old, self._session.chunks())):
+                    warn(f"your rules now keep {withdrawn} at home, so the steps of {repo} run again")
+                    return False
+                changes = " and ".join(self._changes(repo, old, new, *trees))
+        except DirectoryError:  # the node has dropped them
+            return False
+        if changes and decide:
+            return decide(f"{changes} in {repo}")
+        if changes and self._keep:
+            warn(f"the plan keeps the files of its last run, though you have changed {changes} in {repo}")
+        elif changes:
+            warn(f"you have changed {changes} in {repo}, so its steps run again. --keep-base avoids that")
+        return self._keep or not changes
+
+    def _changes(self, repo: Path, old: bytes, new: bytes, was: BaseTree, now: BaseTree) -> Iterator[str]:
+        directory, name = os.path.split(os.fsencode(os.path.relpath(self._plan_file.resolve(), repo)))
+        own = re.compile(rb"%s[.#]*%s(~|#|\.sw.)?" % (re.escape(os.path.join(directory, b"")), re.escape(name)))
+        paths = sorted(differing_paths(old, new, self._session.chunks()))  # `own` includes the copies of editors
+        if files := [shown(path) for path in paths if not own.fullmatch(path) and was.sent(path) != now.sent(path)]:
+            yield some(files)
+        elif _rules_of(old).git != _rules_of(new).git:
+            yield "git's ignore rules"
+        before, after = was.record or Sent(), now.record or Sent()
+        if after.history is not None and before.head != after.head:  # only then does an agent see the commit
+            yield f"the commit from {before.head[:8]} to {after.head[:8]}"
+
+
+def _choice_of(root: bytes, tree: BaseTree) -> dict[str, object]:
+    """Return the settings with which the user chose what a root has."""
+    rules, history = _rules_of(root), tree.record is not None and tree.record.history is not None
+    return {
+        "exclude": rules.exclude,
+        "include": rules.include,
+        ".zenmeshignore": (rules.ignore_files, rules.other_ignore_files),
+        "history": history,
+    }
+
+
+def _rules_of(root: bytes) -> Rules:
+    origin = origins.recall(root)
+    return (origin and origin.rules) or Rules()

@@ -1,0 +1,187 @@
+"""Converts the steps of a plan file for `plan/run`: agent types, files, and the merges of each repository."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from shlex import quote
+from typing import TYPE_CHECKING, Any
+
+from zenmesh.client.session import Session
+from zenmesh.client.submission import TaskOptions, file_fields, several, type_fields
+from zenmesh.common.checker import CHECKER
+from zenmesh.common.policy import allowed_text
+from zenmesh.common.settings import SETTINGS, Derived, inherit, offered_by
+from zenmesh.conversation.listing import place_fields
+from zenmesh.conversation.settings import has_coding_agent, within
+from zenmesh.errors import Rejected, UsageError
+from zenmesh.images.choosing import with_image
+from zenmesh.plans.plan_file import PlanFile, Step, suggestion
+from zenmesh.project.project_file import known_to_node, project_fields
+
+if TYPE_CHECKING:
+    from zenmesh.plans.base import Bases
+    from zenmesh.results import Agents, PlanStepInfo
+
+MAX_COMMAND = 4096  # characters, as the node takes them
+RESOLVE = "Resolve the merge conflicts in this repository, and mend what the merge broke. Keep every task's work."
+_SETTINGS = {setting.spelling("plan"): setting.name for setting in offered_by("plan")}  # by their keys in a step
+_CONVERTED = ("repo", "exclude", "include", "history", "swarm", "needs")  # all others go to the node as they are
+
+
+@dataclass(frozen=True)
+class Merge(Step):
+    """A step that joins the changes of parallel steps. It needs an agent only for a conflict or a failed check."""
+
+    merged: tuple[Mapping[str, Any], ...] = ()  # the fields of all written steps whose changes it has
+
+
+def with_merges(steps: Sequence[Step]) -> list[Step]:
+    """Add merge steps, so that each repository's steps build on each other and end in one step.
+
+    A step needs the nearest earlier steps of its repository, also if steps of other repositories lie between. Where
+    there are several, a merge comes first. The merge has the agent of the step that it is for.
+    """
+    result: list[Step] = []
+    above: dict[str, set[str]] = {}  # for each step: its direct and indirect dependencies that have a repository
+    repos: dict[str, Path | None] = {}
+    merges: dict[frozenset[str], str] = {}
+    names = {step.name for step in steps}
+
+    def add(step: Step) -> None:
+        result.append(step)
+        repos[step.name] = step.repo
+        above[step.name] = {one for need in step.needs for one in (need, *above[need]) if repos[one]}
+
+    def joined(candidates: set[str], like: Step) -> list[str]:
+        """Return the step that has the changes of all candidates in `like`'s repository. Add a merge if needed."""
+        own = {name for name in candidates if repos[name] == like.repo}
+        newest = frozenset(own - {one for name in own for one in above[name]})
+        if len(newest) > 1 and newest not in merges:
+            free = (name for number in range(1, len(repos) + 2) if (name := f"merge-{number}") not in names)
+            names.add(merges.setdefault(newest, next(free)))
+            needs = tuple(name for name in repos if name in newest)
+            merged = tuple(step.fields for step in steps if step.name in own)
+            add(Merge(merges[newest], _merge_fields(like), needs, like.repo, merged))
+        return [merges[newest]] if len(newest) > 1 else list(newest)
+
+    for step in steps:
+        earlier = {one for need in step.needs for one in (need, *above[need])}
+        start = joined(earlier, step) if step.repo else []
+        add(replace(step, needs=tuple(dict.fromkeys([*step.needs, *start]))))
+    for last in {step.repo: step for step in steps if step.repo}.values():
+        joined(set(repos), last)
+    return result
+
+
+def _merge_fields(like: Step) -> dict[str, Any]:
+    """Return a merge step's fields. `step_fields` gives it the set-ups and checks of the steps that it joins."""
+    parent = {_SETTINGS[key]: value for key, value in like.fields.items() if key in _SETTINGS}
+    inherited = inherit(Derived.MERGE, parent, {}, {})
+    fields = {SETTINGS[name].spelling("plan"): value for name, value in inherited.items()}
+    return fields | {"text": RESOLVE, "type": several(like.fields.get("type"))[:1]}
+
+
+def _all_commands(merge: Merge, key: str, project: Mapping[str, object]) -> str:
+    """Return one command that runs the set-ups or the checks of all merged steps. Raises UsageError.
+
+    Each has its own shell, so that its `cd`, `exit` or variables do not reach the next.
+    """
+    named = (str(fields.get(key, project.get(key, ""))) for fields in merge.merged)
+    commands = [command for command in dict.fromkeys(named) if command.strip()]
+    joined = commands[0] if len(commands) == 1 else "\n".join(f"sh -ec {quote(one)}" for one in commands)
+    if len(joined) > MAX_COMMAND:
+        why = f"those have over {MAX_COMMAND:,} characters together: move them into a script in the repository"
+        raise UsageError(f"the merge of {', '.join(merge.needs)} runs the {key} of each step before it, and {why}")
+    return joined
+
+
+def with_types(file: PlanFile, agents: Agents, last_run: Sequence[PlanStepInfo] = ()) -> list[Step]:
+    """Return the steps, filling in each missing type with the only type that its swarm offers. Raises UsageError.
+
+    If it offers none or several now, the step keeps the type of the last run: it may be done already.
+    """
+    before = {row["name"]: row for row in last_run}
+    steps, offered = [], [(one["swarm"], one["type"]) for one in (*agents["offers"], *agents["agents"])]
+    for step in file.steps:
+        swarms = step.fields.get("swarm", ())
+        types = sorted({type_ for swarm, type_ in offered if swarm in swarms and type_ != CHECKER})
+        if len(types) != 1 and (row := before.get(step.name)) and row["swarm"] in (None, *swarms):
+            types = [row["type"]]
+        if "type" not in step.fields and len(types) != 1:
+            offers = f"offers several types: name one of {', '.join(types)}" if types else "offers no agents now"
+            others = "" if types else suggestion(swarms[0], sorted(dict(offered)))
+            if not types and (allowed := agents.get("allowed_types")) is not None:
+                others += f"; {allowed_text(allowed)}"
+            file.fault(("steps", step.name, "swarm"), f"{' or '.join(swarms)} {offers}{others}")
+        for key in ("repo", "setup", "check") if works_on(step, types, agents) else ():
+            if key in step.fields:
+                file.fault(("steps", step.name, key), f"its agent works on its lender's project: remove {key}")
+        steps.append(
+            step if "type" in step.fields or not types else replace(step, fields={**step.fields, "type": types[0]})
+        )
+    file.raise_faults()
+    return steps
+
+
+def with_restrictions(file: PlanFile, steps: Sequence[Step], agents: Agents, rules: Mapping[str, Any]) -> list[Step]:
+    """Return the steps within the user's restrictions. Raises UsageError.
+
+    A step gets the diffs of those that it needs, so it is bound even if it has no repository itself.
+    """
+    rules, result, with_files = dict(rules), list[Step](), set[str]()
+    if most := rules.pop("conversation_usd", None):  # a step is a conversation of one turn
+        rules["max_usd"] = min(most, rules.get("max_usd", most))
+    keys = {name: SETTINGS[name].spelling("plan") for name in rules}
+    for step in steps:
+        bound = {}
+        if step.repo or not with_files.isdisjoint(step.needs):
+            with_files.add(step.name)
+        if step.name in with_files or has_coding_agent(agents, several(step.fields.get("type"))):
+            try:
+                bound = within(rules, {name: step.fields.get(key) for name, key in keys.items()}, strict=True)
+            except Rejected as refusal:
+                file.fault(("steps", step.name, "swarm"), str(refusal))
+        result.append(replace(step, fields={**step.fields, **{keys[name]: one for name, one in bound.items()}}))
+    file.raise_faults()
+    return result
+
+
+def works_on(step: Step, types: Sequence[str], agents: Agents) -> bool:
+    """Return True if agents are on offer for this step, and all of them work on their lenders' projects."""
+    types, swarms = several(step.fields.get("type")) or types, step.fields.get("swarm")
+    rows = [one for one in (*agents["offers"], *agents["agents"]) if one["type"] in types]
+    return {bool(one.get("works_on")) for one in rows if not swarms or one["swarm"] in swarms} == {True}
+
+
+def step_fields(session: Session, steps: Sequence[Step], bases: Bases | None = None) -> list[dict[str, object]]:
+    """Return the steps as `plan/run` takes them. Each repository is uploaded once. `bases` may choose older files."""
+    sent: dict[str, Mapping[str, object]] = {}
+    for repo in dict.fromkeys(step.repo for step in steps if step.repo):
+        sent |= _send(session, repo, [step for step in steps if step.repo == repo], bases)
+    rows = []
+    for step in steps:
+        fields: Mapping[str, Any] = step.fields
+        plain = {key: value for key, value in fields.items() if key in _SETTINGS and key not in _CONVERTED}
+        options = {**sent.get(step.name, {}), **plain}
+        options |= type_fields(fields["type"])
+        if isinstance(step, Merge):
+            options |= {key: _all_commands(step, key, sent[step.name]) for key in ("setup", "check")}
+        row = {"name": step.name, "text": fields["text"], "needs": step.needs, "merge": isinstance(step, Merge)}
+        rows.append({**row, "options": options | ({"swarms": fields["swarm"]} if "swarm" in fields else {})})
+    return rows
+
+
+def _send(session: Session, repo: Path, steps: Sequence[Step], bases: Bases | None) -> dict[str, dict[str, object]]:
+    """Upload a repository, and return its fields for each of its steps."""
+    first, names = steps[0].fields, [step.name for step in steps]
+    files: TaskOptions = {"repo": repo, "history": first.get("history", False)}
+    files |= {"exclude": first.get("exclude", ()), "include": first.get("include", ())}
+    own_checks = all("check" in step.fields or isinstance(step, Merge) for step in steps)
+    agents = [(one, step.fields.get("swarm", ())) for step in steps for one in several(step.fields.get("type"))]
+    fields = known_to_node(project_fields(repo, session.warn, own_checks), session)
+    fields = with_image(session, fields, repo, agents) | place_fields(repo)
+    fields |= file_fields(session, files, None, session.chunks)
+    chosen = bases.choose(repo, str(fields["origin"]), str(fields["files"]), names) if bases else {}
+    return {name: {**fields, **chosen.get(name, {})} for name in names}

@@ -1,0 +1,187 @@
+"""Reads `.zenmesh.toml`: the set-up, the check, the services and the needs of a project.
+
+An agent can edit this file, so it holds only what runs in a lender's sandbox, and opens nothing there. A slip
+in its name, place or contents is an error, because work would otherwise count as good without a check.
+"""
+
+from __future__ import annotations
+
+import difflib
+import os
+import re
+import tomllib
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from zenmesh.common.version import node_too_old
+from zenmesh.errors import UsageError
+from zenmesh.images.choosing import check_setting
+from zenmesh.project.command_text import BACKSLASH, check_commands
+from zenmesh.project.needs import HOST, MAX_NEEDS, TOOL, are_names, are_variables, entries_of
+from zenmesh.project.services import services_in
+
+if TYPE_CHECKING:
+    from zenmesh.client.session import Session
+
+FILE = ".zenmesh.toml"
+MAX_BYTES = 64 * 1024
+NEEDS = "project-needs"  # the feature
+
+_MISNAMED = re.compile(r"[._]?zen[_-]?mesh(rc|( ?\(\d+\))?([ ._-]+(to?ml|ya?ml|json|ini|cfg|conf(ig)?|txt))+)\.?")
+_HINTS = {  # for errors that come from pasting out of a web page or a chat, and from paths of Windows
+    r"\A\s*```": "remove the lines with ```",
+    "(?m)[=[,] *[\u2018-\u201f\u00ab]|[\u2018-\u201f\u00bb] *$": "TOML takes only straight quotes",
+    "(?m)^\u00a0|\u00a0[=#]|=\u00a0|\u00a0$": "it has no-break spaces, and TOML takes only plain ones",
+    "\r.": "its lines end with a carriage return alone: save it with LF or CRLF",
+    r'= *"[^"\n]*\\[^"\\btnfr\n]': BACKSLASH,
+}
+_SETTINGS: dict[str, tuple[str, Callable[[object], bool]]] = {
+    "setup": ('a command in quotes, such as "npm ci"', lambda value: isinstance(value, str)),
+    "setup_files": (
+        'a list of patterns, such as ["uv.lock"]',
+        lambda value: isinstance(value, list) and all(isinstance(one, str) and one for one in value),
+    ),
+    "check": ('a command in quotes, such as "pytest -q"', lambda value: isinstance(value, str)),
+    "check_rounds": ("a number from 0 to 20", lambda value: type(value) is int and 0 <= value <= 20),
+    "services": ("a table for each service, such as [services.db]", lambda value: isinstance(value, dict)),
+    "image": ('a name in quotes, such as "ruby:3.3": zenmesh builds no images', lambda value: isinstance(value, str)),
+    "hosts": (
+        f'up to {MAX_NEEDS} hosts in lower case, such as ["example.org"]',
+        lambda value: are_names(value, HOST),
+    ),
+    "tools": (f'up to {MAX_NEEDS} names of programs, such as ["uv"]', lambda value: are_names(value, TOOL)),
+    "env": (
+        f'up to {MAX_NEEDS} short texts, such as {{ TZ = "UTC" }}, and none for PATH, HOME, TMPDIR, LD_* or a proxy',
+        are_variables,
+    ),
+}
+
+
+def project_fields(directory: Path, warn: Callable[[str], None], own_check: bool = False) -> dict[str, object]:
+    """Return the settings of the file in `directory`, as fields of `task/submit`. Raises UsageError.
+
+    Its `image` is as written: `zenmesh.images.choosing` completes it.
+    With `own_check` the task names its check itself, so a file with a wrong name or place is only a warning.
+    """
+    path = directory / FILE
+    if os.path.isfile(path):
+        return settings_in(_start_of(path, MAX_BYTES), path, warn)
+    if os.path.lexists(path):
+        raise UsageError(f"{path} is no file, or a link that leads to none: put the file there, or remove it")
+    if slip := _misplaced(directory):
+        if not own_check:
+            raise UsageError(f'{slip}. Or give the task a check of its own, which may be ""')
+        warn(slip)
+    return {}
+
+
+def _misplaced(directory: Path) -> str:
+    """Name a file that was meant as the settings of `directory`, which has none. Empty if there is no such file."""
+    with suppress(OSError):  # sending the directory says what is wrong with it
+        for name in misnamed(os.listdir(directory)):
+            path = directory / name
+            if path.is_file() and b"[steps." not in _start_of(path, MAX_BYTES):  # a plan may have any name
+                return f'{str(path)!r} is not read: rename it to {FILE}, with lines such as check = "make test"'
+        for above in _up_to_the_top(directory.resolve()):
+            if (above / FILE).is_file():
+                return f"{above / FILE} is not read, as only {directory} is sent: send {above}, or add a {FILE} there"
+    return ""
+
+
+def _up_to_the_top(directory: Path) -> list[Path]:
+    """Return the directories above `directory` that belong to its git repository."""
+    chain = [directory, *directory.parents]
+    top = next((at for at, one in enumerate(chain) if os.path.lexists(one / ".git")), 0)
+    return chain[1 : top + 1]
+
+
+def misnamed(names: Iterable[str]) -> list[str]:
+    """Return those of `names` that look like a slip for the name of the file."""
+
+    def is_close(name: str) -> bool:
+        is_typo = name.startswith(".") and name.endswith(".toml") and difflib.get_close_matches(name, [FILE], 1, 0.85)
+        return bool(is_typo or _MISNAMED.fullmatch(name))
+
+    return sorted(name for name in names if name != FILE and is_close(name.strip().casefold()))
+
+
+def settings_in(data: bytes, path: Path | str, warn: Callable[[str], None]) -> dict[str, object]:
+    """Parse and validate the contents of a `.zenmesh.toml`. Raises UsageError."""
+    settings = parse_toml(_text_of(data, path, MAX_BYTES), path)
+    for name, value in settings.items():
+        if name in _SETTINGS:
+            if not _SETTINGS[name][1](value):
+                raise UsageError(f"{path}: {name} must be {_SETTINGS[name][0]}")
+        elif inner := next(_settings_below(value), ""):
+            raise UsageError(f"{path}: {inner} is not read in the table {name!r}: move it to the top of the file")
+        elif meant := difflib.get_close_matches(name.lower(), _SETTINGS, 1):
+            raise UsageError(f"{path} has no setting {name!r}: did you mean {meant[0]}?")
+        elif "check" not in settings:
+            raise UsageError(f"{path} has no setting {name!r}, and no check; the settings are {', '.join(_SETTINGS)}")
+        else:  # a later version may know it
+            warn(f"{path}: {name!r} is ignored; the settings are {', '.join(_SETTINGS)}")
+    check_commands(settings, f"{path}: ")
+    check_setting(settings.get("image", ""), f"{path}: ")
+    if "services" in settings:
+        settings["services"] = services_in(settings["services"], f"{path}: ")
+    if "env" in settings:
+        if inner := next(_settings_below(settings["env"]), ""):
+            raise UsageError(f"{path}: {inner} is not read in the table 'env': move it to the top of the file")
+        settings["env"] = entries_of(settings["env"])
+    return {name: value for name, value in settings.items() if name in _SETTINGS}
+
+
+def known_to_node(fields: dict[str, object], session: Session) -> dict[str, object]:
+    """Leave out the needs that an older node would refuse. Raises UsageError."""
+    rest = {name: value for name, value in fields.items() if name not in ("hosts", "tools", "env")}
+    if rest == fields or session.has(NEEDS):
+        return fields
+    if fields.get("env"):
+        raise node_too_old("`env`")
+    return rest
+
+
+def _settings_below(table: object) -> Iterator[str]:
+    """Yield the names of the settings in a table, at any depth."""
+    values = [table]
+    for value in values:
+        if isinstance(value, dict):
+            yield from (name for name in value if name in _SETTINGS)
+            values += value.values()
+        elif isinstance(value, list):
+            values += value
+
+
+def parse_toml(text: str, path: Path | str) -> dict[str, Any]:
+    """Parse a file that a person wrote. Raises UsageError, with the likely cause."""
+    try:
+        return tomllib.loads(text)
+    except (ValueError, RecursionError) as error:
+        line = re.search(r"at line (\d+)", str(error))
+        faulty = text.split("\n")[int(line[1]) - 1].rstrip("\r") if line else text
+        hint = next((f": {why}" for pattern, why in _HINTS.items() if re.search(pattern, faulty)), "")
+        raise UsageError(f"{path} cannot be read: {error}{hint}") from None
+
+
+def read_toml_text(path: Path, max_bytes: int) -> str:
+    """Read a text file in UTF-8, or in UTF-16 with a byte order mark. Raises UsageError."""
+    return _text_of(_start_of(path, max_bytes), path, max_bytes)
+
+
+def _start_of(path: Path, max_bytes: int) -> bytes:
+    try:
+        with path.open("rb") as file:
+            return file.read(max_bytes + 1)
+    except OSError as error:
+        raise UsageError(f"{path} cannot be read: {error.strerror}") from None
+
+
+def _text_of(data: bytes, path: Path | str, max_bytes: int) -> str:
+    if len(data) > max_bytes:
+        raise UsageError(f"{path} has more than {max_bytes // 1024} KiB")
+    try:
+        return data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
+    except UnicodeError:
+        raise UsageError(f"{path} is not text in UTF-8: save it so") from None
