@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from zenmesh.client.async_client import in_thread
-from zenmesh.client.task import Task, _path
+from zenmesh.client.task import Task, optional_path
 from zenmesh.common.text import clean, counted
 from zenmesh.conversation.conversation import Conversation
 from zenmesh.conversation.drafts import Drafts
@@ -28,7 +28,7 @@ class Committing:
 
     def __init__(self, user: User, conversation: Conversation, work: Task) -> None:
         self._user, self._conversation, self._work = user, conversation, work
-        self.drafts = Drafts(work, _path(conversation._directory))
+        self.drafts = Drafts(work, optional_path(conversation._directory))
         self.prompt = ""
 
     async def run(self, message: str = "", hooks: bool | None = None) -> bool:

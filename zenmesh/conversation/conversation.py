@@ -13,7 +13,7 @@ from zenmesh.client.client import Client
 from zenmesh.client.session import given
 from zenmesh.client.submission import Patterns, TaskOptions, blocked_swarms, is_rewind, several, work_of
 from zenmesh.client.target import StrPath
-from zenmesh.client.task import ENDED, Task, _path, printable
+from zenmesh.client.task import ENDED, Task, optional_path, printable
 from zenmesh.conversation import notes
 from zenmesh.conversation.listing import LAST, last_of_branch, show, turn_to_continue
 from zenmesh.errors import NotRunning, UsageError, ZenmeshError
@@ -183,7 +183,13 @@ class Conversation:
 
         if (work := self.last_work()) is None:
             return []
-        arguments = *work._roots(), work._session.chunks(), work._warn_once, _path(self._directory), several(include)
+        arguments = (
+            *work._roots(),
+            work._session.chunks(),
+            work._warn_once,
+            optional_path(self._directory),
+            several(include),
+        )
         return changes(*arguments, checked=work._checked, choose=lacking)
 
     def diff(self, *, limit: int | None = None, include: Patterns = ()) -> bytes:
@@ -198,7 +204,7 @@ class Conversation:
             return b""
         self._tell_taken_away(work)
         work._warn_of_outcome()
-        arguments = *work._roots(), work._session.chunks(), work._warn_once, limit, _path(self._directory)
+        arguments = *work._roots(), work._session.chunks(), work._warn_once, limit, optional_path(self._directory)
         return diff(*arguments, several(include), checked=work._checked, choose=lacking)
 
     def apply(self, *, include: Patterns = (), conflicts: bool = False, paths: Patterns = ()) -> list[Change]:
@@ -269,7 +275,7 @@ class Conversation:
                 turns[name] = committing.Turn(bytes.fromhex(got), bytes.fromhex(gave), prompt)
         turns.setdefault(work_of(work.info), committing.Turn(sent, result, work.info.get("summary", "")))
         mask = work._secrets(self._place(sent.hex())).mask
-        arguments = work._session.chunks(), work._warn_once, _path(self._directory)
+        arguments = work._session.chunks(), work._warn_once, optional_path(self._directory)
         return committing.Commits(list(turns.values()), *arguments, work._checked, mask)
 
     def lineage(self) -> list[Turn]:
@@ -371,7 +377,7 @@ class Conversation:
 
         with explained():
             checkout = read_root(self._client._session.chunks().get(root := bytes.fromhex(sent))).checkout
-            return place_of(checkout, _path(self._directory), origins.recall(root))
+            return place_of(checkout, optional_path(self._directory), origins.recall(root))
 
     def _applies(self, turns: Sequence[Turn]) -> tuple[Path, list[Applied]]:
         """Return the directory, and the applies of these turns that can be undone there, the newest first."""
