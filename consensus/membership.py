@@ -219,7 +219,7 @@ class Membership:
         """Raises Stale for an expelled swarm. No ticket or admission overrides an expulsion."""
         past = self.everyone.get(swarm)
         if past is not None and past.state is MemberState.EXPELLED:
-            raise Stale("this swarm was expelled: the members alone bring it back (`zenmesh reinstate`)")
+            raise Stale("this swarm was expelled: the members alone bring it back (`zenmesh federation reinstate`)")
 
     def promote(self, swarm: SwarmId) -> Membership:
         """Activate a member that is a learner, is suspended or is taking over."""

@@ -78,7 +78,7 @@ def named(row: Row, federation: str, request: Request, rank: int | None, until_m
         raise UsageError(f"the backup was made with `--swarm {request.name}`, this swarm is {row['swarm']}")
     others = [backup for backup in backups_of(row) if backup.peer != request.peer]
     if len(others) >= MAX_BACKUPS:
-        raise UsageError(f"a swarm has at most {MAX_BACKUPS} backups: remove one first (`zenmesh backup remove`)")
+        raise UsageError(f"a swarm has at most {MAX_BACKUPS} backups: remove one first (`zenmesh backup rm`)")
     if rank is None:
         last = max((backup.rank for backup in others), default=-1) + 1
         rank = next((backup.rank for backup in backups_of(row) if backup.peer == request.peer), last)

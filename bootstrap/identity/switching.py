@@ -71,7 +71,7 @@ class Standing:
                 " If the quorum is lost for good, give --abandon to `zenmesh join` or `zenmesh federation create`"
             )
         if self.is_member and self.has_backups:
-            remedy = "run `zenmesh backup remove` for each, or add --abandon"
+            remedy = "run `zenmesh backup rm` for each, or add --abandon"
             raise Rejected(f"{belongs}, and its backups cannot follow it: {remedy}")
 
 

@@ -40,6 +40,6 @@ zenmesh memory put plan --shared --home "$place/beta" \
 wait "${agents[@]}"
 
 echo "gamma sees:"
-zenmesh memory ls --shared --home "$place/gamma"
+zenmesh memory list --shared --home "$place/gamma"
 zenmesh memory get findings --shared --home "$place/gamma"
 zenmesh memory get done --shared --home "$place/gamma"

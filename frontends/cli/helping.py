@@ -25,8 +25,8 @@ SECTIONS = {
     "Get work done": (*FIRST_SCREEN["Get work done"], "pr", "project", "notify", "request", "release", "leases"),
     "Lend agents": (*FIRST_SCREEN["Lend agents"], "reload", "drain", "migrate", "migration"),
     "Use other programs": (*FIRST_SCREEN["Use other programs"], "hive", "access"),
-    "Decide together": ("members", "propose", "proposals", "vote", "decisions", "verify", "expel", "reinstate"),
-    "Run a node step by step": ("init", "federation", "ticket", "join", "run", "relay", "discover", "peers", "leave"),
+    "Decide together": ("members", "propose", "proposals", "vote", "decisions", "verify", "federation"),
+    "Run a node step by step": ("init", "ticket", "join", "run", "relay", "discover", "peers", "leave"),
     "Maintain and repair": ("service", "home", "backup", "renew", "recover", "takeover"),
 }
 _MORE = "`zenmesh help --all` lists all commands, and `zenmesh help COMMAND` explains one."

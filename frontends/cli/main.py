@@ -3,6 +3,9 @@
 A command is a function; adding one is a row of `COMMANDS`. Only the command that was asked for is imported and built;
 what it needs it imports when it runs, and only the node itself imports libp2p, so that the command line answers at
 once.
+
+A group is a noun, and its verbs mean the same in each group: `list` shows all, `show` shows one, `cancel` ends
+running work, and `rm` deletes. A command that changes another swarm's membership is under `federation`.
 """
 
 from __future__ import annotations
@@ -69,6 +72,8 @@ COMMANDS = _Commands(
         "discover": "node.federations.discover",
         "federation create": "node.federations.create",
         "federation admit": "node.federations.admit",
+        "federation expel": "governance.members.expel",
+        "federation reinstate": "governance.members.reinstate",
         "federation demote": "governance.members.demote",
         "federation upgrade": "governance.governing.upgrade",
         "federation drop-relay": "node.relay.drop_relay",
@@ -79,7 +84,7 @@ COMMANDS = _Commands(
         "memory discard": "work.memories.discard",
         "memory incr": "work.memories.incr",
         "memory get": "work.memories.get",
-        "memory ls": "work.memories.ls",
+        "memory list": "work.memories.ls",
         "memory rm": "work.memories.rm",
         "task submit": "work.tasks.submit",
         "task list": "work.tasks.list_",
@@ -102,7 +107,7 @@ COMMANDS = _Commands(
         "pr show": "work.pull_feedback.show",
         "pr fix": "work.pull_feedback.fix",
         "plan run": "work.plans.run",
-        "plan status": "work.plans.status",
+        "plan show": "work.plans.status",
         "plan list": "work.plans.list_",
         "plan cancel": "work.plans.cancel",
         "plan draft": "work.plans.draft",
@@ -112,7 +117,7 @@ COMMANDS = _Commands(
         "lend": "lending.lend.lend",
         "lent list": "lending.lent.list_",
         "lent show": "lending.lent.show",
-        "lent stop": "lending.lent.stop",
+        "lent cancel": "lending.lent.stop",
         "lent block": "lending.blocking.block",
         "lent unblock": "lending.blocking.unblock",
         "lent update": "lending.update.update",
@@ -138,13 +143,11 @@ COMMANDS = _Commands(
         "vote": "governance.governing.vote",
         "decisions": "governance.governing.decisions",
         "verify": "governance.governing.verify",
-        "expel": "governance.members.expel",
-        "reinstate": "governance.members.reinstate",
         "leave": "governance.members.leave",
         "renew": "maintenance.certificates.renew",
         "backup add": "maintenance.backups.add",
         "backup list": "maintenance.backups.list_",
-        "backup remove": "maintenance.backups.remove",
+        "backup rm": "maintenance.backups.remove",
         "takeover request": "maintenance.takeovers.request",
         "takeover sign": "maintenance.takeovers.sign",
         "takeover submit": "maintenance.takeovers.submit",
@@ -175,10 +178,20 @@ COMMANDS = _Commands(
     }
 )
 
+# Commands of earlier releases, with their names of today. They work, and no help shows them.
+FORMER_NAMES = {
+    "expel": "federation expel",
+    "reinstate": "federation reinstate",
+    "memory ls": "memory list",
+    "plan status": "plan show",
+    "lent stop": "lent cancel",
+    "backup remove": "backup rm",
+}
+
 GROUPS = {
     "access": "Let programs on other hosts use this node.",
     "hive": "Connect a Hive Mind of claude-flow or ruflo.",
-    "lent": "See what runs on your agents; stop, block or update.",
+    "lent": "See what runs on your agents; cancel, block or update.",
     "review": "Decide on changes that others ask for in your project.",
     "migration": "List, show and cancel moves of agents.",
     "task": "Submit tasks, follow them, and get their results.",
@@ -186,7 +199,7 @@ GROUPS = {
     "pr": "See what your pull request needs, and have it fixed.",
     "plan": "Run steps that need each other, across projects.",
     "project": "Propose a project's set-up and check, and try them.",
-    "federation": "Found a federation, admit swarms, remove votes.",
+    "federation": "Found a federation; admit, demote and expel swarms.",
     "ticket": "List your unused tickets, or revoke one.",
     "backup": "Manage the nodes that take over if this one fails.",
     "service": "Keep the node running without a terminal.",
@@ -232,6 +245,15 @@ def _asked(given: Sequence[str]) -> str | None:
     return next((path for path in (" ".join(given[:2]), *given[:1]) if path in COMMANDS), None)
 
 
+def renamed(given: Sequence[str]) -> list[str]:
+    """Return the arguments, with a former name of a command replaced by its name of today."""
+    for former, name in FORMER_NAMES.items():
+        words = former.split()
+        if list(given[: len(words)]) == words:
+            return [*name.split(), *given[len(words) :]]
+    return list(given)
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command, and return the exit code. Reports every error, and never raises."""
     keep_open()
@@ -251,6 +273,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _run(given: list[str]) -> int:
     while given[:1] == ["help"]:  # also `help help`
         given = [*given[1:], "--help"]
+    given = renamed(given)
     if given[:1] == ["--version"]:  # people try this spelling first
         given[0] = "version"
     if given[:1] == ["review"] and _asked(given) is None and {*given}.isdisjoint(_HELP_OPTIONS["help_option_names"]):

@@ -177,7 +177,7 @@ def test_a_wiped_voter_joins_under_another_name_and_takes_no_vote() -> None:
     assert fleet.federation_of(fleet.hosts["s3"]) == federation
     assert fleet.status("s3")["swarm"].startswith("s3-")
     assert fleet.voters("s1") == ["s1", "s2", "s3"]
-    assert any("zenmesh expel s3 " in warning for warning in fleet.status("s1")["warnings"])
+    assert any("zenmesh federation expel s3 " in warning for warning in fleet.status("s1")["warnings"])
 
 
 @pytest.mark.long

@@ -14,6 +14,7 @@ from typing import Literal, NotRequired, TypedDict
 from frontends.cli.lending.blocking import Blocked
 from frontends.cli.lending.lend_change import Lent
 from frontends.cli.lending.update_steps import Updated
+from frontends.cli.main import FORMER_NAMES
 from frontends.cli.programs.hive import Attached
 from frontends.cli.work.pull_feedback import NothingToFix, PullStanding
 from mesh.api.routes import OPERATIONS
@@ -181,7 +182,7 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     "pr show": (PullStanding,),
     "pr fix": (Delivered, NothingToFix),
     "plan run": (RanPlan,),
-    **dict.fromkeys(("plan status", "plan cancel"), (results.PlanInfo,)),
+    **dict.fromkeys(("plan show", "plan cancel"), (results.PlanInfo,)),
     "plan list": (results.PlanList,),
     "plan draft": (Drafted,),
     "task map": (Batch,),
@@ -207,14 +208,14 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     **dict.fromkeys(("lent block", "lent unblock"), (Blocked,)),
     "lent update": (Updated,),
     **dict.fromkeys(("lent list", "lent show"), (results.LentRuns,)),
-    "lent stop": (results.LentRun,),
+    "lent cancel": (results.LentRun,),
     "review list": (results.Reviews,),
     **dict.fromkeys(("review show", "review reject", "review send-back"), (results.Review,)),
     "review accept": (AcceptedReview,),
     **dict.fromkeys(("memory put", "memory add", "memory discard", "memory rm"), (results.Written,)),
     "memory incr": (results.Counted,),
-    "memory ls": (results.Keys,),
-    **dict.fromkeys(("propose", "expel", "reinstate"), (Opened, results.ProvenDecision)),
+    "memory list": (results.Keys,),
+    **dict.fromkeys(("propose", "federation expel", "federation reinstate"), (Opened, results.ProvenDecision)),
     "proposals": (results.Proposals,),
     "vote": (results.Voted,),
     "decisions": (DecisionsSince, results.ProvenDecision, DecisionInFile),
@@ -240,7 +241,9 @@ def generated() -> dict[Path, str]:
     files = {PAGE: PAGE.read_text().partition(MARK)[0] + MARK + "\n".join(_reference()) + "\n"}
     files[SETTINGS_PAGE] = SETTINGS_PAGE.read_text().partition(MARK)[0] + MARK + "\n".join(tables()) + "\n"
     local = {name: (kind,) for name, kind in (LOCAL_RESULTS | {"error": Failed}).items()}
-    for command, kinds in (COMMANDS | local).items():
+    commands = COMMANDS | local
+    commands |= {former: commands[name] for former, name in FORMER_NAMES.items()}  # programs may read their schemas
+    for command, kinds in commands.items():
         schema = {"$schema": "https://json-schema.org/draft/2020-12/schema", **schema_of(*kinds)}
         path = ROOT / "bootstrap" / "schemas" / f"{command.replace(' ', '-')}.json"
         title = "A failure of any command with --json." if command == "error" else f"zenmesh {command}"

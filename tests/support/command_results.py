@@ -262,7 +262,7 @@ _Live = _object(
 
 LOCAL_RESULTS: dict[str, Any] = {
     **dict.fromkeys(("up", "run"), _about(_Running, "One object, once the node listens.")),
-    **dict.fromkeys(("backup add", "backup list", "backup remove"), _Backups),
+    **dict.fromkeys(("backup add", "backup list", "backup rm"), _Backups),
     **dict.fromkeys(("service install", "service status"), _Service),
     "service logs": _object("Logs", lines=list[str]),
     "down": _object("Stopped", home=str, stopped=(bool, "false if no node ran")),

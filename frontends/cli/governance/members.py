@@ -215,7 +215,7 @@ def _done_text(action: str, name: str, *, with_invited: bool) -> str:
         return f"{name} is a member again."
     if with_invited:
         return f"{name} and all whom it brought in are out: `zenmesh members` shows them."
-    return f"{name} is expelled. `zenmesh reinstate {name} --reason TEXT` takes it back."
+    return f"{name} is expelled. `zenmesh federation reinstate {name} --reason TEXT` takes it back."
 
 
 def _confirm_loss_of_reviews(node: Client, name: str) -> None:

@@ -60,7 +60,7 @@ def stop(
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
 ) -> None:
-    """Stop a task that works on your agents. Its borrower is told."""
+    """Cancel a task that works on your agents. Its borrower is told."""
     stopped = node_of(home, credentials).call("lent/stop", {"task": task, "reason": reason, "swarm": swarm})
     hand_over(stopped, as_json, lambda run: say(f"task {run['task'][:8]} stops, and {run['borrower']} is told"))
 

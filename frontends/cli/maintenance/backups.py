@@ -1,4 +1,4 @@
-"""Commands for a queen's backups: `backup add`, `backup list`, `backup remove`, on the node of the queen."""
+"""Commands for a queen's backups: `backup add`, `backup list`, `backup rm`, on the node of the queen."""
 
 from __future__ import annotations
 

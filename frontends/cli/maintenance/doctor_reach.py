@@ -17,7 +17,7 @@ _ADVICE = {
     REFUSED: _NEW_ADDRESS,
     OTHER_PEER: f"the relay has a new key. Start it with its old --dir, or {_NEW_ADDRESS}",
     FULL: "start it with a higher --max-nodes, or change its token if strangers fill it",
-    GONE: "only `zenmesh reinstate` by the members, or a new ticket, gives it a place again",
+    GONE: "only `zenmesh federation reinstate` by the members, or a new ticket, gives it a place again",
     NO_MEMBER: "join with a new ticket. If the relay serves another federation, start it with --federation for each",
     IN_USE: "stop the other node, or ask for a new ticket",
 }

@@ -216,7 +216,7 @@ def _follow(plan: Plan, file: PlanFile, as_json: bool, publisher: pulls.Publishe
             show(plan.info)
             plan.wait(on_change=show)
     except (KeyboardInterrupt, NotRunning):
-        warn(f"the plan goes on: `zenmesh plan status {plan.name}`, or `zenmesh plan cancel {plan.name}`")
+        warn(f"the plan goes on: `zenmesh plan show {plan.name}`, or `zenmesh plan cancel {plan.name}`")
         raise
     by_place = publisher.branches(plan) if publisher else plan.branches(file.branch)
     branches = [{"directory": place, **branch_row(made)} for place, made in by_place.items()]

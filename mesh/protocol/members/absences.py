@@ -63,7 +63,7 @@ class Absences(Service):
             if days >= context.config.long_absence_days:
                 yield (
                     f"this node has not reached {name} for {days} days. If it is gone for good, remove its vote:"
-                    f" `zenmesh expel {name} --reason gone`, and then all vote. If it is only away often:"
+                    f" `zenmesh federation expel {name} --reason gone`, and then all vote. If it is only away often:"
                     f" `zenmesh federation demote {name}`"
                 )
 

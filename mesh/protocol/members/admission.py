@@ -78,7 +78,7 @@ class Admission(Service):
     def warnings(self, now: Instant) -> Iterator[str]:
         context = self._context
         if context.own_backups() and context.chain.against_vote(context.me.swarm):
-            yield "a backup takes over only for a swarm with a vote: get one, or run `zenmesh backup remove`"
+            yield "a backup takes over only for a swarm with a vote: get one, or run `zenmesh backup rm`"
 
     def _admit(self, command: Admit, now: Instant, out: Outbox) -> Outcome:
         if reason := self._signing.read_only_reason(now):

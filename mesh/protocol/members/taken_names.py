@@ -24,7 +24,7 @@ def name_refusal(context: Context, name: str, swarm: bytes, now: Instant) -> str
     taken = f"a member is called {name} already"
     if in_reach(context, member.swarm, now):
         return f"{taken}, and is online: {_RENAME}"
-    without_key = f"a member runs `zenmesh expel {name} --reason reinstalled`, and you ask again"
+    without_key = f"a member runs `zenmesh federation expel {name} --reason reinstalled`, and you ask again"
     if reach(context, now).refusal:
         without_key = "the members lack the quorum to expel it: `zenmesh doctor` there says what to do"
     reinstalled = f"If this is its machine, reinstalled, {_RECOVER}. Without that key, {without_key}"

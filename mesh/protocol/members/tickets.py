@@ -115,7 +115,8 @@ class Tickets(Service):
             return
         if self._is_used(ticket_id):
             why = (
-                "it was used already. `zenmesh members` shows whom you invited, and `zenmesh expel` removes a member"
+                "it was used already. `zenmesh members` shows whom you invited,"
+                " and `zenmesh federation expel` removes a member"
             )
             out.reply(request_id, Failure(kind=FailureKind.REJECTED, message=f"{_NOT_REVOKED}: {why}"))
             return

@@ -42,7 +42,7 @@ _GONE: dict[MemberState | None, _Gone] = {
     ),
     MemberState.EXPELLED: _Gone(
         "the members have expelled this swarm",
-        "one of them can ask the others to take it back (`zenmesh reinstate`)",
+        "one of them can ask the others to take it back (`zenmesh federation reinstate`)",
     ),
 }
 

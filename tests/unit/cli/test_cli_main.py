@@ -15,7 +15,7 @@ import pytest
 from typer.main import get_command
 
 from bootstrap.version import VERSION
-from frontends.cli.main import COMMANDS, GROUPS, build
+from frontends.cli.main import COMMANDS, FORMER_NAMES, GROUPS, build
 from frontends.cli.option_groups import OPTION_GROUPS
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.lifecycle import Lifecycle
@@ -109,16 +109,33 @@ def test_help_with_all_lists_every_command_once_and_the_daily_ones_first(line: s
 
 
 def test_arguments_are_shown_by_their_names() -> None:
-    told = {path: command(*path.split(), "--help").out for path in ("vote", "memory ls", "takeover submit")}
+    told = {path: command(*path.split(), "--help").out for path in ("vote", "memory list", "takeover submit")}
     assert "Usage: zenmesh vote [OPTIONS] ID CHOICE\n" in told["vote"]
     assert "\n  ID      The proposal's id, or its first digits.\n" in told["vote"]
-    assert "Usage: zenmesh memory ls [OPTIONS] [PREFIX]\n" in told["memory ls"]
+    assert "Usage: zenmesh memory list [OPTIONS] [PREFIX]\n" in told["memory list"]
     assert "Usage: zenmesh takeover submit [OPTIONS] SIGNED…\n" in told["takeover submit"]
+
+
+@pytest.mark.parametrize(
+    ("former", "name"),
+    [
+        ("expel", "federation expel"),
+        ("reinstate", "federation reinstate"),
+        ("memory ls", "memory list"),
+        ("plan status", "plan show"),
+        ("lent stop", "lent cancel"),
+        ("backup remove", "backup rm"),
+    ],
+)
+def test_a_former_name_of_a_command_works_and_no_help_lists_it(former: str, name: str) -> None:
+    assert command("help", *former.split()).out.startswith(f"Usage: zenmesh {name} ")
+    *group, verb = former.split()
+    assert f"\n  {verb} " not in command("help", *group, "--all").out
 
 
 def test_every_schema_is_of_a_command() -> None:
     names = {path.name.removesuffix(".json") for path in SCHEMAS.iterdir()}
-    assert names == {path.replace(" ", "-") for path in COMMANDS} | {"error"}
+    assert names == {path.replace(" ", "-") for path in (*COMMANDS, *FORMER_NAMES)} | {"error"}
 
 
 def test_rows_of_peers_are_published_once() -> None:

@@ -78,7 +78,8 @@ class FleetAdmission(Service):
         online = {_own_name(member): member.name for member in members if self._is_online(member)}
         for member in members:
             if not self._is_online(member) and (other := online.get(_own_name(member))):
-                command = f"zenmesh expel {member.name} --reason reinstalled --yes{self._context.config.home_option}"
+                home = self._context.config.home_option
+                command = f"zenmesh federation expel {member.name} --reason reinstalled --yes{home}"
                 yield (
                     f"{member.name} is offline, and another machine of that name has joined as {other}. If it was"
                     f" reinstalled, one voter runs `{command}`. With several voters, each then votes on that"

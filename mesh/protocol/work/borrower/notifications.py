@@ -98,7 +98,7 @@ class Notifications(Service):
     def _on_plan_ended(self, notice: PlanEnded, now: Instant, out: Outbox) -> None:
         name, state = notice.summary["name"], TaskState(str(notice.summary["state"]))
         if self._notifies and state in _ENDS:
-            title, message = f"the plan {name} {_ENDS[state]}", f"See its steps: zenmesh plan status {name}"
+            title, message = f"the plan {name} {_ENDS[state]}", f"See its steps: zenmesh plan show {name}"
             self._order(notification("plan", title, message, notice.summary), now, out)
 
     def _on_votes_wait(self, notice: VotesWait, now: Instant, out: Outbox) -> None:

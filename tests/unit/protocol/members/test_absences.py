@@ -83,7 +83,7 @@ def test_status_suggests_an_expulsion_after_a_week_even_across_restarts(compacte
     close(sim, "alpha")
     start(sim, "alpha")
     set_day(sim, 7)
-    assert "for 7 days" in warned(sim, "zenmesh expel gamma")
+    assert "for 7 days" in warned(sim, "zenmesh federation expel gamma")
     start(sim, "gamma")
     close(sim, "gamma", "alpha")
     start(sim, "alpha")

@@ -23,7 +23,8 @@ LEFT = (
     " (`zenmesh init`) and join by ticket. `zenmesh join --switch -` takes this home into another federation"
 )
 EXPELLED = (
-    "the members have expelled this swarm: one of them can ask the others to take it back (`zenmesh reinstate`)"
+    "the members have expelled this swarm: one of them can ask the others to take it back"
+    " (`zenmesh federation reinstate`)"
 )
 
 
