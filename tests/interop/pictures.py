@@ -119,6 +119,8 @@ def test_the_review_and_the_plan_of_the_demo(browser):
             alice.set_viewport_size({"width": 1280, "height": 1180})  # only a visible diff is drawn
             review.click()
             expect(alice.locator("main")).to_contain_text("assertEqual")
+            for file in alice.locator(".diff").all():  # colours come after the plain diff
+                expect(file.locator(".keyword").first).to_be_visible()
             save(alice, "review.png")
             alice.get_by_role("button", name="Accept").click()
             alice.get_by_role("dialog").get_by_role("button", name="Accept").click()
