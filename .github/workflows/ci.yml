@@ -5,12 +5,14 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 3 * * 0" # each week, with `make soak`
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
@@ -38,7 +40,7 @@ jobs:
 
   all:
     runs-on: ubuntu-24.04
-    timeout-minutes: 75
+    timeout-minutes: ${{ github.event_name == 'schedule' && 360 || 75 }}
     container:
       image: debian:12
       options: --privileged --init # the tests make namespaces, and killed processes must be reaped
@@ -57,3 +59,6 @@ jobs:
         with:
           init-shell: none
       - run: .ci/run
+        if: github.event_name != 'schedule'
+      - run: .ci/run soak
+        if: github.event_name == 'schedule'
