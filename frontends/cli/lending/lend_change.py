@@ -25,6 +25,7 @@ from frontends.cli.lending.model_trial import try_model
 from mesh.agents.gateway.apis import APIS
 from mesh.agents.gateway.control import key_problem
 from mesh.agents.gateway.hosts import is_loopback
+from mesh.agents.gateway.mirrors.names import mirror_problem
 from mesh.agents.gateway.private.tokens import token_problem
 from mesh.agents.presets import PRESETS
 from mesh.agents.sandbox.images.pulling import INSTALL, missing_programs
@@ -127,7 +128,7 @@ def change_pool(
         config, pool = _checked(file, table)
         if pool.key_file and (problem := key_problem(pool)):
             raise UsageError(problem)
-        if problem := token_problem(pool.index_tokens):
+        if problem := token_problem(pool.index_tokens) or mirror_problem(pool.indexes):
             raise UsageError(problem)
         if any(given.get("images", ())) and (problem := missing_programs()):
             raise UsageError(f"--allow-image: {problem} ({INSTALL})")

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Iterator
 from urllib.parse import urlsplit
 
 from mesh.agents.gateway.hosts import allows_url
-from mesh.agents.gateway.mirrors.names import public_hosts
+from mesh.agents.gateway.mirrors.names import INDEX_HOSTS
 from mesh.agents.gateway.own_settings import own_indexes
 from mesh.agents.sandbox.packages import index_host
 from mesh.protocol.agent_io import Pool
@@ -44,7 +44,7 @@ def index_hints(pool: Pool) -> Iterator[str]:
     lacking = [
         f"{kind}={url}"
         for kind, url in own_indexes().items()
-        if kind not in named and chosen & {urlsplit(url).netloc, *public_hosts(kind)}
+        if kind not in named and chosen & {urlsplit(url).netloc, *INDEX_HOSTS[kind]}
     ]
     if lacking:
         options = (word for index in (*pool.indexes, *lacking) for word in ("--index", index))

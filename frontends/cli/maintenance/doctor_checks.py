@@ -38,6 +38,7 @@ from frontends.cli.maintenance.doctor_reach import reach_finding, relay_findings
 from frontends.cli.node.health_text import quorum_remedy
 from frontends.cli.node.status_text import MAX_NAMED, other_version
 from mesh.agents.gateway.control import key_problem
+from mesh.agents.gateway.mirrors.names import mirror_problem
 from mesh.agents.gateway.private.tokens import token_problem
 from mesh.agents.pool import RETIRED
 from mesh.agents.ray.cluster import ray_problem
@@ -289,7 +290,7 @@ def _agents(subject: _Subject) -> Iterator[Check]:
     for pool in pools:
         missing = ray_problem() if pool.engine is Engine.RAY else obstacle(*pool.command)
         missing = missing or (key_problem(pool) if pool.key_file else "")  # only the node sees key_env
-        missing = missing or token_problem(pool.index_tokens)
+        missing = missing or token_problem(pool.index_tokens) or mirror_problem(pool.indexes)
         if missing:
             advice = "fix that, or name another in config.toml"
             yield Check(name="agents", state=State.FAILED, found=missing, advice=advice)

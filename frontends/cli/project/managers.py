@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from mesh.agents.gateway.mirrors.names import NPM, PYPI, PYPI_FILES
+from mesh.agents.gateway.mirrors.names import NPM, answered
 
 MAX_BYTES = 8 << 20  # that are read of a file
 WORD = re.compile(r"\w[\w.-]*", re.ASCII)
@@ -214,7 +214,6 @@ _LANGUAGES: dict[str, Callable[[Directory], Manager | None]] = {
     "python": _python, "node": _node, "rust": _rust, "go": _go, "ruby": _ruby, "php": _php, "java": _java,
 }  # fmt: skip
 _REGISTRIES = {
-    "python": (PYPI, PYPI_FILES),
     "node": (NPM,),
     "rust": ("index.crates.io", "static.crates.io"),
     "go": ("proxy.golang.org", "sum.golang.org"),
@@ -228,4 +227,5 @@ def managers_in(here: Directory) -> Iterator[tuple[str, Manager]]:
     """Yield each language of a directory, with its package manager."""
     for language, find in _LANGUAGES.items():
         if manager := find(here):
-            yield language, manager._replace(hosts=(*_REGISTRIES[language], *manager.hosts))
+            registry = answered("pypi") if language == "python" else _REGISTRIES[language]
+            yield language, manager._replace(hosts=(*registry, *manager.hosts))

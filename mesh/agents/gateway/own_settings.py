@@ -16,7 +16,8 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
-from mesh.agents.gateway.mirrors.names import public_hosts
+from mesh.agents.gateway.mirrors.names import INDEX_HOSTS, public_hosts
+from wire.errors import ZenmeshError
 
 PROGRAMS = {
     "pypi": ("pip", "uv"),
@@ -121,7 +122,7 @@ def own_indexes() -> dict[str, str]:
     found = {}
     for kind, programs in PROGRAMS.items():
         urls = filter(None, map(without_login, values_of("index", *programs)))
-        if own := [url for url in urls if url.split("/")[2] not in public_hosts(kind)]:
+        if own := [url for url in urls if url.split("/")[2] not in INDEX_HOSTS[kind]]:
             found[kind] = own[0]
     return found
 
@@ -132,9 +133,15 @@ def own_proxy(host: str) -> tuple[str, str]:
         settings = [one for one in own_settings() if one.program in programs]
         proxies = [one.value for one in settings if one.name == "proxy" and one.value not in ("null", "false")]
         indexes = [without_login(url) for one in settings if one.name != "proxy" for url in one.value.split()]
-        if proxies and host in (*public_hosts(kind), *map(_host_of, indexes)):
+        if proxies and host in (*_known_hosts(kind), *map(_host_of, indexes)):
             return proxies[0], ",".join(one.value for one in settings if one.name == "no-proxy")
     return "", ""
+
+
+def _known_hosts(kind: str) -> tuple[str, ...]:
+    with suppress(ZenmeshError):
+        return public_hosts(kind)
+    return INDEX_HOSTS[kind]
 
 
 def without_login(url: str) -> str:

@@ -45,6 +45,7 @@ from mesh.agents.gateway.model_server import KeyHeader
 from mesh.agents.gateway.omissions import Omission, Omissions
 from mesh.agents.gateway.private.tokens import BUNDLE
 from mesh.protocol.spending import Limits, Quota, Usage
+from wire.errors import ZenmeshError
 
 if TYPE_CHECKING:
     from mesh.agents.gateway.private.relay import Relay
@@ -142,7 +143,7 @@ async def _serve_run(state: _Run, pace: OutputRate, key_header: KeyHeader) -> No
         relay = _relay_for(state, proxy)
         _write_certificates(order, relay)
         listener = _listen(order.directory)
-    except (OSError, ValueError) as error:
+    except (OSError, ValueError, ZenmeshError) as error:
         LOGGER.error("the gateway cannot open: %s", error)
         _report(Opened(run=run, error="the lender's model gateway cannot open; the lender's log says why"))
         return

@@ -17,10 +17,9 @@ from collections import Counter
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
-from urllib.parse import urlsplit
 
 from mesh.agents.gateway.hosts import allows_url, names_for
-from mesh.agents.gateway.mirrors.names import mirrors_in, public_hosts
+from mesh.agents.gateway.mirrors.names import is_public, mirrors_in
 from mesh.agents.gateway.own_settings import own_settings, values_of, without_login
 from mesh.protocol.agent_io import Pool
 from zenmesh.files.trees.disk import READ, opened, parent_of
@@ -114,7 +113,7 @@ def _git(hosts: Collection[str]) -> Iterator[str]:
 
 def _is_public(kind: str, url: str) -> bool:
     with suppress(ValueError):
-        return urlsplit(url).netloc in public_hosts(kind)
+        return is_public(kind, url)
     return True  # no program could use it
 
 

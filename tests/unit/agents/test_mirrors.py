@@ -12,7 +12,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from mesh.agents.gateway.mirrors.names import NPM, PYPI, PYPI_FILES
+from mesh.agents.gateway.mirrors.names import NPM, PYPI, pypi_files
 from mesh.agents.gateway.private.tokens import BUNDLE, IndexToken
 from tests.support.gateways import gateway
 from tests.support.indexes import Index
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.long
 
 TOKEN = "made-up-token"
 JSON = "application/vnd.pypi.simple.v1+json"
-FILES, REGISTRY = f"https://{PYPI_FILES}/packages", f"https://{NPM}"
+FILES, REGISTRY = f"https://{pypi_files()}/packages", f"https://{NPM}"
 BY_HASH, WHEEL = f"ab/cd/{'e' * 60}", "greet-1.0-py3-none-any.whl"
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from frontends.cli.lending.lend_program import find_preset
-from mesh.agents.gateway.mirrors.names import PYPI, PYPI_FILES
+from mesh.agents.gateway.mirrors.names import PYPI, pypi_files
 from mesh.agents.presets import PRESETS
 from tests.docs.test_commands_in_docs import all_commands
 from tests.support.commands import command, machine
@@ -67,7 +67,7 @@ def test_lend_takes_what_init_advises_and_keeps_what_it_had(tmp_path, monkeypatc
     (line,) = ADVICE.findall(command("project", "init", "--image", "--dry-run").err)
     assert command(*shlex.split(line.replace("TYPE", "x"))).code == 0
     (pool,) = home.config().agents
-    assert pool.allow_hosts == ("old.test", PYPI, PYPI_FILES)
+    assert pool.allow_hosts == ("old.test", PYPI, pypi_files())
     assert pool.images == ("localhost:5000/dev/python",)
 
 

@@ -1,46 +1,81 @@
-"""The public hosts for which a lender's index stands."""
+"""The public hosts for which a lender's index stands.
+
+The source names neither registry (`tests/code/rules.py`), so their hosts come from libraries that know them. Only pip
+knows the host of PyPI's files. It is asked when that host is needed, so that all else works without it.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import cache
 from importlib.machinery import PathFinder
 from pathlib import Path
 from runpy import run_path
 from urllib.parse import urlsplit
 
-from packageurl.contrib.purl2url import get_download_url
+from packageurl.contrib.purl2url import get_download_url, get_repo_url
+
+from wire.errors import ZenmeshError
+
+PYPI: str = urlsplit(get_repo_url("pkg:pypi/pip")).netloc
+NPM: str = urlsplit(get_download_url("pkg:npm/npm@1")).netloc
+INDEX_HOSTS = {"pypi": (PYPI,), "npm": (NPM, "registry.yarnpkg.com"), "go": ("proxy.golang.org",)}
+
+_HIDDEN = ("pypi", "npm")  # the kinds for which the gateway answers
+_NOT_ASKED = {"npm": ("repo.yarnpkg.com",), "go": ("sum.golang.org",)}  # a variable replaces them
 
 
-def _hosts_of_pypi() -> tuple[str, str]:
-    """Ask one file of pip. Importing the package would change the logging and the setuptools of this process."""
+@cache
+def pypi_files() -> str:
+    """Return the host of PyPI's files. Raises ZenmeshError.
+
+    It runs one file of pip. Importing the package would change the logging and the setuptools of this process.
+    """
     pip = PathFinder.find_spec("pip")
     if pip is None or pip.origin is None:
-        raise ModuleNotFoundError("No module named 'pip'", name="pip")
-    index = run_path(str(Path(pip.origin).with_name("_internal") / "models/index.py"))["PyPI"]
-    return index.netloc, index.file_storage_domain
+        raise _without_pip("is not installed")
+    try:
+        index = run_path(str(Path(pip.origin).with_name("_internal") / "models/index.py"))["PyPI"]
+        return str(index.file_storage_domain)
+    except Exception as error:  # the file is private, so another release of pip may fail in any way
+        raise _without_pip("does not name it") from error
 
 
-# The source names neither registry (`tests/code/rules.py`), so their hosts come from libraries that know them.
-PYPI, PYPI_FILES = _hosts_of_pypi()
-NPM: str = urlsplit(get_download_url("pkg:npm/npm@1")).netloc
-ANSWERED = {"pypi": (PYPI, PYPI_FILES), "npm": (NPM, "registry.yarnpkg.com")}  # by the gateway
-_NOT_ASKED = {"npm": ("repo.yarnpkg.com",), "go": ("proxy.golang.org", "sum.golang.org")}  # a variable replaces them
+def _without_pip(why: str) -> ZenmeshError:
+    return ZenmeshError(f"the host of PyPI's files is unknown, because zenmesh's pip {why}: install zenmesh again")
+
+
+def answered(kind: str) -> tuple[str, ...]:
+    """Return the hosts of a public index and of its files. Raises ZenmeshError."""
+    return (PYPI, pypi_files()) if kind == "pypi" else INDEX_HOSTS.get(kind, ())
+
+
+def is_public(kind: str, url: str) -> bool:
+    """Return True if `url` is the public index of this kind. Raises ValueError."""
+    return urlsplit(url).netloc in INDEX_HOSTS[kind]
 
 
 def mirrors_in(indexes: Iterable[str]) -> dict[str, str]:
     """Return the address of each of a pool's `indexes` that the gateway hides, by its kind."""
     urls = dict(index.split("=", 1) for index in indexes)
-    return {
-        kind: url for kind, url in urls.items() if kind in ANSWERED and urlsplit(url).netloc not in ANSWERED[kind]
-    }
+    return {kind: url for kind, url in urls.items() if kind in _HIDDEN and not is_public(kind, url)}
 
 
 def public_hosts(kind: str) -> tuple[str, ...]:
-    """Return the hosts that a task need not reach if its pool has a mirror of this kind."""
-    return *ANSWERED.get(kind, ()), *_NOT_ASKED.get(kind, ())
+    """Return the hosts that a task need not reach if its pool has a mirror of this kind. Raises ZenmeshError."""
+    return *answered(kind), *_NOT_ASKED.get(kind, ())
 
 
 def replaced_by(indexes: Iterable[str]) -> list[str]:
-    """Return the hosts that a task need not reach if its pool has these `indexes`."""
+    """Return the hosts that a task need not reach if its pool has these `indexes`. Raises ZenmeshError."""
     mirrors = (index for index in indexes if index.startswith("go=") or mirrors_in([index]))
     return [host for index in mirrors for host in public_hosts(index.partition("=")[0])]
+
+
+def mirror_problem(indexes: Iterable[str]) -> str:
+    """Return why the gateway cannot answer from a pool's mirrors, for the lender. Return "" if it can."""
+    try:
+        replaced_by(indexes)
+    except ZenmeshError as error:
+        return str(error)
+    return ""

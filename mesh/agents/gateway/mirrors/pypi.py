@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from mesh.agents.gateway.connection import Refused
-from mesh.agents.gateway.mirrors.names import PYPI_FILES
+from mesh.agents.gateway.mirrors.names import pypi_files
 from mesh.agents.gateway.mirrors.pages import Answers, Page, Source
 from mesh.agents.gateway.private.routes import KINDS, NAME
 
@@ -74,7 +74,7 @@ class _Links(HTMLParser):
 
 async def answers(source: Source, url: httpx.URL, accept: str) -> Answers:
     """Yield the answers to `url`. Raises msgspec.DecodeError."""
-    if url.host == PYPI_FILES:
+    if url.host == pypi_files():
         path = url.path.removesuffix(".metadata")
         for page in KINDS["pypi"].page_of(path):
             for file in await _files(source, page.rstrip("/"), path.rpartition("/")[2]):
@@ -112,7 +112,7 @@ def _public(name: str, file: _File) -> _File:
     wheel = re.search(r"-([^-]+)-[^-]+-[^-]+\.whl\Z", file.filename)
     by_hash = _BY_HASH.search(file.url.partition("?")[0])
     directory = by_hash[0] if by_hash else f"/{wheel[1] if wheel else 'source'}/{name[0]}/{name}/"
-    return replace(file, url=f"https://{PYPI_FILES}/packages{directory}{quote(file.filename)}")
+    return replace(file, url=f"https://{pypi_files()}/packages{directory}{quote(file.filename)}")
 
 
 def _link(file: _File) -> str:

@@ -19,7 +19,7 @@ from mesh.agents.gateway.connection import Connection, Refused
 from mesh.agents.gateway.hosts import Proxy, joined, target_of
 from mesh.agents.gateway.messages import Access, PrivateIndex, UpstreamError
 from mesh.agents.gateway.mirrors import npm, pypi
-from mesh.agents.gateway.mirrors.names import ANSWERED
+from mesh.agents.gateway.mirrors.names import answered
 from mesh.agents.gateway.mirrors.pages import Mirror, Page
 from mesh.agents.gateway.private.certificates import identity_for
 from mesh.agents.gateway.private.index import MAX_REDIRECTS, Headers, Index, address_of, send
@@ -38,7 +38,7 @@ _MIRRORS: dict[str, Mirror] = {"pypi": pypi.answers, "npm": npm.answers}
 
 
 class Relay:
-    """The indexes of one run. Raises OSError and ValueError."""
+    """The indexes of one run. Raises OSError, ValueError and ZenmeshError."""
 
     def __init__(
         self,
@@ -55,7 +55,7 @@ class Relay:
         for kind, url in access.mirrors.items():
             private = (one for one in access.indexes if (one.kind, one.url.rstrip("/")) == (kind, url.rstrip("/")))
             index = Index(next(private, PrivateIndex(kind=kind, url=url, user=None, secret="")), self._blank, proxy)
-            self._mirrors |= {f"{host}:443": (_MIRRORS[kind], index) for host in ANSWERED[kind]}
+            self._mirrors |= {f"{host}:443": (_MIRRORS[kind], index) for host in answered(kind)}
         self._servers = {address: httpx.URL(f"https://{address}") for address in self._mirrors}
         self._servers |= {index.address: index.url for index in self._indexes}
         self._tls: ssl.SSLContext | None = None
