@@ -17,6 +17,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
+from mesh.protocol.agent_options import NO_OPTIONS, AgentOptions, Subdirectory
 from mesh.protocol.spending import NO_LIMITS, Limits, Quota, Usage
 from mesh.protocol.task_events import Name
 from zenmesh.project.needs import HOST, MAX_NAME, MAX_NEEDS, MAX_VARIABLE, TOOL, VARIABLE
@@ -377,8 +378,6 @@ class Reply(msgspec.Struct, frozen=True, array_like=True):
 
 MAX_UNHEARD = 4
 
-Subdirectory = Annotated[str, Meta(max_length=256, pattern=r"^[^\x00-\x1f]*\Z")]
-
 
 class Chat(msgspec.Struct, frozen=True, array_like=True):
     """What a turn of a chat or an editor has beyond other tasks."""
@@ -454,7 +453,7 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     builds_on: tuple[Accepted, ...] = ()  # a new base includes these changes
     allowed: Limits = NO_LIMITS  # beyond this it waits until `LimitRun` allows more
     personal: bytes | None = None  # root of the borrower's personal files, for a coding agent
-    memory_prefix: str | None = None  # a coding agent gets tools for the shared keys that begin with it
+    options: AgentOptions = NO_OPTIONS
     chat: Chat = Chat()
 
     @property

@@ -15,9 +15,10 @@ from frontends.hive import requests
 from frontends.mcp.tools import Tools
 from mesh.protocol.agent_io import Project
 from mesh.protocol.spending import Usage
-from mesh.protocol.work.borrower.derivation import derive
+from mesh.protocol.work.borrower.derivation import derive, get_setting, set_setting
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.commands import TaskSubmit
+from tests.support.agent_options import EXAMPLES
 from zenmesh import TaskOptions
 from zenmesh.common.settings import SETTINGS, Derived, Gets, offered_by
 from zenmesh.plans.plan_file import STEP_FIELDS, Step
@@ -35,7 +36,6 @@ VALUES = {
     "conversation_micro_usd": 8000,
     "retries": 3,
     "duration_ms": 60_000,
-    "memory_prefix": "notes/",
     "subtask_depth": 2,
     "project": Project(setup="make", check="test", check_rounds=5),
     "after": ("a" * 32,),
@@ -47,7 +47,6 @@ VALUES = {
     "name": "first",
     "personal": b"p" * 32,
     "checks": "changes",
-    "start_in": "src",
 }
 LEFT = {
     "max_tokens": 900,
@@ -62,10 +61,14 @@ def blank(at_ms=0, **fields):
     return Task(id="0" * 32, number=0, key="", type="coder", input=b"", submitted_ms=at_ms, repo=True, **fields)
 
 
+def example(setting):
+    return EXAMPLES[setting.name] if setting.stored == "options" else VALUES[setting.stored]
+
+
 def parent():
     task = blank(usage=Usage(100, 0, micro_usd=500))
     for setting in STORED:
-        setattr(task, setting.stored, VALUES[setting.stored])
+        set_setting(task, setting, example(setting))
     return task
 
 
@@ -84,10 +87,10 @@ def test_a_setting_has_a_decision_for_each_kind_of_derived_task(setting):
 def test_a_derived_task_gets_what_the_table_says(kind):
     derive(kind, task := blank(5000), parent(), among=4)
     for setting in STORED:
-        value, decision = VALUES[setting.stored], setting.inherited[kind]
+        value, decision = example(setting), setting.inherited[kind]
         expected = {Gets.SAME: value, Gets.WITHIN: LEFT.get(setting.stored, value)}
-        expected = value // 4 if decision is Gets.SHARE else expected.get(decision, getattr(blank(), setting.stored))
-        assert getattr(task, setting.stored) == expected, setting.name
+        expected = value // 4 if decision is Gets.SHARE else expected.get(decision, get_setting(blank(), setting))
+        assert get_setting(task, setting) == expected, setting.name
 
 
 def test_a_retry_is_the_same_task_with_what_is_left():

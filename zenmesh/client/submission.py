@@ -9,7 +9,7 @@ import shutil
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO
 
 from zenmesh.client.session import Session, encode, given
 from zenmesh.client.target import StrPath
@@ -35,7 +35,7 @@ Paths = StrPath | Sequence[StrPath]
 
 # All other settings go to the node as they are.
 _OF_FILES = ("repo", "dir", "exclude", "include", "history", "attach", "personal")
-_CONVERTED = (*_OF_FILES, "to", "despite_block", "deadline_s", "after", "attached", "handover", "checks", "start_in")
+_CONVERTED = (*_OF_FILES, "to", "despite_block", "deadline_s", "attached", "handover", "checks", "start_in")
 
 
 def new_key() -> str:
@@ -49,20 +49,25 @@ def option_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | 
         raise TypeError(f"unexpected keyword argument {unknown[0]!r}")
     check_commands(options)
     swarms, deadline_s = several(options.get("to")), options.get("deadline_s")
-    plain = {name: options.get(name) for name in SETTINGS if name not in _CONVERTED}
     fields = given(
-        **{name: value for name, value in plain.items() if value is not False},
+        **{name: _plain(name, options.get(name)) for name in SETTINGS if name not in _CONVERTED},
         swarm=swarms[0] if len(swarms) == 1 else None,
         swarms=swarms if len(swarms) > 1 else None,
         despite_block=_despite_block(session, options),
         deadline_s=None if deadline_s is None else math.ceil(deadline_s),
         handover=None if last_turn else _handover(session, options),
-        after=several(options.get("after")) or None,
         attachments=attachments(session, options.get("attach") or ()),
         attached=(options.get("attached") and can_steer(session)) or None,
         personal=_personal(session, options),
     ) | file_fields(session, options, last_turn, session.chunks)
     return fields | _chat_fields(session, options, last_turn, str(fields["files"])) if fields.get("repo") else fields
+
+
+def _plain(name: str, value: Any) -> object:
+    """Return the field of a setting that needs no conversion. None if it is not set."""
+    if SETTINGS[name].type is list:
+        return several(value) or None
+    return None if value is False else value
 
 
 def blocked_swarms(session: Session) -> list[str]:

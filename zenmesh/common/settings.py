@@ -3,8 +3,7 @@
 The command line, the chat, the editor, the page and plan files build their options from `SETTINGS`. A test holds
 the typed signatures against it: `TaskOptions` here and in the node's API, the MCP tools, and the requests of a hive.
 
-A new setting takes a row and a key of `TaskOptions` here, a field in `mesh/protocol/work/commands.py`, and a field of
-the stored task. `python -m tests.support.api_reference` then writes the manual's table.
+A new setting takes a row and a key of `TaskOptions` here. CONTRIBUTING.md has its further way to the agent.
 """
 
 from __future__ import annotations
@@ -91,7 +90,7 @@ class Setting(NamedTuple):
     offered: str = ""  # who has it beside Python: submit, map, chat, editor, page, mcp, hive, plan, user
     spelled: Mapping[str, str] = {}  # where its name differs: in one of those, the api, or a command's code
     bounds: tuple[float, float] | None = None
-    stored: str = ""  # its attribute of the node's task. Empty: the node does not copy it
+    stored: str = ""  # its attribute of the node's task; "options" for one of `AgentOptions`. Empty: it is not copied
     of_directory: bool = False  # it makes sense only for the directory that it was given for
 
     def spelling(self, front_end: str) -> str:
@@ -196,7 +195,7 @@ _ROWS = (
     ),
     Setting(
         "memory_prefix", str, "--memory-prefix PREFIX", "Let the agent use the shared keys with this prefix.",
-        _RIGHT, "submit map chat plan", stored="memory_prefix",
+        _RIGHT, "submit map chat plan", stored="options",
     ),
     Setting(
         "subtask_depth", int, "--subtask-depth N", "Let the agent submit subtasks, N levels deep.",
@@ -262,7 +261,7 @@ _ROWS = (
     ),
     Setting(
         "start_in", str, "", "In a chat, the agent begins in this directory of the repository.",
-        _all("It holds for one conversation.", turn=SAME, chat=SAME, say=SAME, retry=SAME), stored="start_in",
+        _all("It holds for one conversation.", turn=SAME, chat=SAME, say=SAME, retry=SAME), stored="options",
         of_directory=True,
     ),
     Setting(

@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from mesh.protocol.agent_io import Reply
+from mesh.protocol.agent_options import AgentOptions
 
 
 class Message(msgspec.Struct, frozen=True):
@@ -30,9 +31,8 @@ class Borrower:
         self.attachments: list[str] = order.get("attachments", [])
         self.personal: str = order.get("personal", "")  # names the version of his personal files
         self.links: Mapping[str, str] = order.get("links", {})  # from the home to these files
-        self.memory_prefix: str = order.get("memory_prefix", "")  # empty: the agent gets no tools for the memory
+        self.options = msgspec.convert(order.get("options", {}), AgentOptions)
         self.attended: bool = order.get("attended", False)
-        self.start_in: str = order.get("start_in", "")
         self.unheard = [msgspec.convert(one, Message) for one in order.get("unheard", ())]  # by their tasks' ids
         self.answer: str = order.get("answer", "")  # if set, the turn is not for the agent, and ends with this
         self.on_planning = on_planning

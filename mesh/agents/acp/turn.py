@@ -72,8 +72,8 @@ async def take_turn(
     A `session` may stay open afterwards.
     """
     used, borrower, record = session or Session(agent), borrower or Borrower({}), Record.load(home)
-    if not (record.last or record.start_in) and borrower.start_in:
-        record.start_in = borrower.start_in
+    if not (record.last or record.start_in) and borrower.options.start_in:
+        record.start_in = borrower.options.start_in
         if not agent.resumes_anywhere:
             notes = [*notes, f"The user is in the directory {record.start_in}, and names files from there."]
     if borrower.answer:
@@ -86,7 +86,7 @@ async def take_turn(
     all_notes, before = [*notes, *_notes(agent, record, task if repeats else None)], running_commands()
     link(borrower.links, home)
     earlier_prefix = record.memory_prefix
-    record.personal, record.memory_prefix = borrower.personal, borrower.memory_prefix
+    record.personal, record.memory_prefix = borrower.personal, borrower.options.memory_prefix or ""
     turn = _Turn(used, transcript, borrower, record, home)
     try:
         async with used.turn(record, work, home, borrower.model or record.model):

@@ -10,7 +10,7 @@ from typing import Any, Literal
 import msgspec
 
 from mesh.agents.gateway.messages import Close, Failed
-from mesh.protocol import agent_io
+from mesh.protocol import agent_io, agent_options
 from wire.errors import ZenmeshError
 
 MAX_FRAME = 64 << 20  # bytes
@@ -136,7 +136,8 @@ _ALL: list[type[msgspec.Struct]] = [*Message.__subclasses__(), *_AGENT_IO, Close
 _KINDS = {kind.__name__: kind for kind in _ALL}
 _FIELDS = [(name, kind.__struct_fields__) for name, kind in _KINDS.items()]
 # A worker with other fields would ignore settings that it does not know, such as a new limit.
-SCHEMA = sha256(repr((_FIELDS, [field.name for field in dataclasses.fields(agent_io.Pool)])).encode()).hexdigest()
+_OF_POOL = [field.name for field in dataclasses.fields(agent_io.Pool)]
+SCHEMA = sha256(repr((_FIELDS, _OF_POOL, agent_options.NAMES)).encode()).hexdigest()
 
 
 def encode(message: msgspec.Struct, number: int = 0) -> bytes:

@@ -86,12 +86,11 @@ class Talk:
             "model": order.model,
             "effort": order.effort,
             "plan": order.plan,
-            "memory_prefix": order.memory_prefix or "",
+            "options": order.options,
             "attended": attended,
             "attachments": await self._unpacked(order.attachments),
             "words": [await self._with_files(words) for words in all_words],
             "unheard": [await self._with_files(words) for words in order.chat.unheard],
-            "start_in": order.chat.start_in,
             "answer": self._answer_to_check() if order.chat.checks == "only" else "",
             **await in_thread(self._personal, tell),
         }

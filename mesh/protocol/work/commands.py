@@ -9,18 +9,8 @@ from typing import Annotated, Literal
 from msgspec import Meta, Raw, Struct, field, structs
 
 from consensus.governance.actions import Priority
-from mesh.protocol.agent_io import (
-    MAX_AFTER,
-    Command,
-    Hosts,
-    Image,
-    Patterns,
-    Rounds,
-    Service,
-    Subdirectory,
-    Tools,
-    Variables,
-)
+from mesh.protocol.agent_io import MAX_AFTER, Command, Hosts, Image, Patterns, Rounds, Service, Tools, Variables
+from mesh.protocol.agent_options import AgentOptions
 from mesh.protocol.commands import ServiceOperation, at_most, operation, rule
 from mesh.protocol.task_events import MAX_FIELDS, MAX_OPTIONS
 from mesh.protocol.work.messages import MAX_ATTACHMENTS, MAX_VALUE, Choice, Presence
@@ -70,7 +60,7 @@ class TaskState(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TaskOptions(ServiceOperation):
+class TaskOptions(AgentOptions, ServiceOperation):
     """The fields that one task and a batch of tasks have in common."""
 
     type: Type | None = None  # only a task that continues another may leave it out
@@ -85,7 +75,6 @@ class TaskOptions(ServiceOperation):
     retries: Annotated[int, Meta(ge=0, le=100)] = 0
     deadline_s: Period | None = None
     max_tokens: Annotated[int, Meta(ge=1, le=10**12)] | None = None
-    memory_prefix: Key | None = None  # the task may use the shared keys that begin with it
     subtask_depth: Annotated[int, Meta(ge=0, le=MAX_DEPTH)] = 0  # levels of subtasks that it may submit
     max_usd: Annotated[float, Meta(ge=0.0001, le=1e6)] | None = None  # what its model may cost
     history: bool = False  # `files` has the history of the repository
@@ -143,7 +132,6 @@ class TaskSubmit(TaskOptions):
     handover: AgentHistory | None = None  # a new conversation begins with this history
     settings_of: Id | None = None  # a new conversation gets what a turn after this task would, with `keep_limits`
     checks: Literal["always", "changes", "never"] | None = None  # it is a turn of a chat, and its check runs so
-    start_in: Subdirectory | None = None  # in a chat: where the agent begins, below the top of `files`
     checked_tree: Root | None = None  # the tree id of `files`, if the last turn's check has passed on equal files
     charge_to: Id | None = None  # its usage also counts as that task's, and so toward its conversation or plan
     made_from: Root | None = None  # uploaded to make `files`; no lender gets it, and it is removed with the task

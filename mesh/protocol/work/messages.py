@@ -28,6 +28,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from mesh.protocol.agent_io import MAX_DIFF, Ability, After, Chat, Check, Command, Project, Reply, Words, changes_of
+from mesh.protocol.agent_options import AgentOptions, MemoryPrefix, Packed, features_for, unpack
 from mesh.protocol.features import Feature
 from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
 from mesh.protocol.spending import NO_USAGE, Allowance, MicroUsd, Tokens, Usage
@@ -300,6 +301,11 @@ class Choices(Struct, frozen=True, array_like=True):
     effort: Choice = ""
     plan: bool = False
     attachments: Attachments = ()
+    options: Packed = b""  # see `mesh.protocol.agent_options`
+
+    def __post_init__(self) -> None:
+        if self.options:
+            unpack(self.options)  # a message with malformed options is malformed
 
     def unmet(self, abilities: Collection[str], models: Sequence[str], efforts: Sequence[str]) -> str:
         """Say what an agent with these abilities, models and efforts lacks. Empty if it can take the task."""
@@ -350,10 +356,17 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     builds_on: Annotated[tuple[Conversation, ...], Meta(max_length=MAX_BUILDS_ON)] = ()  # their accepted changes
     allowance: Allowance | None = None  # of the whole run, until TASK_STEER raises it
     personal: Bytes32 | None = None  # root of the borrower's personal files
-    memory_prefix: Annotated[str, Meta(min_length=1, max_length=128)] | None = None  # for a coding agent's tools
+    memory_prefix: MemoryPrefix | None = None  # for a coding agent's tools
     chat: Chat | None = None
 
     EARLIER_FIELDS = 18
+
+    @property
+    def options(self) -> AgentOptions:
+        """The options for its coding agent. In the lender's own project, the borrower chooses no directory."""
+        packed = self.choices.options if self.choices else b""
+        start_in = self.chat.start_in if self.chat and not self.works_on else ""
+        return unpack(packed, memory_prefix=self.memory_prefix, start_in=start_in or None)
 
     @property
     def attachments(self) -> list[bytes]:
@@ -408,7 +421,10 @@ class TaskOrder(Struct, frozen=True, array_like=True):
             Feature.PROJECT_NEEDS: bool(self.project and (self.project.env or self.project.trial)),
             Feature.CHATS: self.chat is not None and self.chat.checks == "only",
         }
-        return [feature for feature, needed in used.items() if needed]
+        features = [feature for feature, needed in used.items() if needed]
+        if self.choices is not None:
+            features += features_for(self.choices.options)
+        return features
 
 
 class TaskProgress(Struct, frozen=True, array_like=True):

@@ -20,7 +20,7 @@ from msgspec import Meta, Struct
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.names import swarm_named
 from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
-from mesh.protocol.work.messages import CONVERSATION_S, MAX_PERMIT, Conversation, Run, TaskMoved, TaskOrder
+from mesh.protocol.work.messages import CONVERSATION_S, MAX_PERMIT, Choices, Conversation, Run, TaskMoved, TaskOrder
 from wire import cbor, cose
 from wire.errors import BadSignature, RemoteError
 from wire.ids import PeerId, sha256
@@ -142,8 +142,16 @@ def _keys_of(context: Context, peer: PeerId) -> list[bytes]:
 
 def _digest(order: TaskOrder) -> bytes:
     work = [order.task, order.key, order.input, order.input_files, order.max_tokens, order.calls]
-    choices = None if order.choices is None else msgspec.structs.astuple(order.choices)
+    choices = None if order.choices is None else _signed_choices(order.choices)
     after = None if order.after is None else {"after": list(map(msgspec.structs.astuple, order.after.earlier))}
     personal = None if order.personal is None else {"personal": order.personal}
     later = (one for one in (order.max_micro_usd, choices, after, personal) if one is not None)
     return sha256(cbor.encode([*work, *later]))
+
+
+def _signed_choices(choices: Choices) -> list[object]:
+    """Return the fields that a permit covers. Without packed options, older nodes compute the same digest."""
+    signed: list[object] = [choices.model, choices.effort, choices.plan, choices.attachments]
+    if choices.options:
+        signed.append(choices.options)
+    return signed

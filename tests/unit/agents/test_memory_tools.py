@@ -27,9 +27,9 @@ def lent(tmp_path_factory):
             yield adapter, node
 
 
-def servers(adapter, home, **order):
+def servers(adapter, home, **options):
     """Take a turn. Return the URLs of the agent's MCP servers, and its history before them."""
-    history, _, urls = adapter.begin(home, "servers", **order).answer().rpartition("servers:")
+    history, _, urls = adapter.begin(home, "servers", options=options).answer().rpartition("servers:")
     return urls.split(), history
 
 

@@ -6,6 +6,7 @@ to another. A retry is the same task, so `Task.order` gives it what is left.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from mesh.protocol.commands import FailureKind
@@ -13,7 +14,7 @@ from mesh.protocol.work.borrower.answers import Refused
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.check_io import CHECKER
 from mesh.protocol.work.commands import TaskState
-from zenmesh.common.settings import SETTINGS, Derived, Gets, inherit
+from zenmesh.common.settings import SETTINGS, Derived, Gets, Setting, inherit
 
 MAX_SENT_BACK = 10  # turns in a row that an owner's comments may start
 TURNS = (Derived.TURN, Derived.CHAT, Derived.SAY, Derived.SEND_BACK)
@@ -53,13 +54,27 @@ def _inherit(kind: Derived, task: Task, parent: Task, among: int = 1) -> None:
     passed = _settings_of(parent, kind)
     passed = {name: value for name, value in passed.items() if task.repo or not SETTINGS[name].of_directory}
     for name, value in inherit(kind, passed, _settings_of(task, kind), left, among).items():
-        setattr(task, SETTINGS[name].stored, value)
+        set_setting(task, SETTINGS[name], value)
 
 
 def clear_settings(task: Task) -> None:
     """Unset all settings of a task, so that `derive` decides each."""
     for setting in _STORED:
-        setattr(task, setting.stored, getattr(_BLANK, setting.stored))
+        set_setting(task, setting, get_setting(_BLANK, setting))
+
+
+def get_setting(task: Task, setting: Setting) -> Any:
+    """Return the stored value of a setting."""
+    if setting.stored == "options":
+        return getattr(task.options, setting.name)
+    return getattr(task, setting.stored)
+
+
+def set_setting(task: Task, setting: Setting, value: Any) -> None:
+    if setting.stored == "options":
+        task.options = replace(task.options, **{setting.name: value})
+    else:
+        setattr(task, setting.stored, value)
 
 
 def _settings_of(task: Task, kind: Derived) -> dict[str, Any]:
@@ -67,7 +82,7 @@ def _settings_of(task: Task, kind: Derived) -> dict[str, Any]:
     return {
         setting.name: value
         for setting in _STORED
-        if (value := getattr(task, setting.stored)) != getattr(_BLANK, setting.stored)
+        if (value := get_setting(task, setting)) != get_setting(_BLANK, setting)
         or (isinstance(value, int) and setting.inherited[kind] is Gets.WITHIN)
     }
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from mesh.protocol import agent_options
 from mesh.protocol.agent_io import Project
 from mesh.protocol.work.borrower.task import Task
 from wire import cbor
@@ -36,8 +37,8 @@ def changed_inputs(old: Task, new: Task) -> list[str]:
         "env": was.env != now.env,
         "image": was.image.partition("@")[0] != now.image.partition("@")[0],  # a tag that moves repeats no step
         "before_acceptance": old.before_acceptance != new.before_acceptance,
-        "memory_prefix": old.memory_prefix != new.memory_prefix,
     }
+    differs |= {name: getattr(old.options, name) != getattr(new.options, name) for name in agent_options.NAMES}
     if old.key != new.key and not new.merges:
         as_old = replace(new, type=_types(old)[0])  # the digest has type and text
         as_old.describe()

@@ -9,6 +9,7 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from mesh.protocol.agent_io import Ability, Project
+from mesh.protocol.agent_options import MAX_PACKED
 from mesh.protocol.archive_io import Search
 from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.context import Context
@@ -232,7 +233,6 @@ class Submission(Service):
             max_micro_usd=None if options.max_usd is None else micro_usd(options.max_usd),
             batch=isinstance(options, TaskSubmitMany),
             in_batch=(options.batch or "") if isinstance(options, TaskSubmitMany) else "",
-            memory_prefix=options.memory_prefix,
             subtask_depth=options.subtask_depth,
             model=options.model or "",
             effort=options.effort or "",
@@ -243,13 +243,16 @@ class Submission(Service):
             before_acceptance=options.before_acceptance,
             personal=_root(options.personal),
         )
+        draft.options = options
+        if len(draft.packed_options) > MAX_PACKED:
+            raise Refused(FailureKind.USAGE, f"the options for the agent have more than {MAX_PACKED:,} bytes")
         draft.conversation_micro_usd = (
             None if options.conversation_usd is None else micro_usd(options.conversation_usd)
         )
         if parent is None:
             draft.despite_block = self._despite_block(draft, options)  # before it inherits any swarms
         if isinstance(options, TaskSubmit):
-            draft.checks, draft.start_in = options.checks or "", options.start_in or ""
+            draft.checks = options.checks or ""
         if isinstance(options, TaskSubmit) and options.continues is not None:
             derive(Derived.CHAT if options.keep_limits else turn, draft, self._answers.find(options.continues))
         elif isinstance(options, TaskSubmit) and options.settings_of is not None:

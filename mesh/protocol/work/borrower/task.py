@@ -9,6 +9,7 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from mesh.protocol.agent_io import After, Chat, Check, Project, changes_of
+from mesh.protocol.agent_options import AgentOptions, pack, unpack
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
 from mesh.protocol.spending import MAX_TOKENS, NO_USAGE, OUT_OF_DOLLARS, Allowance, Limits, Usage, dollars
 from mesh.protocol.trace import TraceKind
@@ -268,6 +269,8 @@ class Task(Struct, array_like=True, kw_only=True):
     read: bool = False  # somebody was shown its failure, or those questions
     dismissed: bool = False  # the user wants no reminder of it
 
+    packed_options: bytes = b""  # see `options`
+
     @property
     def true_end_ms(self) -> int:
         """When it ended for its user. `ended_ms` is when this node knew, and decides how long it is kept."""
@@ -503,9 +506,19 @@ class Task(Struct, array_like=True, kw_only=True):
 
     @property
     def choices(self) -> Choices | None:
-        """Return the task's options for its coding agent, if any."""
-        chosen = self.model, self.effort, self.plan, self.attachments
+        """Return what the task asks of its coding agent, if anything."""
+        chosen = self.model, self.effort, self.plan, self.attachments, self.packed_options
         return Choices(*chosen) if any(chosen) else None
+
+    @property
+    def options(self) -> AgentOptions:
+        return unpack(self.packed_options, memory_prefix=self.memory_prefix, start_in=self.start_in or None)
+
+    @options.setter
+    def options(self, options: AgentOptions) -> None:
+        self.packed_options = pack(options)
+        self.memory_prefix = options.memory_prefix
+        self.start_in = options.start_in or ""
 
     def remark(self, id_: str) -> Remark | None:
         return next((remark for remark in self.remarks if remark.id == id_), None)

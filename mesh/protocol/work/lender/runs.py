@@ -274,7 +274,7 @@ class Runs(Service):
         draft = self._lender.drafts.of_run(run)
         chat = Chat() if order.chat is None or order.works_on else order.chat  # no borrower skips an owner's check
         if run.checkpoint is not None:  # it has moved here, and its permit does not cover the other fields
-            chat = Chat(chat.checks, chat.start_in)
+            chat = Chat(chat.checks)
         project = order.project if run.pool.runs_commands and order.repo else None  # a variable can run code
         task = RunTask(
             agent=agent.name,
@@ -313,7 +313,7 @@ class Runs(Service):
             works_on=order.works_on,
             builds_on=draft.start.builds_on if draft else (),
             personal=order.personal,
-            memory_prefix=order.memory_prefix,
+            options=order.options,
             chat=chat,
         )
         out.add(Instruct(order=task))

@@ -77,7 +77,7 @@ def test_a_task_uses_the_memory_under_its_prefix_only() -> None:
 def test_a_task_in_plan_mode_reads_the_memory_but_does_not_write_it() -> None:
     sim, agents = sim_of({"beta": (pool(mode=Mode.ACP),)})
     task, run = running(sim, agents, memory_prefix="job/", plan=True)
-    assert agents.runs[0].order.memory_prefix == "job/"
+    assert agents.runs[0].order.options.memory_prefix == "job/"
     call(sim, run, SharedList(prefix="job/"))
     assert "no plan is approved" in denied(sim, run, SharedPut(key="job/a", value=b"1"))
     plan = Plan(id="p1", text="Write a note.")
