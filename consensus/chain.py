@@ -21,7 +21,7 @@ block of an epoch, appended as usual, defines the next validators. No epoch can 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from consensus import snapshot, takeover
@@ -215,6 +215,12 @@ class Chain(Reader):
         """Return the consecutive (block, certificate) pairs from `from_height` on."""
         return [record[:2] for record in self._history.tail(from_height)]
 
+    def backwards(self, from_height: int) -> Iterator[tuple[int, bytes]]:
+        """Yield the consecutive blocks with their heights, from `from_height` down to `first`."""
+        while (record := self._history.at(from_height)) is not None:
+            yield from_height, record.block
+            from_height -= 1
+
     def changes(self, after: int) -> list[bytes]:
         """Return the blocks above the height `after` that changed the membership. Each ended an epoch."""
         return [self._history.nth(turn.position).block for turn in self.checkpoints.turns.between(after, self.height)]
@@ -233,9 +239,13 @@ class Chain(Reader):
         """Return the records that rebuild this chain from its genesis, in order."""
         return self._history.records()
 
-    def proof_of(self, height: int) -> list[Record]:
-        """Return the records that prove the block at `height` (at least `first`) to a node that has the genesis."""
-        return self.checkpoints.proof(self._history, height)
+    def proof_of(self, height: int, since: int | None = None) -> list[Record]:
+        """Return the records that prove the block at `height` (at least `first`) to a node that has the genesis.
+
+        They leave out no block from the height `since` on.
+        """
+        since = since or height
+        return self.checkpoints.proof(self._history, since) + self._history.tail(since + 1)[: height - since]
 
     def course(self, height: int, pass_not: int | None, max_bytes: int) -> list[Record]:
         """Return the state sync records that take a chain from `height` to the last checkpoint up to `pass_not`.

@@ -20,7 +20,7 @@ from functools import cached_property
 from consensus import transactions
 from consensus.blocks import Block, decode_tx
 from consensus.genesis import Genesis
-from consensus.governance.actions import ACTIONS, ActionContext, goes_on, left_out, read_details
+from consensus.governance.actions import ActionContext, goes_on, left_out, read_details, take_effect
 from consensus.governance.state import GovernanceState, OpenProposal, Outcome
 from consensus.governance.tally import Status, Tally, count, judge
 from consensus.membership import VOTING, Membership, MemberState
@@ -170,7 +170,7 @@ class Step:
         )
         void = ""
         try:
-            membership, standing = ACTIONS[body.action].effect(context, details)
+            membership, standing = take_effect(context, body.action, details)
             self._check_quorum_remains(membership)
             if not self._fits_one_block(membership):
                 return  # it stays open, and the next block tallies it again

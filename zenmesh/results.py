@@ -21,7 +21,7 @@ Cost = Annotated[float, _doc("resource units an hour")]
 TaskState = Literal["QUEUED", "RUNNING", "DONE", "FAILED", "CANCELLED"]
 ReviewState = Literal["waiting", "accepting", "accepted", "rejected", "sent_back", "expired", "replaced"]
 Priority = Literal["low", "normal", "high", "critical"]
-Subject = Literal["RESOURCE_ALLOCATION", "PRIORITY_CHANGE", "FEDERATION_POLICY"]
+Subject = Literal["RESOURCE_ALLOCATION", "PRIORITY_CHANGE", "FEDERATION_POLICY", "CUSTOM"]
 Choice = Literal["APPROVE", "REJECT", "ABSTAIN"]
 
 # tasks
@@ -939,6 +939,15 @@ class Tally(TypedDict):
     total: int
 
 
+class Ballot(TypedDict):
+    """One queen's vote on a proposal."""
+
+    voter: NotRequired[Annotated[str, _doc("its name. A decision with its proof has only ids")]]
+    voter_id: Id
+    choice: Choice
+    reason: Annotated[str | None, _doc("written by the voter")]
+
+
 class _Proposal(TypedDict):
     proposal: Id
     proposer_id: Id
@@ -959,6 +968,7 @@ class OpenProposal(_Proposal):
     height: Annotated[int, _doc("of the block that opened it")]
     ballots: Annotated[dict[str, Choice], _doc("by swarm")]
     waits_for: NotRequired[Annotated[list[str], _doc("the voters that have not voted")]]
+    votes: NotRequired[Annotated[list[Ballot], _doc("the ballots with their reasons")]]
 
 
 class Proposals(TypedDict):
@@ -979,6 +989,7 @@ class _Decided(_Proposal):
     void: Annotated[str | None, _doc("why an approved action changed nothing")]
     height: Annotated[int, _doc("of the block that decided it")]
     decided_ms: int
+    votes: NotRequired[Annotated[list[Ballot] | None, _doc("until it was decided; null if their blocks are missing")]]
 
 
 class Decision(_Decided):
@@ -992,6 +1003,19 @@ class Decisions(TypedDict):
     """The last 1,024 decisions, the oldest first."""
 
     decisions: list[Decision]
+
+
+class FollowedDecision(Decision):
+    """A decision with its place in the order of all decisions: `height`, then `index`."""
+
+    index: Annotated[int, _doc("among the decisions of its block, from 0")]
+
+
+class FollowedDecisions(TypedDict):
+    """All decisions of the next blocks that have any."""
+
+    decisions: list[FollowedDecision]
+    next: Annotated[int, _doc("the `since` of the next call")]
 
 
 class ProofStep(TypedDict):
@@ -1030,6 +1054,7 @@ class WaitingProposal(TypedDict):
 
     proposal: Id
     proposer: str
+    subject: NotRequired[Subject]
     action: str
     details: dict[str, Any]
     waits_for: list[str]
@@ -1627,6 +1652,7 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "proposals": (Proposals,),
     "vote": (Voted,),
     "decisions": (Decisions, ProvenDecision),
+    "decisions/follow": (FollowedDecisions,),
     "status": (Status,),
     "federation/status": (FederationStatus,),
     "federation/agents": (FederationAgents,),

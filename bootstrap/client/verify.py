@@ -44,6 +44,11 @@ def spelled(document: Document, *, ascii_only: bool = False) -> str:
     return json.dumps(document, ensure_ascii=ascii_only) + "\n"
 
 
+def portable(document: Document) -> Document:
+    """Return a decision in the form that every release verifies. Its ballots are then only in its blocks."""
+    return {name: value for name, value in document.items() if name != "votes"}
+
+
 def printed(document: Document) -> str:
     """Return the text that `--json` prints for a decision, to a terminal or to a file."""
     return dump_json(document) + "\n"
@@ -63,8 +68,9 @@ def verify(text: bytes, genesis: bytes) -> Verified:
     if outcome is None or outcome.height != chain.height:
         raise NotProven(f"its last block does not decide proposal {said['proposal']}")
     proven = proofs.document(chain, proposal, chain.records())
-    if text not in (spelled(proven).encode(), spelled(proven, ascii_only=True).encode(), printed(proven).encode()):
-        raise NotProven(_difference(said, proven))
+    meant = proven if "votes" in said else portable(proven)
+    if text not in (spelled(meant).encode(), spelled(meant, ascii_only=True).encode(), printed(meant).encode()):
+        raise NotProven(_difference(said, meant))
     names = {swarm.hex(): member.name for swarm, member in chain.state.membership.everyone.items()}
     return Verified(proven, _signers(chain, voters), names)
 

@@ -22,7 +22,7 @@ from typing import Any
 from bootstrap.home.defaults import read_defaults
 from bootstrap.home.multiaddrs import TypedAddress, parse_typed
 from consensus.fields import NAME_RULE, is_name
-from consensus.governance.actions import ACTIONS
+from consensus.governance.actions import ACTIONS, from_full_name
 from consensus.governance.proposals import Choice
 from mesh.agents.gateway.apis import APIS
 from mesh.agents.gateway.named_prices import named_price
@@ -48,7 +48,7 @@ from mesh.protocol.members.fleet.messages import MAX_EXPECT
 from mesh.protocol.messages import Capabilities
 from mesh.protocol.peers.relay_address import MAX_RELAYS, parse_relay
 from mesh.protocol.schedule import parse_schedule
-from wire.errors import ConfigError
+from wire.errors import ConfigError, UsageError
 from wire.text import clean, escape, saved_text
 from zenmesh.images.names import ANY, rule_of
 
@@ -318,10 +318,11 @@ def _rules(value: object) -> dict[str, Choice | None]:
     if not isinstance(value, dict):
         raise ValueError('a table of actions and choices, such as { set_priority = "approve", expel = "ask" }')
     for action in value:
-        if action not in ACTIONS:
+        try:
+            from_full_name(action)
+        except UsageError as error:
             near = difflib.get_close_matches(action, ACTIONS, n=1)
-            hint = f"did you mean {near[0]}?" if near else "there are " + ", ".join(ACTIONS)
-            raise ValueError(f"no action is called {action!r}; {hint}")
+            raise ValueError(f"no action is called {action!r}; did you mean {near[0]}?" if near else error) from None
     try:
         return {action: _choice(choice) for action, choice in value.items()}
     except ValueError as error:

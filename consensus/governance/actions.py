@@ -6,6 +6,8 @@ Details are maps with text keys: JSON for people, and deterministic CBOR in a si
 their id in hex. They are validated twice: against the layout when the proposal is made and admitted, and against the
 state when it is approved. An action that has become impossible (say, its member was expelled) leaves the state
 unchanged, and the outcome says why.
+
+A proposal of the subject CUSTOM has an action of the user's own, with any JSON object. It has no effect here.
 """
 
 from __future__ import annotations
@@ -20,11 +22,14 @@ import msgspec
 from msgspec import Meta
 
 from consensus.certificates import parse_member_cert
-from consensus.fields import Natural
+from consensus.fields import NAME_RULE, Natural, is_name
 from consensus.genesis import Params
+from consensus.governance import custom
+from consensus.governance.custom import Custom
 from consensus.governance.proposals import MAX_DETAILS, ProposalBody, Subject
 from consensus.governance.state import (
     BOUND_INVITATIONS,
+    CUSTOM_ACTIONS,
     NON_VOTERS,
     WRITE_POLICY,
     Directive,
@@ -164,6 +169,7 @@ Details = (
     | SetParameter
     | SetPolicy
     | SetProtocolVersion
+    | Custom
 )
 
 
@@ -294,11 +300,45 @@ ACTIONS: Mapping[str, Action] = {
 }
 
 
+def take_effect(context: ActionContext, action: str, details: Details) -> Changed:
+    """Return the state after an approved action. Raises RemoteError with the reason why it is impossible."""
+    if isinstance(details, Custom):
+        return context.membership, context.standing
+    return ACTIONS[action].effect(context, details)
+
+
+def full_name(body: ProposalBody) -> str:
+    """Return the name of a proposal's action in voting rules: `expel`, or `custom:deploy`."""
+    return custom.PREFIX + body.action if body.subject is Subject.CUSTOM else body.action
+
+
+def from_full_name(name: str) -> tuple[Subject, str]:
+    """Return the subject and the action that `full_name` gives this name. Raises UsageError."""
+    if name.startswith(custom.PREFIX):
+        _check_custom_name(action := name.removeprefix(custom.PREFIX))
+        return Subject.CUSTOM, action
+    if name not in ACTIONS:
+        raise UsageError(f"no action is called {name!r}: there are {', '.join(ACTIONS)}, and {custom.PREFIX}NAME")
+    return ACTIONS[name].subject, name
+
+
+def _check_custom_name(action: str) -> None:
+    """Refuse a built-in name too, so that nobody takes a custom action for the one that zenmesh carries out."""
+    if action in ACTIONS:
+        raise UsageError(f"{action} is decided as {ACTIONS[action].subject.value}: give your own action another name")
+    if not is_name(action):
+        raise UsageError(f"{action!r} is not the name of an action: it has {NAME_RULE}")
+
+
 def check_details(subject: Subject, action: str, details: Mapping[str, object]) -> Details:
     """Validate an action's details, and return them as its dataclass. Raises UsageError that names the bad field."""
+    if subject is Subject.CUSTOM:
+        _check_custom_name(action)
+        return Custom.of(details)
     row = ACTIONS.get(action)
     if row is None:
-        raise UsageError(f"no action is called {action!r}: there are {', '.join(ACTIONS)}")
+        known = ", ".join(ACTIONS)
+        raise UsageError(f"no action is called {action!r}: there are {known}. Your own take the subject CUSTOM")
     if row.subject is not subject:
         raise UsageError(f"{action} is decided as {row.subject.value}, not as {subject.value}")
     unknown = sorted(set(details) - {field.name for field in fields(row.layout)})
@@ -334,13 +374,22 @@ def _allowed_values(hint: Any) -> str:
 
 def read_details(subject: Subject, action: str, raw: bytes) -> Details:
     """Decode the details of a received proposal. Raises DecodeError if they do not fit the action."""
-    details = cbor.decode(raw, MAX_DETAILS)
-    if not isinstance(details, dict):
-        raise DecodeError("the details of a proposal are a map")
     try:
-        return check_details(subject, action, details)
+        if subject is Subject.CUSTOM:  # its text is never encoded again: that could change its size
+            _check_custom_name(action)
+            custom.parse(raw)
+            return Custom(raw)
+        return check_details(subject, action, plain_details(subject, raw))
     except UsageError as error:
         raise DecodeError(str(error)) from error
+
+
+def plain_details(subject: Subject, raw: bytes) -> dict[str, object]:
+    """Return a proposal's details as JSON values. Raises DecodeError or UsageError, but not for those on a chain."""
+    details = custom.parse(raw) if subject is Subject.CUSTOM else cbor.decode(raw, MAX_DETAILS)
+    if not isinstance(details, dict):
+        raise DecodeError("the details of a proposal are a map")
+    return details
 
 
 @lru_cache(maxsize=4096)
@@ -363,14 +412,18 @@ def left_out(body: ProposalBody) -> SwarmId | None:
 
 def encode_details(details: Details) -> bytes:
     """Encode details for a proposal. A field that older rules do not know is included only if it is set."""
+    if isinstance(details, Custom):
+        return details.text
     built: dict[str, object] = msgspec.to_builtins(details)
     return cbor.encode({name: value for name, value in built.items() if name not in _LATER or value})
 
 
 def check_rules(body: ProposalBody, version: int) -> None:
     """Raises ProtocolViolation for a field that the federation's rules of `version` do not know."""
-    given = cbor.decode(body.details, MAX_DETAILS)
-    assert isinstance(given, dict), "`read_details` has accepted them"
+    if body.subject is Subject.CUSTOM:
+        check_version("a custom action", CUSTOM_ACTIONS, version)
+        return
+    given = plain_details(body.subject, body.details)
     for name, since in _LATER.items():
         if name in given:
             check_version(name, since, version)

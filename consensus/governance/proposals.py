@@ -4,8 +4,9 @@
     ballot   = [fed, proposal id, proposal hash, voter, term, choice, weight, reasoning]
 
 Both are sealed by the queen key of (swarm, term). `details` is a deterministic CBOR map in the layout of its action
-(`consensus.governance.actions`). The hash of a proposal is the hash of its envelope as received. A ballot's `weight`
-is only informational: the tally takes weights from the epoch's validator set.
+(`consensus.governance.actions`), or JSON if the subject is CUSTOM (`consensus.governance.custom`). The hash of a
+proposal is the hash of its envelope as received. A ballot's `weight` is only informational: the tally takes weights
+from the epoch's validator set.
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ class Subject(StrEnum):
     RESOURCE_ALLOCATION = "RESOURCE_ALLOCATION"
     PRIORITY_CHANGE = "PRIORITY_CHANGE"
     FEDERATION_POLICY = "FEDERATION_POLICY"
+    CUSTOM = "CUSTOM"  # the user's own action: its decision changes nothing else in the federation
 
 
 class Choice(IntEnum):

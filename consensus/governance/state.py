@@ -28,8 +28,10 @@ RESTORED_MEMBERS = 3  # the rules version after one of two voters restored the o
 RESTORED_ALONE = 4  # the rules version after the only voter's root key restored it
 WRITE_POLICY = 5  # from this rules version on, `write: false` in a policy takes effect
 NON_VOTERS = 6  # from this rules version on, a ticket can be without a vote, and a member can lose its vote
-RULES = NON_VOTERS  # the newest version of the federation's rules that this code knows
-RULES_SINCE = {1: "0.1", 2: "0.2", 3: "0.2", 4: "0.2", 5: "0.3", 6: "0.6"}  # the first release that knows each
+CUSTOM_ACTIONS = 7  # from this rules version on, a proposal can have the subject CUSTOM
+RULES = CUSTOM_ACTIONS  # the newest version of the federation's rules that this code knows
+# the first release that knows each version
+RULES_SINCE = {1: "0.1", 2: "0.2", 3: "0.2", 4: "0.2", 5: "0.3", 6: "0.6", 7: "0.7"}
 _VOID = "void"
 MAX_OPEN = 1024
 MAX_OPEN_OF_ONE = 16

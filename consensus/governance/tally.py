@@ -2,8 +2,8 @@
 
     APPROVED   approve > τ·W          REJECTED   approve + outstanding ≤ τ·W          else open, until the deadline
 
-τ is one half for RESOURCE_ALLOCATION and PRIORITY_CHANGE. FEDERATION_POLICY uses the epoch's quorum rule. Voters and
-weights come from the epoch of the block that tallies, so the ballot of a departed member no longer counts. The target
+FEDERATION_POLICY uses the epoch's quorum rule, and τ is one half for the other subjects. Voters and weights
+come from the epoch of the block that tallies, so the ballot of a departed member no longer counts. The target
 of an expulsion neither votes nor counts. ABSTAIN reduces the outstanding weight.
 """
 

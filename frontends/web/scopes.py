@@ -37,6 +37,7 @@ SCOPES: Mapping[str, Scope] = {
     "drain/status": Scope.READ,
     "proposals": Scope.READ,
     "decisions": Scope.READ,
+    "decisions/follow": Scope.READ,
     "task/list": Scope.READ,
     "task/show": Scope.READ,
     "task/wait": Scope.READ,

@@ -218,9 +218,12 @@ class AdmitPairing(ServiceOperation):
 @operation("propose")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Propose(ServiceOperation):
-    """Ask the queens to decide. Answered once the chain has the proposal, or with `wait` once it is decided."""
+    """Ask the queens to decide. Answered once the chain has the proposal, or with `wait` once it is decided.
 
-    subject: Annotated[str, one_of("RESOURCE_ALLOCATION", "PRIORITY_CHANGE", "FEDERATION_POLICY")]
+    With the subject CUSTOM, `action` is a name of your own, and `details` is any object.
+    """
+
+    subject: Annotated[str, one_of("RESOURCE_ALLOCATION", "PRIORITY_CHANGE", "FEDERATION_POLICY", "CUSTOM")]
     action: str
     details: Mapping[str, object]
     deadline_s: Annotated[int, seconds(MAX_DEADLINE_S, ": 7 days at most")] = 60
@@ -268,6 +271,18 @@ class GetDecisions(ServiceOperation):
     proposal: Annotated[str, _PROPOSAL] | None = None
     limit: Annotated[int, Meta(ge=1)] | None = None
     wait_s: Annotated[float, Meta(ge=0, le=8 * 24 * 3600)] = 0.0
+
+    def patience_s(self) -> float:
+        return self.wait_s
+
+
+@operation("decisions/follow")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FollowDecisions(ServiceOperation):
+    """The next decisions from height `since` on, without a gap. While there is none, wait up to `wait_s`."""
+
+    since: Annotated[int, rule("since is {value}: a height is 0 or more", ge=0)] = 0
+    wait_s: Annotated[float, Meta(ge=0, le=3600)] = 0.0
 
     def patience_s(self) -> float:
         return self.wait_s

@@ -7,7 +7,7 @@ from msgspec import Meta
 from frontends.cli.maintenance.doctor_checks import State
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.lifecycle import Lifecycle
-from zenmesh.results import Backup, Hash, Id, PeerId, Subject, Tally
+from zenmesh.results import Backup, Ballot, Hash, Id, PeerId, Subject, Tally
 
 
 def _object(name: str, /, *bases: Any, **fields: Any) -> Any:
@@ -125,6 +125,7 @@ _Verified = _object(
     height=(int, "of the block that decided it"),
     decided_ms=(int, "the time of that block"),
     tally=Tally,
+    votes=(list[Ballot] | None, "until it was decided; null if the proof lacks their blocks"),
     proposer=str,
     signers=(list[str], "swarms whose queens certified the block"),
     blocks=(int, "in the proof"),

@@ -245,3 +245,4 @@ class AsyncClient(_Wrapper[Client]):
     vote = _call(Client.vote)
     decision = _call(Client.decision)
     decisions = _call(Client.decisions)
+    follow_decisions = _iterate(Client.follow_decisions)

@@ -494,5 +494,16 @@ class Client:
         """List the decisions from the height `since` on."""
         return list(self._session.retry("decisions", {"since": since})["decisions"])
 
+    def follow_decisions(self, since: int = 0, timeout: float | None = None) -> Generator[results.FollowedDecision]:
+        """Yield each decision from the height `since` on, in the order of all nodes, and wait for further ones.
+
+        Raises Rejected if the federation no longer keeps them all, and WaitTimeout after `timeout` seconds.
+        """
+        fields = {"since": since}
+        deadline = Deadline(timeout, "no further decision was made")
+        for page in self._session.poll("decisions/follow", lambda: fields, deadline):
+            fields["since"] = page["next"]
+            yield from page["decisions"]
+
 
 connect = Client

@@ -11,7 +11,7 @@ from typing import Any
 
 from frontends.cli.asking import Result, hand_over, node_of
 from frontends.cli.console import facts, say
-from frontends.cli.governance.decision_text import decision_facts, is_swarm_id, names_in, names_of_swarms
+from frontends.cli.governance.decision_text import CUSTOM, decision_facts, is_swarm_id, names_in, names_of_swarms
 from frontends.cli.options import between
 from frontends.cli.work.memories import parsed
 from frontends.text.times import duration_text
@@ -141,12 +141,12 @@ def _show(asked: Asked, result: Result, advice: str) -> None:
         facts(decision_facts(result, names_in(asked.client)))
 
 
-def details_of(home: str | None, text: str, credentials: str | None = None) -> dict[str, object]:
-    """Parse `--details`, and replace the names of swarms by their ids. Raises UsageError."""
+def details_of(home: str | None, text: str, credentials: str | None = None, subject: str = "") -> dict[str, object]:
+    """Parse `--details`. For a built-in action, replace the names of swarms by their ids. Raises UsageError."""
     details = parsed(text, "--details", 'quote it for the shell: \'{"kind": "task"}\'')
     if not isinstance(details, dict):
         raise UsageError('--details is a JSON object, such as \'{"kind": "task"}\'')
-    swarms = names_of_swarms(details)
+    swarms = () if subject == CUSTOM else names_of_swarms(details)
     named = {name: value for name, value in details.items() if name in swarms and isinstance(value, str)}
     if any(not is_swarm_id(value) for value in named.values()):
         rows = node_of(home, credentials).call("members")["members"]

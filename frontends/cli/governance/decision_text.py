@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 Names = Mapping[str, str]  # swarm id to swarm name
 
+CUSTOM = "CUSTOM"
 _NAMED = ("swarm", "lender", "borrower", "inviter")  # details that name a swarm
 _ID_SHOWN = 8  # digits of an id on a terminal: `vote` and `decisions --id` accept a prefix
 _SHOWN = 48  # characters of one detail on a terminal
@@ -39,9 +40,32 @@ def decision_facts(result: Result, names: Names) -> dict[str, object]:
         f"of {tally['total']}",
         "void": result["void"] and f"it changed nothing: {result['void']}",
         "subject": f"{result['subject']}, {result['action']}",
-        "details": details_text(result["details"], names, short=False),
+        "details": details_of_row(result, names, short=False),
         "proposer": names.get(proposer, proposer),
+        "ballots": _ballots(result, names),
     }
+
+
+def _ballots(result: Result, names: Names) -> list[str] | str | None:
+    if "votes" not in result:  # from an older node
+        return None
+    if result["votes"] is None:
+        return "their blocks are missing here: ask the node of another member"
+    return [ballot_text(ballot, names) for ballot in result["votes"]]
+
+
+def ballot_text(ballot: Result, names: Names) -> str:
+    """Return `bob: REJECT, "too early"`. The quotes set the voter's own words apart."""
+    reason = f", {json.dumps(ballot['reason'], ensure_ascii=False)}" if ballot["reason"] else ""
+    return f"{names.get(ballot['voter_id'], ballot['voter_id'])}: {ballot['choice']}{reason}"
+
+
+def details_of_row(row: Result, names: Names, short: bool) -> str:
+    """Format the details of a proposal or a decision. Those of a custom action stay JSON: no field has a meaning."""
+    if row.get("subject") != CUSTOM:
+        return details_text(row["details"], names, short)
+    text = json.dumps(row["details"], ensure_ascii=False)
+    return shortened(text, 2 * _SHOWN) if short else text
 
 
 def details_text(details: Mapping[str, object], names: Names, short: bool) -> str:

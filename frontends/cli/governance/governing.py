@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -10,7 +11,14 @@ import typer
 from frontends.cli.asking import Result, hand_over, node_of, typed_text, warn, write_new
 from frontends.cli.console import agrees, can_ask, facts, on_terminal, say, table
 from frontends.cli.governance.deciding import Asked, approve, deadline_of, details_of, tell_decision
-from frontends.cli.governance.decision_text import Names, decision_facts, details_text, names_in, shown_id
+from frontends.cli.governance.decision_text import (
+    Names,
+    ballot_text,
+    decision_facts,
+    details_of_row,
+    names_in,
+    shown_id,
+)
 from frontends.cli.governance.members import GONE
 from frontends.cli.options import CredentialsOption, DeadlineOption, JsonOption, NodeOption, WaitOption
 from frontends.text.times import duration_text
@@ -27,12 +35,16 @@ _COLUMNS = ("action", "details", "proposer", "approve", "reject", "abstain", "of
 
 def propose(
     subject: Annotated[
-        Literal["RESOURCE_ALLOCATION", "PRIORITY_CHANGE", "FEDERATION_POLICY"],
+        Literal["RESOURCE_ALLOCATION", "PRIORITY_CHANGE", "FEDERATION_POLICY", "CUSTOM"],
         typer.Argument(
-            metavar="SUBJECT", case_sensitive=False, help="RESOURCE_ALLOCATION, PRIORITY_CHANGE or FEDERATION_POLICY."
+            metavar="SUBJECT",
+            case_sensitive=False,
+            help="RESOURCE_ALLOCATION, PRIORITY_CHANGE or FEDERATION_POLICY; CUSTOM for an action of your own.",
         ),
     ],
-    action: Annotated[str, typer.Option("--action", metavar="NAME", help=f"The action: {ACTIONS}.")],
+    action: Annotated[
+        str, typer.Option("--action", metavar="NAME", help=f"The action: {ACTIONS}. With CUSTOM, any other name.")
+    ],
     details: Annotated[
         str,
         typer.Option(
@@ -48,7 +60,7 @@ def propose(
     """Ask the queens of the federation to decide something."""
     deadline_s = deadline_of(deadline, wait)
     text = typed_text(details)
-    asked = Asked.of(home, subject, action, details_of(home, text, credentials), deadline_s, credentials)
+    asked = Asked.of(home, subject, action, details_of(home, text, credentials, subject), deadline_s, credentials)
     return tell_decision(asked, wait, as_json)
 
 
@@ -73,6 +85,8 @@ def _show_proposals(result: Result, names: Names) -> None:
         for row in result["proposals"]
     ]
     table(["proposal", *_COLUMNS, "voted", "time left"], rows)
+    voted = [row for row in result["proposals"] if row.get("votes")]
+    facts({shown_id(row["proposal"], short): [ballot_text(one, names) for one in row["votes"]] for row in voted})
     say("`zenmesh vote PROPOSAL approve|reject|abstain` casts this queen's vote. A prefix of the id is enough.")
 
 
@@ -142,20 +156,30 @@ def decisions(
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
+    follow: Annotated[
+        bool, typer.Option("--follow", help="Print a line for each decision, and wait for more, until Ctrl-C.")
+    ] = False,
 ) -> None:
-    """Show what was decided. --id shows one decision, and --output saves its proof."""
+    """Show what was decided. --id shows one decision with its ballots, and --output saves its proof."""
+    if follow and proposal is not None:
+        raise UsageError("--follow shows all decisions, and --id one: give only one of them")
     if output is not None and proposal is None:
         raise UsageError("--output writes one decision: name it with --id")
     client = node_of(home, credentials)
+    if follow:
+        for decision in client.follow_decisions(since):
+            hand_over(decision, as_json, lambda result: _show_followed(result, names_in(client)))
+            sys.stdout.flush()
+        return
     if proposal is None:
         found: Result = {"since": since, **client.call("decisions", {"since": since})}
         hand_over(found, as_json, lambda result: _show_decisions(result, names_in(client)))
         return
     found = client.call("decisions", {"proposal": _id(proposal)})
     if output is not None:
-        from bootstrap.client.verify import spelled
+        from bootstrap.client.verify import portable, spelled
 
-        write_new(output, spelled(found))
+        write_new(output, spelled(portable(found)))
         found = {name: value for name, value in found.items() if name != "proof"} | {"file": str(output)}
     hand_over(found, as_json, lambda result: _show_decision(result, names_in(client)))
 
@@ -172,10 +196,16 @@ def _show_decisions(result: Result, names: Names) -> None:
     table(["height", "proposal", "status", *_COLUMNS, "void"], rows)
 
 
+def _show_followed(row: Result, names: Names) -> None:
+    short = on_terminal()
+    what = f"{row['action']} {details_of_row(row, names, short)}"
+    say(f"{row['height']} {shown_id(row['proposal'], short)} {row['status']} {what}, proposed by {row['proposer']}")
+
+
 def _cells(row: Result, names: Names, short: bool) -> list[object]:
     """Return the `_COLUMNS` of a proposal or a decision."""
     tally = (row["tally"][choice] for choice in ("approve", "reject", "abstain", "total"))
-    return [row["action"], details_text(row["details"], names, short), row["proposer"], *tally]
+    return [row["action"], details_of_row(row, names, short), row["proposer"], *tally]
 
 
 def _show_decision(result: Result, names: Names) -> None:

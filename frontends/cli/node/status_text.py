@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from frontends.cli.asking import Result
-from frontends.cli.governance.decision_text import details_text
+from frontends.cli.governance.decision_text import details_of_row
 from frontends.cli.node.health_text import GONE_FOR_GOOD, POWERS, quorum_remedy
 from frontends.cli.work.waiting import waiting_lines
 from frontends.text.times import duration_text
@@ -264,7 +264,7 @@ def _decisions(status: Result) -> Iterator[str]:
 
 def _proposal(row: Result, status: Result) -> str:
     names = {member["swarm_id"]: member["swarm"] for member in status["members"]}
-    details = " ".join(details_text(row["details"], names, short=True).split())
+    details = " ".join(details_of_row(row, names, short=True).split())
     action = f"{row['action']} ({details})"
     if row["action"] == "set_weight" and not row["details"]["weight"]:
         action = f"to remove the vote of {names.get(row['details']['swarm'], 'a former member')}"

@@ -44,6 +44,7 @@ function open(proposal, status) {
             {},
             voters.map((swarm) => ballot(swarm)),
         ),
+        reasons(proposal.votes?.filter((vote) => vote.reason)),
         status.consensus.voting &&
             !ballots.has(status.swarm) &&
             h(
@@ -62,6 +63,12 @@ function open(proposal, status) {
     );
 }
 
+function reasons(votes) {
+    const line = ({ voter, choice, reason }) =>
+        h("p", {}, h("strong", {}, voter), ` ${choice.toLowerCase()}`, Boolean(reason) && muted(`: ${visible(reason)}`));
+    return (votes ?? []).map(line);
+}
+
 function tally({ approve, reject, abstain, total }) {
     return meter([approve / total, "good"], [reject / total, "bad"], [abstain / total, "idle"]);
 }
@@ -76,6 +83,7 @@ function decided(decisions) {
         " ",
         h("span.muted", { title: details(row) }, details(row)),
         Boolean(row.void) && h("p.problem", {}, `No effect: ${row.void}`),
+        reasons(row.votes),
     ];
     return table(decisions.toReversed(), (row) => row.proposal, [
         ["Proposal", what, "grow"],

@@ -47,6 +47,18 @@ def too_old_for(context: Context, rules: int) -> list[str]:
     return [f"{name} ({version or 'version unknown'})" for name, version in sorted(old.items())]
 
 
+def needs_rules(context: Context, what: str, rules: int) -> str:
+    """Return the steps that lead to the rules which `what` needs; empty if the federation has them."""
+    if (version := context.chain.standing.protocol_version) >= rules:
+        return ""
+    needed, old = f"zenmesh {RULES_SINCE[rules]} or newer", too_old_for(context, rules)
+    first = f" Upgrade and start these first: {', '.join(old)}." if old else ""
+    return (
+        f"{what} takes rules of version {rules}, and the federation has version {version}.{first} The voters run"
+        f" `zenmesh federation upgrade` once. From then on, all nodes and relays need {needed}"
+    )
+
+
 def old_rules(context: Context) -> str:
     """Return the warning about version 1 rules, with the remedy."""
     version = {"version": BOUND_INVITATIONS}

@@ -66,7 +66,7 @@ class DecisionWaiters(Service):
         return Success(result={"proposal": proposal.hex(), "height": found.height})
 
     def _proposals(self, command: GetProposals, now: Instant, out: Outbox) -> Outcome:
-        return Success(result={"proposals": decisions.open_proposals(self._context, now)})
+        return Success(result={"proposals": decisions.with_votes(self._context, now)})
 
     def _decisions(self, request_id: int, command: GetDecisions, now: Instant, out: Outbox) -> None:
         context = self._context

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from consensus.governance.actions import left_out
-from consensus.governance.proposals import Proposal, ProposalId
+from consensus.governance.proposals import BallotBody, Proposal, ProposalId
 from consensus.governance.state import OpenProposal
 from consensus.governance.state import Outcome as Decision
 from consensus.governance.tally import Status, count
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.governance import proofs
+from mesh.protocol.governance.ballots import cast_on
+from wire.ids import SwarmId
 from wire.time import Instant
 
 
@@ -22,14 +24,23 @@ def open_proposals(context: Context, now: Instant) -> list[dict[str, object]]:
     ]
 
 
+def with_votes(context: Context, now: Instant) -> list[dict[str, object]]:
+    """Like `open_proposals`, with the reason of each ballot. It reads blocks, so `status` does without it."""
+    entries = context.chain.standing.open.values()
+    return [
+        {**row, "votes": _open_votes(context, entry)}
+        for row, entry in zip(open_proposals(context, now), entries, strict=True)
+    ]
+
+
 def decided(context: Context, since: int = 0, limit: int | None = None) -> list[dict[str, object]]:
     """Return the retained outcomes from height `since` on, or the newest `limit` of them. The oldest comes first."""
     found = [outcome for outcome in context.chain.standing.outcomes.values() if outcome.height >= since]
-    return [_outcome_row(context, outcome) for outcome in (found[-limit:] if limit else found)]
+    return [outcome_row(context, outcome) for outcome in (found[-limit:] if limit else found)]
 
 
 def outcome_of(context: Context, proposal: ProposalId) -> Success:
-    return Success(result=_outcome_row(context, context.chain.standing.outcomes[proposal]))
+    return Success(result=outcome_row(context, context.chain.standing.outcomes[proposal]))
 
 
 def find(context: Context, beginning: str) -> Outcome:
@@ -79,8 +90,29 @@ def _open_row(context: Context, entry: OpenProposal) -> dict[str, object]:
     }
 
 
-def _outcome_row(context: Context, outcome: Decision) -> dict[str, object]:
-    return {**_proposal_row(context, outcome.proposal), **proofs.outcome_facts(context.chain, outcome)}
+def _open_votes(context: Context, entry: OpenProposal) -> list[dict[str, object]]:
+    """Return the ballots on an open proposal. Those in blocks that this node skipped lack their reasons."""
+    held = cast_on(context.chain, entry.proposal.id, context.chain.height).ballots
+    voters = {ballot.voter for ballot in held}
+    skipped: list[dict[str, object]] = [
+        {"voter": proofs.name_of(context.chain, swarm), "voter_id": swarm.hex(), "choice": choice.name, "reason": None}
+        for swarm, choice in entry.ballots.items()
+        if swarm not in voters
+    ]
+    return skipped + [_vote_row(context, ballot) for ballot in held]
+
+
+def outcome_row(context: Context, outcome: Decision) -> dict[str, object]:
+    ballots, opened = cast_on(context.chain, outcome.proposal.id, outcome.height)
+    return {
+        **_proposal_row(context, outcome.proposal),
+        **proofs.outcome_facts(context.chain, outcome),
+        "votes": None if opened is None else [_vote_row(context, ballot) for ballot in ballots],
+    }
+
+
+def _vote_row(context: Context, ballot: BallotBody) -> dict[str, object]:
+    return {"voter": proofs.name_of(context.chain, SwarmId(ballot.voter)), **proofs.ballot_facts(ballot)}
 
 
 def _proposal_row(context: Context, proposal: Proposal) -> dict[str, object]:

@@ -2,7 +2,7 @@
 
 The document holds the certified blocks up to the decision, or a certified state in place of earlier blocks. A
 verifier replays them from the genesis and must get the identical document, so no field can be altered. Swarms appear
-by id, because their names may change later.
+by id, because their names may change later. It has all blocks since the proposal, so it proves the ballots too.
 
     chain = replay(genesis, proof)         # raises RemoteError where a block does not follow, or is not certified
     document(chain, proposal, proof) == what was handed over
@@ -13,23 +13,26 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from consensus.chain import Chain
-from consensus.governance.proposals import Proposal, ProposalId
+from consensus.governance.actions import plain_details
+from consensus.governance.proposals import BallotBody, Proposal, ProposalId
 from consensus.governance.state import Outcome
 from consensus.governance.tally import Tally
 from consensus.history import Record
-from wire import cbor
+from mesh.protocol.governance.ballots import cast_on
 from wire.ids import SwarmId
 
 
 def document(chain: Chain, proposal: ProposalId, proof: Sequence[Record] | None = None) -> dict[str, object]:
     """Return the decision on `proposal` with `proof`, by default a short one. `chain` must retain the outcome."""
     outcome = chain.standing.outcomes[proposal]
+    ballots, opened = cast_on(chain, proposal, outcome.height)
     return {
         "federation_id": chain.federation_id.hex(),
         "federation_name": chain.genesis.name,
         **proposal_facts(outcome.proposal),
         **outcome_facts(chain, outcome),
-        "proof": [_entry(record) for record in (chain.proof_of(outcome.height) if proof is None else proof)],
+        "votes": None if opened is None else list(map(ballot_facts, ballots)),
+        "proof": list(map(_entry, chain.proof_of(outcome.height, opened) if proof is None else proof)),
     }
 
 
@@ -54,10 +57,14 @@ def proposal_facts(proposal: Proposal) -> dict[str, object]:
         "proposer_id": body.proposer.hex(),
         "subject": body.subject.value,
         "action": body.action,
-        "details": cbor.decode(body.details),
+        "details": plain_details(body.subject, body.details),
         "created_ms": body.created_ms,
         "deadline_ms": body.deadline_ms,
     }
+
+
+def ballot_facts(ballot: BallotBody) -> dict[str, object]:
+    return {"voter_id": ballot.voter.hex(), "choice": ballot.choice.name, "reason": ballot.reasoning or None}
 
 
 def outcome_facts(chain: Chain, outcome: Outcome) -> dict[str, object]:

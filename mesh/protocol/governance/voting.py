@@ -20,6 +20,7 @@ from consensus.governance.actions import (
     SetWeight,
     check_details,
     encode_details,
+    full_name,
     left_out,
     read_details,
 )
@@ -38,7 +39,7 @@ from consensus.governance.proposals import (
     seal_ballot,
     seal_proposal,
 )
-from consensus.governance.state import NON_VOTERS, RULES_SINCE
+from consensus.governance.state import CUSTOM_ACTIONS, NON_VOTERS, RULES_SINCE
 from consensus.governance.tally import Status
 from consensus.membership import Member, MemberState
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Propose, Success, Vote, not_now
@@ -48,7 +49,7 @@ from mesh.protocol.core.notices import VotesWait, VotingChanged
 from mesh.protocol.core.reachability import quorum_loss, reach, remain_a_quorum
 from mesh.protocol.core.roll_call import after_roll_call
 from mesh.protocol.core.service import OnCommand, OnNotice, Service, at_once
-from mesh.protocol.core.versions import beyond_us, old_rules, too_old_for
+from mesh.protocol.core.versions import beyond_us, needs_rules, old_rules, too_old_for
 from mesh.protocol.effects import Conclude, Deliberate, RecordKind
 from mesh.protocol.governance import decisions
 from mesh.protocol.governance.decision_waiters import DecisionWaiters
@@ -66,6 +67,7 @@ Mark = Callable[[ProposalBody], ProposalId]
 
 MAX_HEARD = 1024  # proposals that are not on the chain yet
 MAX_SHOWN = 8  # open proposals in `status`
+_IN_STATUS = ("proposal", "proposer", "subject", "action", "details", "waits_for", "left_s")
 NOTIFY_AFTER = seconds(40)  # a hook has had its time by then, and no member can cause more notifications
 
 
@@ -100,7 +102,7 @@ class Voting(Service):
 
     def status(self, now: Instant) -> Mapping[str, object]:
         rows = [
-            {name: row[name] for name in ("proposal", "proposer", "action", "details", "waits_for", "left_s")}
+            {name: row[name] for name in _IN_STATUS}
             | {"own_vote": self._own_part(ProposalId.fromhex(str(row["proposal"])))}
             for row in decisions.open_proposals(self._context, now)
             if row["left_s"]
@@ -162,6 +164,8 @@ class Voting(Service):
         reason = self._no_vote()
         if not reason and command.action == "admit":
             reason = quorum_loss(self._context, now)
+        if not reason and command.subject == Subject.CUSTOM:
+            reason = needs_rules(self._context, "an action of your own", CUSTOM_ACTIONS)
         if reason:
             self._fail(request_id, FailureKind.REJECTED, f"nothing was proposed: {reason}", out)
             return
@@ -461,9 +465,9 @@ class Voting(Service):
 
     def _policy_on(self, body: ProposalBody) -> Choice | None:
         """Return this queen's automatic vote, or None to leave it to the operator."""
-        policy = self._context.config.voting
-        if not policy.is_routine(body.action):
-            return policy.choice(body.action)
+        policy, action = self._context.config.voting, full_name(body)
+        if not policy.is_routine(action):
+            return policy.choice(action)
         details = read_details(body.subject, body.action, body.details)
         if not isinstance(details, AllocateAgents):
             return Choice.APPROVE

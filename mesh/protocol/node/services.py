@@ -22,6 +22,7 @@ from mesh.protocol.failover.detector import Detector
 from mesh.protocol.failover.health import HealthBook
 from mesh.protocol.failover.probes import Probes
 from mesh.protocol.failover.watchlist import Watchlist
+from mesh.protocol.governance.decision_feed import DecisionFeed
 from mesh.protocol.governance.decision_waiters import DecisionWaiters
 from mesh.protocol.governance.expiry import Expiry
 from mesh.protocol.governance.margin import Margin
@@ -113,6 +114,7 @@ def make_services(
         driver,
         voting,
         waiters,
+        DecisionFeed(context),
         Expiry(context, driver),
         Margin(context),
         Absences(context),

@@ -1,0 +1,33 @@
+"""Reads the ballots on a proposal from the blocks. The state has only their choices, and only while it is open."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from consensus.blocks import MAX_BLOCK, BallotTx, Block, ProposalTx, decode_tx
+from consensus.chain import Chain
+from consensus.governance.proposals import BallotBody, ProposalId, peek_ballot, peek_proposal
+from wire import cbor
+
+
+class Cast(NamedTuple):
+    """Ballots in the chain's order, and the height that opened their proposal.
+
+    `opened` is None if the node skipped that block by state sync. Earlier ballots may then be missing.
+    """
+
+    ballots: list[BallotBody]
+    opened: int | None
+
+
+def cast_on(chain: Chain, proposal: ProposalId, until: int) -> Cast:
+    """Return the ballots on a proposal up to the height `until`. Only blocks that contain its id are decoded."""
+    found: list[BallotBody] = []
+    for height, block in chain.backwards(until):
+        txs = cbor.decode_as(block, Block, MAX_BLOCK).txs if proposal in block else ()
+        for tx in (decode_tx(raw) for raw in reversed(txs) if proposal in raw):
+            if isinstance(tx, BallotTx) and (ballot := peek_ballot(tx.ballot)).proposal == proposal:
+                found.append(ballot)
+            elif isinstance(tx, ProposalTx) and peek_proposal(tx.proposal).proposal == proposal:
+                return Cast(found[::-1], height)
+    return Cast(found[::-1], None)
