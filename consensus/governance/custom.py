@@ -63,5 +63,7 @@ def _check(value: object, depth: int) -> None:
             _check(part, depth + 1)
     elif isinstance(value, str) and any("\ud800" <= character <= "\udfff" for character in value):
         raise UsageError("the details have a text that is not Unicode")
-    elif (isinstance(value, int) and value not in _INTEGERS) or (isinstance(value, float) and not math.isfinite(value)):
+    elif (isinstance(value, int) and value not in _INTEGERS) or (
+        isinstance(value, float) and not math.isfinite(value)
+    ):
         raise UsageError("the details have a number that does not fit into 64 bits: write it as a text")

@@ -218,7 +218,7 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     **dict.fromkeys(("propose", "federation expel", "federation reinstate"), (Opened, results.ProvenDecision)),
     "proposals": (results.Proposals,),
     "vote": (results.Voted,),
-    "decisions": (DecisionsSince, results.ProvenDecision, DecisionInFile),
+    "decisions": (DecisionsSince, results.ProvenDecision, DecisionInFile, results.FollowedDecision),
     "status": (results.Status,),
     "peers": (results.Peers,),
     "members": (results.Members,),

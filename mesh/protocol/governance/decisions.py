@@ -95,7 +95,12 @@ def _open_votes(context: Context, entry: OpenProposal) -> list[dict[str, object]
     held = cast_on(context.chain, entry.proposal.id, context.chain.height).ballots
     voters = {ballot.voter for ballot in held}
     skipped: list[dict[str, object]] = [
-        {"voter": proofs.name_of(context.chain, swarm), "voter_id": swarm.hex(), "choice": choice.name, "reason": None}
+        {
+            "voter": proofs.name_of(context.chain, swarm),
+            "voter_id": swarm.hex(),
+            "choice": choice.name,
+            "reason": None,
+        }
         for swarm, choice in entry.ballots.items()
         if swarm not in voters
     ]

@@ -16,7 +16,9 @@ def test_details_come_back_as_they_were_given() -> None:
     assert plain_details(Subject.CUSTOM, raw) == details
 
 
-@pytest.mark.parametrize("raw", [b"{}", b'{"a":"%s"}' % (b"x" * 4088), b'{"a":%s}' % (b"[" * 15 + b"]" * 15)], ids=len)
+@pytest.mark.parametrize(
+    "raw", [b"{}", b'{"a":"%s"}' % (b"x" * 4088), b'{"a":%s}' % (b"[" * 15 + b"]" * 15)], ids=len
+)
 def test_details_at_their_limits_are_taken(raw: bytes) -> None:
     assert encode_details(read_details(Subject.CUSTOM, "deploy", raw)) == raw
 

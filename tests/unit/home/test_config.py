@@ -82,7 +82,7 @@ def test_what_is_rendered_reads_back(voting: dict[str, object]) -> None:
             {"voting": {"rules": {"set_prio": "approve"}}},
             "voting.rules = {'set_prio': 'approve'}: no action is called 'set_prio'; did you mean set_priority?",
         ),
-        ({"voting": {"rules": {"dance": "approve"}}}, "no action is called 'dance'; there are allocate_agents, "),
+        ({"voting": {"rules": {"dance": "approve"}}}, "no action is called 'dance': there are allocate_agents, "),
         (
             {"voting": {"rules": {"expel": "yes"}}},
             "the choice of each action is one of approve, reject, abstain, ask",

@@ -83,7 +83,11 @@ def test_each_ballot_shows_its_reason_and_is_proven() -> None:
     vote(sim, "alpha", proposal, "approve")
     row = ask(sim, "beta", GetDecisions())["decisions"][-1]
     assert (row["status"], row["subject"], row["action"], row["details"]) == ("APPROVED", "CUSTOM", "deploy", V2)
-    assert told(row) == [("beta", "REJECT", "it is Friday"), ("gamma", "APPROVE", "tests pass"), ("alpha", "APPROVE", None)]
+    assert told(row) == [
+        ("beta", "REJECT", "it is Friday"),
+        ("gamma", "APPROVE", "tests pass"),
+        ("alpha", "APPROVE", None),
+    ]
 
     document, genesis = ask(sim, "beta", GetDecisions(proposal=proposal)), sim.node("beta").context.chain.genesis.raw
     for form in (document, portable(document)):
