@@ -250,6 +250,8 @@ class TaskInfo(TypedDict):
     ]
     read: NotRequired[Annotated[bool, _doc("an attached client has got its failure, or those questions")]]
     dismissed: NotRequired[Annotated[bool, _doc("see `conversation/dismiss`")]]
+    read_only: NotRequired[Annotated[bool, _doc("it is a question, and changes nothing")]]
+    commit: NotRequired[Annotated[str | None, _doc("of the lender's project, as its agent had it")]]
 
 
 class TaskReview(TypedDict):
@@ -455,6 +457,8 @@ class _Abilities(TypedDict, total=False):
     about: Annotated[str | None, _doc("what it is for, in its lender's words")]
     works_on: Annotated[bool, _doc("it works on its lender's project, and she reviews each change")]
     images: Annotated[list[str], _doc("the registries, repositories and digests that a project's image may have")]
+    project: Annotated[str | None, _doc("the name of its lender's project that it knows or works on")]
+    commit: Annotated[str | None, _doc('of that project; it ends in "-dirty" with uncommitted changes')]
 
 
 class Agent(_For, _Abilities):
@@ -652,12 +656,26 @@ class ClosedPool(TypedDict):
     type: str
 
 
+class OfferedProject(TypedDict):
+    """A project that this swarm can ask."""
+
+    name: Annotated[str, _doc("with its owner, such as alice/api")]
+    owner: str
+    type: Annotated[str, _doc("of the agents that answer for it")]
+    about: Annotated[str | None, _doc("what it is, in its owner's words")]
+    commit: Annotated[str | None, _doc("null while its owner is offline")]
+    takes_changes: Annotated[bool, _doc("its owner reviews each")]
+    answers: Annotated[bool, _doc("false: its owner's node is too old for questions")]
+    unavailable: Annotated[str | None, _doc("why it takes no task now")]
+
+
 class Agents(TypedDict):
     """This node's agents, and those that others offer it."""
 
     agents: list[Agent]
     draining: NotRequired[Annotated[bool, _doc("this node takes no new work")]]
     offers: list[Offer]
+    projects: NotRequired[list[OfferedProject]]
     without_access: NotRequired[list[ClosedPool]]
     runs: NotRequired[list[RecentRun]]
     allowed_types: NotRequired[Annotated[list[str] | None, _doc("that the policy lets this swarm borrow; null: all")]]

@@ -50,6 +50,7 @@ from mesh.protocol.peers.relay_address import MAX_RELAYS, parse_relay
 from mesh.protocol.schedule import parse_schedule
 from wire.errors import ConfigError, UsageError
 from wire.text import clean, escape, saved_text
+from zenmesh.common.project_names import LETTERS, MAX_NAME, default_name
 from zenmesh.images.names import ANY, rule_of
 
 DEFAULT_PORT = 4150
@@ -460,6 +461,12 @@ def _about(value: object) -> str:
     return value
 
 
+def _offered_name(value: object) -> str:
+    if not isinstance(value, str) or not re.fullmatch(f"[{LETTERS}]{{0,{MAX_NAME}}}", value):
+        raise ValueError(f"up to {MAX_NAME} letters, digits, dots, dashes and underscores")
+    return value
+
+
 def _branch(value: object) -> str:
     if not isinstance(value, str) or not re.fullmatch(r"(?!-)[^\x00-\x20\x7f~^:?*\[\\]{0,250}", value):
         raise ValueError("the name of a branch, such as main or origin/main")
@@ -512,6 +519,8 @@ POOL_FIELDS: dict[str, _Field] = {
         _optional(_paths, "a path"), "", "A git repository of yours. You review its changes to a copy."
     ),
     "base": _Field(_branch, "", "The branch of works_on that it starts from. Default: the main branch."),
+    "follow": _Field(_switch, False, "Fetch that branch from its remote each minute, and start from there."),
+    "project": _Field(_offered_name, "", "The name of works_on or knows for borrowers. Default: its directory's."),
     "review_days": _Field(_number(1, 366), REVIEW_DAYS, "How long a change waits for your review."),
     "notify": _Field(_program, [], "A program that gets each new review as JSON on its input."),
     "move_to": _Field(lambda value: None if value is None else _swarms(value), None, "Where its work may move."),
@@ -576,6 +585,8 @@ def _pool(table: Mapping[str, object], number: int) -> Pool:
             raise ConfigError(f"{place}.{name}", value, str(error)) from None
     hosts = *map(index_host, checked["indexes"]), *(IndexToken.parse(one).host for one in checked["index_tokens"])
     checked["allow_hosts"] = tuple(dict.fromkeys((*checked["allow_hosts"], *hosts)))
+    if repository := checked["works_on"] or checked["knows"]:
+        checked["project"] = checked["project"] or default_name(repository)
     pool = Pool(cost_milli=checked.pop("cost"), **checked)
     for name, rule in _conflicts(pool):
         raise ConfigError(f"{place}.{name}", given.get(name), rule)
@@ -622,9 +633,11 @@ def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
     for name in ("address", "cpus", "gpus"):
         if pool.engine is not Engine.RAY and getattr(pool, name) != POOL_FIELDS[name].default:
             yield name, 'it needs engine = "ray"'
-    for name in ("base", "review_days", "notify"):
+    for name in ("base", "follow", "review_days", "notify"):
         if not pool.works_on and getattr(pool, name) not in (POOL_FIELDS[name].default, ()):
             yield name, "it needs works_on, a repository of yours"
+    if pool.project and not (pool.works_on or pool.knows):
+        yield "project", "it needs works_on or knows, a repository of yours"
     if pool.index_tokens and pool.engine is Engine.RAY:
         yield "index_tokens", "agents on Ray cannot use a token for an index"
     if pool.works_on and pool.engine is Engine.RAY:

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from zenmesh.results import ConversationInfo
 
 ONLY_WORDS = "It changes its lender's project, and the lender reviews that. None of your files are sent"
+ONLY_ANSWERS = "It answers questions about its lender's project, and changes nothing. None of your files are sent"
 RESUMABLE = 200  # conversations in the list
 RECENT = 20  # conversations that are searched for the one of a branch
 
@@ -95,7 +96,8 @@ class Talk:
             return False
         type_, where = options[chosen[0]]
         conversation = self.wishes.new(self.client, type_, offers)
-        directory = ONLY_WORDS if self.wishes.only_words else str(self.wishes.directory)
+        about = ONLY_ANSWERS if self.wishes.options.get("read_only") else ONLY_WORDS
+        directory = about if self.wishes.only_words else str(self.wishes.directory)
         branch = None if self.wishes.only_words else await in_thread(lambda: branch_in(self.wishes.directory))
         self._open(conversation, f"{type_} {where}", directory, branch)
         if payer := await in_thread(lambda: who_pays(self.client, [one for one in offers if one.type == type_])):
@@ -121,7 +123,9 @@ class Talk:
             conversation.options = cast(TaskOptions, kept)
         named = self.wishes.directory if conversation.options.get("repo") else None
         directory = named or info["directory"] or info["repository"] or "no files"
-        if info["last_turn"].get("works_on"):
+        if info["last_turn"].get("read_only"):
+            directory = ONLY_ANSWERS
+        elif info["last_turn"].get("works_on"):
             directory = ONLY_WORDS
         self._open(conversation, f"{info['type']}, conversation {info['id'][:8]}", str(directory), info.get("branch"))
         with suppress(ZenmeshError, OSError):  # the next turn says what is wrong with the directory

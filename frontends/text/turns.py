@@ -69,3 +69,14 @@ def review_lines(task: Mapping[str, Any]) -> list[str] | None:
     words = (review["comment"] or "").expandtabs().strip().splitlines()
     warnings = (f"warning: {' '.join(warning.split())}" for warning in review.get("warnings", ()))
     return [text, *(f"  | {line}".rstrip() for line in words), *filter(None, [review.get("note")]), *warnings]
+
+
+def answered_text(task: Mapping[str, Any]) -> str:
+    """Say who has answered a question, and about which commit."""
+    about = f" about commit {commit_text(commit)}" if (commit := task.get("commit")) else ""
+    return f"{task['swarm']} has answered{about}"
+
+
+def commit_text(commit: str) -> str:
+    """Shorten the commit of a project."""
+    return commit[:8] + " with uncommitted changes" * commit.endswith("-dirty")

@@ -149,6 +149,11 @@ class PoolContext:
             from mesh.agents.workspaces.works_on import OwnProject  # most nodes never need it
 
             self.own = OwnProject(pool, host.chunks, sandbox.hidden)
+        self.watch = None
+        if pool.project:
+            from mesh.agents.workspaces.project_watch import ProjectWatch
+
+            self.watch = ProjectWatch(pool, host.report)
         self._project = Path(os.path.expanduser(pool.knows))
         self._copying = trio.Lock()
 
@@ -173,6 +178,8 @@ class PoolContext:
         try:
             async with self._copying:
                 await in_thread(update_copy, self._project, setup.knows, setup.sandbox.hidden)
+                if self.watch is not None:
+                    await self.watch.look()
         except (OSError, ZenmeshError) as error:
             LOGGER.error("agents of type %s cannot get a copy of %s: %s", setup.pool.type, setup.pool.knows, error)
             raise ZenmeshError("the lender's project cannot be copied: the lender's log says why") from error

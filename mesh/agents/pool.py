@@ -200,8 +200,8 @@ class Agents:
         return {type_: one.refused_package for type_, one in gateways.items() if one and one.refused_package}
 
     def project_problems(self) -> list[str]:
-        """Return why the last task of a pool with `works_on` could not get its files."""
-        projects = (generation.shared.own for generation in self._current.values())
+        """Return why the last task of a pool with `works_on` could not get its files, or its last fetch failed."""
+        projects = (one for pool in self._current.values() for one in (pool.shared.own, pool.shared.watch))
         return [project.problem for project in projects if project and project.problem]
 
     def refused_hosts(self, type_: str) -> list[str]:
@@ -266,7 +266,7 @@ class Agents:
         return generation
 
     async def _serve(self, type_: str, generation: _Generation) -> None:
-        """Run a generation's helpers: standbys while it is current, the others until its last run has ended."""
+        """Run a generation's helpers: standbys and the watch while it is current, others until its last run ends."""
         async with trio.open_nursery() as helpers:
             if generation.shared.gateway is not None:
                 helpers.start_soon(generation.shared.gateway.serve)
@@ -275,6 +275,8 @@ class Agents:
             async with self._standby_turns[type_], trio.open_nursery() as standbys:
                 if generation.standbys is not None:
                     standbys.start_soon(generation.standbys.live)
+                if generation.shared.watch is not None:
+                    standbys.start_soon(generation.shared.watch.serve)
                 await self._changes.until(lambda: self._current.get(type_) is not generation)
                 standbys.cancel_scope.cancel()
             await self._changes.until(lambda: not generation.users)
@@ -445,6 +447,8 @@ class Agents:
         zone = local_time(int(time.time()))
         self._utc_offset_s = zone.utc_offset_s
         self._report(zone)
+        for watch in filter(None, (generation.shared.watch for generation in self._current.values())):
+            self._report(watch.seen)
         while self._host.recovered:
             self._report(self._host.recovered.pop())
         for agent in self._agents.values():

@@ -120,6 +120,8 @@ class Pool:
     images_mib: int = IMAGES_MIB  # for all images of the node, while this pool pulls one
     blocked: tuple[str, ...] = ()  # swarms that get no agent of this node, whatever `lend_to` says
     price_table: str = ""  # the directory of a fetched `genai-prices`; empty: the one that zenmesh came with
+    project: str = ""  # the name under which borrowers find the repository of `works_on` or `knows`
+    follow: bool = False  # `base` is fetched from its remote, and the agents start from that
 
     @property
     def confined(self) -> bool:
@@ -136,6 +138,10 @@ class Pool:
         """Return True if borrowers can already run any command here, so set-up and check commands add no risk."""
         shell = self.mode is Mode.ONCE and len(self.command) == 1 and self.command[0].rpartition("/")[2] in _SHELLS
         return self.mode is Mode.ACP or self.runs_code or (self.closed and shell)
+
+    def start_ref(self, branch: str) -> str:
+        """Return where git has the base `branch` for this pool. A followed one has a ref that is no branch."""
+        return f"refs/zenmesh/follow/{branch}" if self.follow and branch else branch
 
     def agents(self) -> tuple[str, ...]:
         return tuple(f"{self.type}-{number}" for number in range(1, self.count + 1))
@@ -455,6 +461,7 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     personal: bytes | None = None  # root of the borrower's personal files, for a coding agent
     options: AgentOptions = NO_OPTIONS
     chat: Chat = Chat()
+    read_only: bool = False  # a question: no command of the project runs, and no change is reported
 
     @property
     def owner(self) -> str:
@@ -571,6 +578,13 @@ class PoolsChanged(msgspec.Struct, frozen=True, kw_only=True):
 
     pools: tuple[Pool, ...]
     blocked: tuple[str, ...] = ()  # as in each pool; tasks may still run when no pool is left
+
+
+class ProjectSeen(msgspec.Struct, frozen=True, kw_only=True):
+    """The commit of a pool's project has changed. It ends in "-dirty" if the agents also read uncommitted changes."""
+
+    type: str
+    commit: str
 
 
 class KeptDeleted(msgspec.Struct, frozen=True, kw_only=True):

@@ -65,6 +65,7 @@ class Feature(StrEnum):
     PROJECT_NEEDS = "project-needs", "0.6", "a project's `env`, and `project check` at a lender"
     CHATS = "chats", "0.6", "questions without a check, `/check`, a chat's directory"
     REVOCATIONS = "revocations", "0.7", "revoked tickets"
+    PROJECTS = "projects", "0.7", "questions to a project, `--read-only`"
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # of this node

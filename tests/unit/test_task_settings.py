@@ -47,6 +47,7 @@ VALUES = {
     "name": "first",
     "personal": b"p" * 32,
     "checks": "changes",
+    "read_only": True,
 }
 LEFT = {
     "max_tokens": 900,
@@ -159,7 +160,7 @@ def test_mcp_hives_and_plans_have_the_settings_that_the_table_names():
     of_mcp = inspect.signature(Tools.submit_task).parameters.keys()
     assert of_mcp - {"self", "type", "other_types", "text", "input"} == names("mcp")
     assert set(requests.Submit.__struct_fields__) - {"type", "text", "input", "continues"} == names("hive")
-    assert STEP_FIELDS.keys() - {"type", "text"} == names("plan")
+    assert STEP_FIELDS.keys() - {"type", "project", "text"} == names("plan")
     assert set(requests.Step.__struct_fields__) <= STEP_FIELDS.keys()
 
 

@@ -13,6 +13,7 @@ import zenmesh.conversation.listing as listing
 from zenmesh.client.batch import Batch
 from zenmesh.client.memory import Memory
 from zenmesh.client.packing_ahead import PackingAhead
+from zenmesh.client.projects import at_project, find_project, projects_in
 from zenmesh.client.session import POLL_S, RECONNECT_S, Restrictions, Session, given
 from zenmesh.client.submission import (
     TaskOptions,
@@ -114,6 +115,7 @@ class Client:
         keep_limits: bool = False,
         settings_of: str | None = None,
         charge_to: str | None = None,
+        project: str | None = None,
         **options: Unpack[TaskOptions],
     ) -> Task:
         """Give a task to an agent of `type`. Returns once the task is on the node's disk.
@@ -123,13 +125,16 @@ class Client:
         last conversation of `repo` or of the current directory. `type` is optional then. With `keep_limits`, the turn
         has the last turn's `max_usd`, `max_tokens` and `deadline_s`, unless it names its own. `settings_of` begins
         a new conversation with all that such a turn after that task would inherit, except for files and history.
-        `charge_to` names a task whose cost will include that of this one.
+        `charge_to` names a task whose cost will include that of this one. `project` names one of `projects` in
+        place of a type: the task asks for a change there, or with `read_only` a question.
 
         With `best_of`, that many agents try, of one type or of several. The task ends with the smallest change
         that passes `check` in your own sandbox, and `info["comparison"]` has all attempts.
         """
         if len(given(input=input, text=text, data=data)) > 1:
             raise UsageError("a task takes only one of input, text and data")
+        if project is not None:
+            type, options = at_project(self.project(project), several(type), options)
         last_turn = self._continued(continues, options, key)
         if last_turn is not None and last_turn["state"] not in ENDED:
             raise UsageError(f"task {last_turn['id'][:8]} has not ended: wait for it before you continue it")
@@ -142,16 +147,16 @@ class Client:
         parent = self.task(settings_of).info if settings_of and not last_turn else last_turn
         is_chat = keep_limits or settings_of is not None
         options = restricted(self._session, several(type), options, parent, keep_limits=is_chat)
-        project = None
+        own = None
         if options.get("repo") or (last_turn and last_turn.get("repo")):
             from zenmesh.conversation.project import Project
 
-            project = Project(self._session, several(type), options, parent, is_chat=is_chat)
-            fields |= project.fields
+            own = Project(self._session, several(type), options, parent, is_chat=is_chat)
+            fields |= own.fields
         fields |= option_fields(self._session, options, last_turn)
         task = Task(self._session, listing.submit(self._session, fields))
-        if project:
-            project.remember(task.info)
+        if own:
+            own.remember(task.info)
         if last_turn is None and (handover := options.get("handover")):
             from zenmesh.handover import authorship
 
@@ -372,6 +377,14 @@ class Client:
     def agents(self) -> results.Agents:
         """List this node's agents, and those that other swarms offer it."""
         return cast("results.Agents", self._session.retry("agents"))
+
+    def projects(self) -> list[results.OfferedProject]:
+        """List the projects that this swarm can ask, also those whose owners are offline."""
+        return projects_in(self.agents())
+
+    def project(self, name: str) -> results.OfferedProject:
+        """Find a project by its name, such as "api" or "alice/api". Raises Rejected if there is none."""
+        return find_project(name, self.projects())
 
     def all_agents(self, wait_s: float = 3) -> list[results.MemberAgents]:
         """List every member's pools and agents, and who holds them. Waits up to `wait_s` for the members' answers."""

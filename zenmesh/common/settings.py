@@ -51,6 +51,7 @@ class TaskOptions(TypedDict, total=False):
     checks: Literal["always", "changes", "never"] | None
     start_in: str | None
     despite_block: Sequence[str] | None
+    read_only: bool
 
 
 class Derived(Enum):
@@ -271,6 +272,10 @@ _ROWS = (
     Setting(
         "despite_block", list, "", "The swarms of `to` that get the task although they are blocked. Default: all.",
         _all("Only the command that names a blocked swarm passes its block."),
+    ),
+    Setting(
+        "read_only", bool, "--read-only", "Only ask a question: nothing changes, and no review follows.",
+        _CHOICE, "submit chat plan", stored="read_only",
     ),
 )
 # fmt: on

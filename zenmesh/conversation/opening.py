@@ -41,7 +41,7 @@ class Wishes:
     def new(self, client: Client, type_: str, offers: Sequence[Offer] = ()) -> Conversation:
         """Return a conversation that has no turn yet. `offers` tell whether its agent takes files."""
         if own := [offer for offer in offers if offer.type == type_]:
-            self.only_words = all(offer.works_on for offer in own)
+            self.only_words = self.options.get("read_only") or all(offer.works_on for offer in own)
         options, self.first = self.options | self.first, {}
         if self.only_words:
             options["history"] = self._given.get("history", False)

@@ -58,6 +58,7 @@ def _rule(setting: Setting) -> Rule:
 STEP_FIELDS: Mapping[str, Rule] = {
     "text": _TEXT,
     "type": _TYPES,
+    "project": _TEXT,
     **{setting.spelling("plan"): _rule(setting) for setting in offered_by("plan")},
 }
 _PLAN_FIELDS: Mapping[str, Rule] = {
@@ -147,8 +148,11 @@ class PlanFile:
         fields = self._checked(table, STEP_FIELDS, place)
         if "text" not in table:
             self.fault(place, "it needs a text")
-        if "type" not in table and table.get("swarm", []) == []:
-            self.fault(place, "it needs a type or a swarm: `zenmesh agents` lists them")
+        if not table.keys() & {"type", "project"} and table.get("swarm", []) == []:
+            self.fault(place, "it needs a type, a project or a swarm: `zenmesh agents` lists them")
+        for key in ("type", "swarm", "repo") if "project" in table else ():
+            if key in table:
+                self.fault((*place, key), f"a step at a project has no {key}")
         if (types := len(several(fields.get("type")))) > fields.get("best_of", 1):
             self.fault((*place, "type"), f"{types} types need as many attempts: add best_of = {types}")
         repo = _real(self.path.parent, fields["repo"]) if "repo" in fields else None

@@ -8,6 +8,7 @@ from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Any
 
+from zenmesh.client.projects import find_project, projects_in
 from zenmesh.client.session import Session
 from zenmesh.client.submission import TaskOptions, file_fields, several, type_fields
 from zenmesh.common.checker import CHECKER
@@ -105,6 +106,9 @@ def with_types(file: PlanFile, agents: Agents, last_run: Sequence[PlanStepInfo] 
     before = {row["name"]: row for row in last_run}
     steps, offered = [], [(one["swarm"], one["type"]) for one in (*agents["offers"], *agents["agents"])]
     for step in file.steps:
+        if "project" in step.fields:
+            steps.append(_at_project(file, step, agents))
+            continue
         swarms = step.fields.get("swarm", ())
         types = sorted({type_ for swarm, type_ in offered if swarm in swarms and type_ != CHECKER})
         if len(types) != 1 and (row := before.get(step.name)) and row["swarm"] in (None, *swarms):
@@ -123,6 +127,17 @@ def with_types(file: PlanFile, agents: Agents, last_run: Sequence[PlanStepInfo] 
         )
     file.raise_faults()
     return steps
+
+
+def _at_project(file: PlanFile, step: Step, agents: Agents) -> Step:
+    """Return a step with the type and the swarm of its project."""
+    try:
+        project = find_project(step.fields["project"], projects_in(agents))
+    except (Rejected, UsageError) as error:
+        file.fault(("steps", step.name, "project"), str(error))
+        return step
+    question = {} if project["takes_changes"] else {"read_only": True}
+    return replace(step, fields={**step.fields, **question, "type": project["type"], "swarm": [project["owner"]]})
 
 
 def with_restrictions(file: PlanFile, steps: Sequence[Step], agents: Agents, rules: Mapping[str, Any]) -> list[Step]:

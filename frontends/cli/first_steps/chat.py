@@ -20,6 +20,7 @@ from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import task_options as shared
 from frontends.cli.work.user_settings import NoSettingsOption, offer_personal
 from zenmesh import Client, TaskOptions, UsageError, ZenmeshError
+from zenmesh.client.projects import at_project
 from zenmesh.client.submission import several
 from zenmesh.client.target import is_home
 from zenmesh.conversation.settings import user_settings, with_defaults
@@ -68,6 +69,7 @@ def chat(
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list what would be sent.")] = False,
     *,
     options: TaskOptions,
+    project: shared.ProjectOption = None,
 ) -> int:
     """Talk to a coding agent about this repository."""
     from zenmesh.conversation.opening import Wishes
@@ -98,8 +100,12 @@ def chat(
             raise UsageError(f"--attach {path}: not a file")
     connect = partial(node_of, home, credentials, restricted=not no_settings)
     settings = user_settings(warn, ignored=no_settings)
+    if project is not None:
+        type_, options = at_project(connect().project(project), several(type_), options)
     types, completed = with_defaults(settings, [type_] if type_ else [], options, None)
-    only_words = bool(types) and _takes_only_words(home, credentials, types[0], several(completed.get("to")))
+    only_words = options.get("read_only") or (
+        bool(types) and _takes_only_words(home, credentials, types[0], several(completed.get("to")))
+    )
     directory = directory_of(repo, needed=not (last or resume or only_words))
     is_interactive = sys.stdin.isatty() and sys.stdout.isatty() and not (print_ or as_json)
     if resume and id_ is None and (dry_run or not is_interactive):

@@ -107,7 +107,7 @@ def lend(
     warm_s: Annotated[Number, _option("--warm-s N", "Seconds that it waits for the next turn. Default: 300.")] = None,
     effort: Annotated[Texts, _option("--effort LEVEL", "An effort on offer. Repeatable, the default first.")] = None,
     works_on: Annotated[
-        Text, _option("--works-on REPO", "Your git repository, which borrowers ask it to change. You review.")
+        Text, _option("--works-on REPO", "Your git repository. It answers questions, and you review its changes.")
     ] = None,
     base: Annotated[Text, _option("--base BRANCH", "With --works-on: start here, not on the default branch.")] = None,
     about: Annotated[Text, _option("--about TEXT", "What it is for. Borrowers read this line.")] = None,
@@ -124,6 +124,10 @@ def lend(
     remove: Annotated[Texts, _option("--remove SWARM", "One borrower less. Repeatable.")] = None,
     add_host: Annotated[Texts, _option("--add-host HOST", "One more host. Repeatable.")] = None,
     add_tool: Annotated[Texts, _option("--add-tool NAME", "One more program. Repeatable.")] = None,
+    project: Annotated[Text, _option("--project NAME", "Your project's name. Default: its directory's.")] = None,
+    follow: Annotated[
+        Switch, _option("--follow/--no-follow", "With --works-on: start from the remote's newest commit.")
+    ] = None,
 ) -> None:
     """Lend a coding agent or any other program.
 
@@ -156,6 +160,8 @@ def lend(
         "knows": knows and _absolute(knows),
         "works_on": works_on and _absolute(works_on),
         "base": base,
+        "follow": follow,
+        "project": project,
         "about": about,
         "review_days": review_days,
         "notify": notify and _words("--notify", notify),
@@ -256,12 +262,15 @@ def _show_pool(pool: Pool, result: Result) -> None:
     borrowers = "every member" if "*" in pool.lend_to else ", ".join(pool.lend_to)
     network = "only " + ", ".join(pool.allow_hosts) if pool.allow_hosts else "no network"
     limits = {"MiB of memory": pool.memory_mib, "MiB of disk": pool.disk_mib, "processes": pool.max_processes}
+    serves = "answers questions" + ", and takes requests for changes" * bool(pool.works_on)
+    branch = (pool.base or "main") + ", as its remote has it" * pool.follow
     console.facts(
         {
             "type": f"{pool.type}, {counted(pool.count, 'agent')}",
             "program": pool.preset or shlex.join(pool.command),
             "about": pool.about or None,
-            "works on": f"{pool.works_on}, branch {pool.base or 'main'}" if pool.works_on else None,
+            "project": f"{pool.project}: it {serves}" if pool.project else None,
+            "works on": f"{pool.works_on}, branch {branch}" if pool.works_on else None,
             "reviews": f"wait {pool.review_days} days in `zenmesh review`" if pool.works_on else None,
             "notifies": shlex.join(pool.notify) or None,
             "lent to": borrowers or "only your own swarm; add others with --to SWARM",

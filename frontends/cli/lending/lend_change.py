@@ -17,7 +17,7 @@ from frontends.cli.asking import Result, ask, warn
 from frontends.cli.lending.borrowers import Members, access_warnings, edited, losing
 from frontends.cli.lending.lend_indexes import allowed_indexes, index_hints, token_entry
 from frontends.cli.lending.lend_program import find_command, find_preset
-from frontends.cli.lending.lend_project import project_fields, project_warnings
+from frontends.cli.lending.lend_project import name_warnings, project_fields, project_warnings
 from frontends.cli.lending.lend_quota import cache_warnings, price_warnings, with_quota
 from frontends.cli.lending.lend_tools import environment_warnings, read_warnings, try_tools
 from frontends.cli.lending.lend_trial import try_pool
@@ -138,6 +138,7 @@ def change_pool(
         sandbox = sandbox_of(home, config)
         pools_of(home, config, sandbox)  # raises if the node could not start with this configuration
         warnings = list(_warnings(pool, sandbox))
+        warnings += name_warnings(pool, config.agents)
         warnings += environment_warnings(pool, before.get("tools", ()))
         if pool.engine is Engine.LOCAL and given.keys() != {"lend_to"}:  # a broken agent must not keep a borrower in
             warnings += try_pool(home, config, pool)
@@ -189,7 +190,9 @@ def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
     if changed & {"model_api", "model_url"}:
         dropped |= {"model_headers", "prices"} - given.keys()
     if "works_on" in changed:
-        dropped |= {"base", *(() if given["works_on"] else ("review_days", "notify"))} - given.keys()
+        dropped |= {"base", *(() if given["works_on"] else ("follow", "review_days", "notify"))} - given.keys()
+    if changed & {"works_on", "knows"} and not any({**old, **given}.get(name) for name in ("works_on", "knows")):
+        dropped |= {"project"} - given.keys()
     table = {name: value for name, value in {**old, **given}.items() if name not in dropped}
     if "readable" in given:
         kept = () if "preset" in changed or "" in given["readable"] else old.get("readable", ())
@@ -250,6 +253,8 @@ def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
         yield from project_warnings(pool, sandbox)
     elif private := [rule for rule in pool.images if "@" not in rule and has_login(rule)]:
         yield f"with your registry login, borrowers can read your private images in {', '.join(private)}"
+    if pool.project and not pool.about:
+        yield 'tell borrowers what the project is: --about "TEXT"'
     if pool.index_tokens and pool.lend_to:
         yield "borrowers can download every package that your tokens can read"
     if pool.key_env:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -43,7 +43,10 @@ def project_warnings(pool: Pool, sandbox: Sandbox) -> list[str]:
     warnings: list[str] = []
     try:
         repository = OwnRepository(Path(pool.works_on).expanduser())
-        commit = repository.tip(branch := pool.base or repository.default_branch())
+        ref = pool.start_ref(branch := pool.base or repository.default_branch())
+        if pool.follow and not repository.commit_of(ref):  # from now on the node fetches
+            repository.fetch(branch, ref)
+        commit = repository.tip(ref)
         rows, withheld = rows_of(repository, commit, sandbox.hidden)
         project = project_in(file_of(repository, commit, FILE), warnings.append)
     except (DirectoryError, UsageError) as error:
@@ -53,6 +56,8 @@ def project_warnings(pool: Pool, sandbox: Sandbox) -> list[str]:
         f"borrowers can read every file that is committed on {branch} in {pool.works_on} (now {len(paths):,}), "
         "but no history, other branch or uncommitted file"
     )
+    if pool.follow:
+        warnings.append(f"whoever can push to {branch} changes those files, the set-up and the check")
     if names := _excluded_on_disk(repository.top, paths):
         warnings.append(f"borrowers can also read {names}, until you commit your {IGNORE_FILE} on {branch}")
     if names := some([shown(path) for path in filter(Rules(own_excludes()).exclusion(), paths)]):
@@ -63,9 +68,17 @@ def project_warnings(pool: Pool, sandbox: Sandbox) -> list[str]:
         warnings.append(
             f'changes will come unchecked: commit a {FILE} on {branch}, with a line such as check = "make test"'
         )
-    if not pool.about:
-        warnings.append('tell borrowers what the project is: --about "TEXT"')
     return warnings
+
+
+def name_warnings(pool: Pool, pools: Iterable[Pool]) -> list[str]:
+    """Warn if another repository or branch has the name of this pool's project. Borrowers would find only one."""
+    return [
+        f"the project of {other.type} is called {pool.project} too: give this one another name with --project NAME"
+        for other in pools
+        if other.project == pool.project != ""
+        and ((other.works_on or other.knows) != (pool.works_on or pool.knows) or "" != other.base != pool.base != "")
+    ]
 
 
 def _excluded_on_disk(top: Path, paths: list[bytes]) -> str:

@@ -13,6 +13,7 @@ from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, bet
 from frontends.cli.work.all_agents import show_all_agents, show_policy
 from frontends.cli.work.bookings import give_back, show_bookings, show_negotiation
 from frontends.text.times import duration_text
+from frontends.text.turns import commit_text
 from mesh.protocol.agent_io import WAITS
 from zenmesh.common.checker import CHECKER
 from zenmesh.common.policy import access_text
@@ -130,7 +131,12 @@ def _show_agents(result: Result) -> None:
         table(["lent by", "type", "free", "cost an hour", "tags", "hosts", "tools"], rows)
         say("a lender can read what you send, and sees your tasks' commands, changed files and hosts")
     pools = {(row["swarm"], row["type"]): row for row in (*result["agents"], *result["offers"])}
-    if described := [row for row in pools.values() if row.get("about") or row.get("works_on")]:
+    if projects := result.get("projects", []):
+        _show_projects(projects)
+    shown = {(project["owner"], project["type"]) for project in projects}
+    if described := [
+        row for at, row in pools.items() if at not in shown and (row.get("about") or row.get("works_on"))
+    ]:
         say("")
         table(["type", "of", "changes", "about"], map(_purpose, described))
     if coders := [row for row in pools.values() if row.get("abilities")]:
@@ -144,6 +150,19 @@ def _show_agents(result: Result) -> None:
         )
     _show_images({pool["type"]: pool["images"] for pool in result.get("pools", ()) if "images" in pool})
     show_policy(result)
+
+
+def _show_projects(projects: list[Result]) -> None:
+    def row(project: Result) -> list[str | None]:
+        takes = ["questions"] * project["answers"] + ["changes"] * project["takes_changes"]
+        commit = project["commit"] and commit_text(project["commit"])
+        return [project["name"], project["type"], ", ".join(takes), commit, project["about"]]
+
+    say("")
+    table(["project", "type", "takes", "commit", "about"], map(row, projects))
+    for project in projects:
+        if project["unavailable"]:
+            say(f"{project['name']} takes nothing now: {project['unavailable']}")
 
 
 def _show_images(pools: Result) -> None:

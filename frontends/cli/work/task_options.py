@@ -45,6 +45,9 @@ ModelOption = Annotated[str | None, option("model")]
 EffortOption = Annotated[str | None, option("effort")]
 PlanOption = Annotated[bool, option("plan")]
 AttachOption = Annotated[list[str] | None, option("attach")]
+ProjectOption = Annotated[
+    str | None, typer.Option("--project", metavar="NAME", help="A project of `zenmesh agents`, in place of --type.")
+]
 OutOption = Annotated[
     Path | None, typer.Option("--out", metavar="DIR", help="Put the agent's files into this new or empty directory.")
 ]

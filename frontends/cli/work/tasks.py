@@ -29,6 +29,7 @@ from frontends.cli.work.task_questions import how_to_answer
 from frontends.cli.work.task_reviews import check_own_files, tell_review
 from frontends.cli.work.user_settings import NoSettingsOption
 from frontends.text.costs import cost_text
+from frontends.text.turns import answered_text
 from wire.errors import FailureKind
 from wire.text import counted, dump_json
 from zenmesh import Client, NotRunning, Task, TaskOptions, UsageError
@@ -116,9 +117,10 @@ def submit(
     pr_base: pulls.BaseOption = None,
     pr_allow: pulls.AllowOption = None,
     pr_draft: pulls.DraftOption = False,
+    project: shared.ProjectOption = None,
 ) -> int:
     """Have an idle agent of the federation do a task. Your own agents come first."""
-    settings = user_settings(warn, ignored=no_settings or not (options["repo"] or continues))
+    settings = user_settings(warn, ignored=no_settings or bool(project) or not (options["repo"] or continues))
     type_, options = with_defaults(settings, type_ or (), options, Derived.TURN if continues else None)
     if dry_run:
         show_preview(
@@ -128,7 +130,7 @@ def submit(
     publisher = pulls.Publisher.of(pr, branch, pr_base, pr_allow, pr_draft)
     takes_files = apply or branch is not None or pr
     wait = wait or raw or takes_files
-    if not type_ and continues is None:
+    if not type_ and continues is None and project is None:
         raise UsageError("--type is missing: `zenmesh agents` lists the types")
     best_of = options["best_of"]
     types = [name.strip() for one in type_ for name in one.split(",")] if best_of else type_[-1:]
@@ -156,7 +158,7 @@ def submit(
         elif branch is not None and key is None:  # with a key, the task and its branch may exist already
             check_branch(branch, options["repo"], before)
         value, data = _json_input(input_), _exact_input(text, input_file, opened)
-        task = node.submit(types, value, data=data, key=key, continues=before, **options)
+        task = node.submit(types, value, data=data, key=key, continues=before, project=project, **options)
         bar.hide()
         if task.info.get("comparison") and options["repo"]:
             from frontends.cli.work.checker import warn_of_checker
@@ -461,6 +463,8 @@ def _deliver(task: Task, delivery: _Delivery, bar: Bar, sent_from: str | None, *
         extra["branch"] = make_branch(task, delivery.branch, sent_from)
     if delivery.as_json:
         print_json({**task.info, "result": task.result() if done else None, **extra})
+    elif done and task.info.get("read_only"):
+        warn("; ".join([answered_text(task.info), *_facts(task.info)]))
     elif done and task.info.get("works_on"):
         _show_review(task.info, hints)
     elif done:

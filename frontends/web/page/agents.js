@@ -31,6 +31,7 @@ export async function agents({ status, query }) {
         lanes(status.swarm, pools, tasks, query.window),
         card("Your agents", null, own(pools, status)),
         migrations.length > 0 && card("Moves", null, moves(migrations)),
+        pools.projects?.length > 0 && card("Projects", muted("You send them only words"), projects(pools.projects)),
         card(
             "Offered to you",
             muted("A lender sees your files, and the commands and hosts of your tasks"),
@@ -62,6 +63,20 @@ function about({ about, works_on, swarm }) {
         about && h("p.wrapped", {}, visible(about)),
         works_on && h("p.muted.wrapped", {}, `It works on a project of ${swarm}, who reviews each change.`),
     ];
+}
+
+function projects(rows) {
+    const name = (row) => [
+        h("strong", {}, visible(row.name)),
+        row.about && h("p.wrapped", {}, visible(row.about)),
+        row.unavailable && h("p.problem", {}, visible(row.unavailable)),
+    ];
+    const takes = (row) => [row.answers && "questions", row.takes_changes && "changes"].filter(Boolean).join(", ");
+    return table(rows, (row) => row.name, [
+        ["Project", name, "grow"],
+        ["Takes", takes],
+        ["Commit", ({ commit }) => commit && h("code", {}, commit.replace(/(?<=^\w{8})\w+/, "")), "wide"],
+    ]);
 }
 
 function moves(migrations) {

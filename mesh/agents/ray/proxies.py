@@ -72,6 +72,7 @@ class SharedProxy(PoolContext):
     def __init__(self, host: Host, pool: Pool, sandbox: Sandbox, *, channel: Channel, gateway: Gateway) -> None:
         super().__init__(host, pool, sandbox)
         self.gateway = gateway if self.gateway else None
+        self.watch = None  # the repository is on the node's machine
         self._channel = channel
         self._known = b""  # the root of the copy
 

@@ -30,6 +30,10 @@ MAX_OUTPUT = 400  # bytes of an error
 ONE_COMMIT = (
     "This repository is a copy without the project's history: its first commit holds the files as the user sent them."
 )
+ASKED = (
+    "This repository belongs to the swarm that lends you, and another one asks you about it. Read the code, and "
+    "answer with names and paths: the asker cannot see the files. No change that you make is kept."
+)
 REVIEWED = (
     "This repository belongs to the swarm that lends you, and the request comes from another one. Its owner reviews "
     "your changes and your commit messages, and reads your answer. You see one commit, without the project's history."

@@ -26,7 +26,7 @@ from mesh.agents.gateway.refused import with_refused
 from mesh.agents.gateway.waits import SLOW
 from mesh.agents.run import earlier, steps
 from mesh.agents.run.causes import cause_of
-from mesh.agents.run.git_steps import ONE_COMMIT, REVIEWED, GitSteps
+from mesh.agents.run.git_steps import ASKED, ONE_COMMIT, REVIEWED, GitSteps
 from mesh.agents.run.image import enter_image
 from mesh.agents.run.live import LiveOutput
 from mesh.agents.run.mid_turn import checkpoint, save_meanwhile
@@ -450,7 +450,8 @@ class Run:
         order, space = self.order, self._context.workspace
         await self._files.receive()
         if order.repo and order.files and not await self._git.restore(order.files, order.changes):
-            self.notes += [] if self._files.goes_on else [REVIEWED if order.works_on else ONE_COMMIT]
+            note = ASKED if order.read_only else REVIEWED if order.works_on else ONE_COMMIT
+            self.notes += [] if self._files.goes_on else [note]
         if not (self.attempt and self._context.host.interrupted.take(self.attempt, space.kept)):
             return Start.FRESH
         await in_thread(space.resume_attempt, space.kept)
@@ -463,7 +464,7 @@ class Run:
     ) -> RunEnded:
         order, space, store = self.order, self._context.workspace, self._context.host.chunks
         left_out: list[str] = []
-        packed = False
+        packed, discards = False, self.talk.planning or order.read_only
         try:
             if order.checkpoint is not None:  # it may have been stopped before it was opened
                 await in_thread(space.load_baseline)
@@ -481,7 +482,7 @@ class Run:
                 state = await in_thread(self._files.pack_state, left_out.append)
                 size = 0 if state is None else await in_thread(files.size_of, state, store)
                 ended = replace(ended, state=state, state_size=size)
-            if order.works_on and ended.value is not None and ended.files and not self.talk.planning:
+            if order.works_on and ended.value is not None and ended.files and not discards:
                 from mesh.agents.workspaces.works_on import change_of  # most nodes never need it
 
                 about = left_out.append, ended.check, list(map(space.without_paths, left_out))
@@ -493,7 +494,7 @@ class Run:
         self.note(left_out)
         self.live.flush()
         before = None if order.works_on else order.changes  # reporting no change would withdraw the open review
-        reported = replace(ended, files=before) if self.talk.planning else ended
+        reported = replace(ended, files=before) if discards else ended
         if order.saves:
             await in_thread(recovery.note, space.side, reported)
         if packed and not self.aborted:

@@ -79,17 +79,20 @@ class OwnProject:
         self.problem = ""
         if order.files is None:
             on_packed(packed)
+        if order.read_only:  # an answer needs no set-up, and has nothing to check
+            return replace(order, files=base, repo=True, project=Project())
         image = packed.start.image if order.files is None else (order.project or Project()).image
         return replace(order, files=base, repo=True, project=replace(project, image=image))
 
     def _pack(self, order: RunTask) -> BasePacked:
         """Pack the base as it is now, with the accepted changes that it lacks. This blocks."""
         repository = OwnRepository(self._top)
-        tip = repository.tip(branch := self._pool.base or repository.default_branch())
+        tip = repository.tip(self._pool.start_ref(branch := self._pool.base or repository.default_branch()))
         changes = lacking(repository, tip, [AcceptedChange(*astuple(one)) for one in order.builds_on])
         root = self._packer.pack_commit(merged(repository, tip, changes), tip)
         withheld = some(list(map(shown, self._packer.withheld)))[:MAX_WITHHELD]
-        start = Start(branch, tip, tuple(Accepted(*one) for one in changes), withheld, self._image_of(root))
+        image = "" if order.read_only else self._image_of(root)
+        start = Start(branch, tip, tuple(Accepted(*one) for one in changes), withheld, image)
         return BasePacked(run=order.run, root=root, start=start)
 
     def _image_of(self, base: bytes) -> str:

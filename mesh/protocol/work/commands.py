@@ -104,6 +104,7 @@ class TaskOptions(AgentOptions, ServiceOperation):
     trial: bool = False  # run only the set-up and the check, and no agent
     # The named swarms that get the task although they are blocked. None: all, since the user has just named them.
     despite_block: tuple[str, ...] | None = None
+    read_only: bool = False  # a question: it sends only words, and changes nothing. It holds for the conversation
 
 
 class AgentHistory(Struct, frozen=True, forbid_unknown_fields=True):

@@ -35,6 +35,7 @@ from mesh.protocol.spending import NO_USAGE, Allowance, MicroUsd, Tokens, Usage
 from mesh.protocol.task_events import MAX_EVENT
 from mesh.protocol.task_events import Name as RemarkId
 from wire.time import seconds
+from zenmesh.common.project_names import LETTERS, MAX_NAME
 
 MAX_VALUE = 1024 * 1024  # bytes of a task's input, and of its result
 MAX_LOG = 32 * 1024  # characters of an agent's log that come with its result
@@ -79,6 +80,8 @@ Choice = Annotated[str, Meta(max_length=128, pattern=r"^(?:[A-Za-z0-9][!-~]*)?\Z
 Presence = Annotated[int, Meta(ge=0, le=300)]  # seconds for which a client stays attached, and can answer
 Comment = Annotated[str, Meta(max_length=16_000)]  # of a project's owner
 BranchName = Annotated[str, Meta(max_length=255)]
+ProjectName = Annotated[str, Meta(max_length=MAX_NAME, pattern=rf"^[{LETTERS}]*\Z")]
+Commit = Annotated[str, Meta(max_length=70, pattern=r"^(?:[0-9a-f]+(?:-dirty)?)?\Z")]  # empty: not known
 Ahead = Annotated[int, Meta(ge=0, le=BOOKING_AHEAD_MS)]  # milliseconds from now
 SealedPermit = Annotated[bytes, Meta(max_length=MAX_PERMIT)]  # see `mesh.protocol.work.permits`
 
@@ -103,6 +106,8 @@ class Offer(Struct, frozen=True, array_like=True):
     about: Annotated[str, Meta(max_length=MAX_ABOUT)] = ""  # what its agents are for
     works_on: bool = False  # they work on the lender's project, and she reviews each change
     images: Listing = ()  # the registries, repositories and digests that a project may take its image from
+    project: ProjectName = ""  # the lender's project that they know or work on. `about` describes it
+    commit: Commit = ""  # of that project
 
     EARLIER_FIELDS = 8
 
@@ -358,6 +363,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     personal: Bytes32 | None = None  # root of the borrower's personal files
     memory_prefix: MemoryPrefix | None = None  # for a coding agent's tools
     chat: Chat | None = None
+    read_only: bool = False  # a question: the lender keeps none of the agent's changes
 
     EARLIER_FIELDS = 18
 
@@ -420,6 +426,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
             Feature.ROOT_IMAGES: bool(self.image),
             Feature.PROJECT_NEEDS: bool(self.project and (self.project.env or self.project.trial)),
             Feature.CHATS: self.chat is not None and self.chat.checks == "only",
+            Feature.PROJECTS: self.read_only,
         }
         features = [feature for feature, needed in used.items() if needed]
         if self.choices is not None:
@@ -480,6 +487,7 @@ class TaskResult(Struct, frozen=True, array_like=True):
     uncounted: bool = False  # the run may have spent more than `usage`: its lender has crashed, or forgotten it
     unfit: bool = False  # with `error`: the pool lacks what the project needs, so nothing has run
     ended_ms: Natural = 0  # by the lender's wall clock; 0: it does not say
+    commit: Commit = ""  # of the lender's project, as the agent had it
 
     EARLIER_FIELDS = 16
 

@@ -44,6 +44,7 @@ from mesh.protocol.work.copies.removals import Removals
 from mesh.protocol.work.copies.requests import DeletionRequests
 from mesh.protocol.work.directory.known_pools import KnownPools
 from mesh.protocol.work.directory.own_agents import OwnAgents
+from mesh.protocol.work.directory.projects import Projects
 from mesh.protocol.work.files import Files
 from mesh.protocol.work.lender.lending import Lending
 from mesh.protocol.work.lender.runs import Runs
@@ -131,6 +132,8 @@ def borrower_services(
     """
     store = TaskStore(context, archive)
     offers = ReceivedOffers(context, direct, lending.entitlement.blocks.why_distrusted, lending.lent_to_others)
+    known = KnownPools(context, offers)
+    projects = Projects(context, offers, known)
     requests = LeaseRequests(context, direct, offers)
     borrowing = Borrowing(context, direct, lending.problem, offers, requests)
     reservations = Reservations(context, offers, borrowing)
@@ -142,7 +145,7 @@ def borrower_services(
     reports = Reports(context, direct, files, ledger, store, tasks)
     deadlocks = Deadlocks(context, offers, tasks)
     calls = Calls(context, direct, store, submission, operations, deadlocks, memory, offers.why_blocked)
-    status = WorkStatus(context, lending, offers, reservations), KnownPools(context, offers)
+    status = WorkStatus(context, lending, offers, reservations, projects), known
     talks = ConversationList(store, answers), Rewinding(context, store, tasks, answers)
     checks = Checks(context, store, tasks)
     best_of = BestOf(context, store, offers, tasks, answers, checks)

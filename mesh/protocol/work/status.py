@@ -12,6 +12,7 @@ from mesh.protocol.task_events import escaped
 from mesh.protocol.work.borrower.offers import ReceivedOffers
 from mesh.protocol.work.borrower.reservations import Reservations
 from mesh.protocol.work.commands import GetAgents, GetLeases
+from mesh.protocol.work.directory.projects import Projects
 from mesh.protocol.work.lender.lending import Lending
 from wire.time import Instant
 
@@ -20,12 +21,18 @@ class WorkStatus(Service):
     """Answers `agents` and `leases` from the state of the borrower and the lender. It changes nothing."""
 
     def __init__(
-        self, context: Context, lending: Lending, offers: ReceivedOffers, reservations: Reservations
+        self,
+        context: Context,
+        lending: Lending,
+        offers: ReceivedOffers,
+        reservations: Reservations,
+        projects: Projects,
     ) -> None:
         self._context = context
         self._lending = lending
         self._offers = offers
         self._reservations = reservations
+        self._projects = projects
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {GetAgents: at_once(self._agents), GetLeases: at_once(self._leases)}
@@ -50,6 +57,8 @@ class WorkStatus(Service):
                 "about": escaped(offer.about) or None,
                 "works_on": offer.works_on,
                 "images": list(map(escaped, offer.images)),
+                "project": offer.project or None,
+                "commit": offer.commit or None,
             }
             for peer, offer in self._offers
             if peer != self._context.me.peer
@@ -59,6 +68,7 @@ class WorkStatus(Service):
             "agents": [{"swarm": self._context.me.name, **row} for row in self._lending.rows()],
             "draining": self._lending.draining,
             "offers": offers,
+            "projects": [project.row() for project in self._projects.all()],
             "allowed_types": None if allowed is None else list(allowed),
             "without_access": [{"swarm": swarm, "type": type_} for swarm, type_ in self._offers.without_access()],
             "runs": self._lending.recent_runs(),

@@ -6,9 +6,11 @@ import os
 from pathlib import Path
 from typing import IO
 
-from zenmesh.common.manifest import shown
+from zenmesh.common.manifest import MIB, shown
 from zenmesh.files.git import git
 from zenmesh.files.trees.errors import DirectoryError
+
+FETCH_BYTES = 256 * MIB  # the limits of a fetch leave room for a file of this size
 
 
 class OwnRepository:
@@ -52,11 +54,36 @@ class OwnRepository:
         return self.run("rev-parse", f"{commit}^{{tree}}").decode().strip()
 
     def tip(self, branch: str) -> str:
-        """Return the commit of a local branch, or else of a remote one such as origin/main."""
-        for ref in (f"refs/heads/{branch}", f"refs/remotes/{branch}"):
+        """Return the commit of a local branch, or else of a remote one such as origin/main, or of a full ref."""
+        for ref in [branch] if branch.startswith("refs/") else [f"refs/heads/{branch}", f"refs/remotes/{branch}"]:
             if found := self.run("show-ref", "--verify", "--hash", ref, may_fail=True):
                 return found.decode().strip()
         raise DirectoryError(f"{self.top} has no branch {shown(os.fsencode(branch))}")
+
+    def fetch(self, branch: str, ref: str) -> None:
+        """Fetch the remote's version of `branch` into `ref`. No other ref moves, not even origin/main.
+
+        `git push --force-with-lease` trusts that one to be what the owner has seen.
+        """
+        remote, source = self._upstream(branch)
+        only = "--refmap=", "--no-tags", "--no-prune", "--no-write-fetch-head", "--no-recurse-submodules"
+        variables = self.variables | {"SSH_ASKPASS_REQUIRE": "force", "SSH_ASKPASS": "false"}  # ssh asks nobody
+        arguments = "fetch", "--quiet", *only, "--", remote, f"+{source}:{ref}"
+        git.run(self.top, *arguments, variables=variables, limited=True, size=FETCH_BYTES)
+
+    def _upstream(self, branch: str) -> tuple[str, str]:
+        """Return the remote of a branch, and the branch's ref there."""
+        remotes = os.fsdecode(self.run("remote")).split()
+        tracked = "for-each-ref", "--format=%(upstream:remotename) %(upstream:remoteref)", f"refs/heads/{branch}"
+        remote, _, source = os.fsdecode(self.run(*tracked)).strip().partition(" ")
+        if remote in remotes:
+            return remote, source
+        remote, _, name = branch.partition("/")
+        if remote in remotes:
+            return remote, f"refs/heads/{name}"
+        if "origin" in remotes:
+            return "origin", f"refs/heads/{branch}"
+        raise DirectoryError(f"{self.top} has no remote for the branch {shown(os.fsencode(branch))}")
 
     def default_branch(self) -> str:
         """Return the main branch. The one that is checked out may hold private work, so it is the last choice."""

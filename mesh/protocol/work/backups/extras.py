@@ -37,7 +37,7 @@ PASSED_OVER = "after a takeover, the conversation went on from an earlier turn t
 
 _OUTCOME = (  # the fields of a task that come with its result
     *("value", "value_only", "exit_status", "output", "output_files", "exact", "result_files", "log", "warning"),
-    *("at", "agent", "conversation", "keeper", "checkpoint", "check", "plan", "heard"),
+    *("at", "agent", "conversation", "keeper", "checkpoint", "check", "plan", "heard", "commit"),
     *("blocked", "awaits", "comparison", "combination", "works_on", "swarms", "batch", "review", "diff", "builds_on"),
 )
 

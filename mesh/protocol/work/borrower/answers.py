@@ -173,6 +173,8 @@ class Answers:
             "decided_alone": list(task.decided_alone),
             "read": task.read,
             "dismissed": task.dismissed,
+            "read_only": task.read_only,
+            "commit": task.commit or None,
         }
 
     def _expected_ms(self, task: Task, now: Instant) -> int | None:

@@ -92,6 +92,8 @@ def _join_conversation(task: Task, last: Task) -> None:
         raise Refused(FailureKind.USAGE, f"task {last.id[:8]} is of type {last.type}, not {task.type}")
     if last.works_on and task.swarms not in ((), last.swarms):
         raise Refused(FailureKind.USAGE, f"this conversation works on a project of {last.at}, and stays there")
+    if task.read_only and not last.read_only:
+        raise Refused(FailureKind.USAGE, "--read-only holds for a whole conversation: begin a new one")
     task.works_on, task.builds_on = last.works_on, last.builds_on
     task.type, task.continues, task.conversation = last.type, last.id, last.conversation or last.id
     task.origin, task.repository = task.origin or last.origin, task.repository or last.repository

@@ -242,6 +242,7 @@ class Submission(Service):
             repository=options.repository or "",
             before_acceptance=options.before_acceptance,
             personal=_root(options.personal),
+            read_only=options.read_only,
         )
         draft.options = options
         if len(draft.packed_options) > MAX_PACKED:
@@ -312,7 +313,8 @@ class Submission(Service):
         offers = self._offers.matching(
             Requirements("", task.type, swarms=task.swarms, despite_block=task.despite_block)
         )
-        return not task.works_on and (not offers or any(one.coding_agent and not one.works_on for _, one in offers))
+        reads_them = not offers or any(one.coding_agent and not one.works_on for _, one in offers)
+        return reads_them and not (task.works_on or task.read_only)
 
     def _task(self, draft: Task, item: TaskItem, parent: Task | None) -> Task:
         text = bytes(item.input)
@@ -362,6 +364,8 @@ class Submission(Service):
             first.chat = chat_of(first, options.checked_tree, self._store, now)
         if first.works_on and first.order(first.submitted_ms).brings_files:
             raise Refused(FailureKind.REJECTED, f"the agent of this conversation {ONLY_WORDS}")
+        if first.read_only and (first.files or first.input_files or first.want_files or first.attachments):
+            raise Refused(FailureKind.USAGE, "a task with --read-only is a question: it sends and gets only words")
         if _tries_project(first):  # its pool starts on demand, so nothing is on offer yet
             self._check_room(tasks)
             return

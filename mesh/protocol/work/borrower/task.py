@@ -271,6 +271,10 @@ class Task(Struct, array_like=True, kw_only=True):
 
     packed_options: bytes = b""  # see `options`
 
+    # a question to a project
+    read_only: bool = False
+    commit: str = ""  # of the lender's project, as its agent had it
+
     @property
     def true_end_ms(self) -> int:
         """When it ended for its user. `ended_ms` is when this node knew, and decides how long it is kept."""
@@ -651,6 +655,7 @@ class Task(Struct, array_like=True, kw_only=True):
             personal=self.personal,
             memory_prefix=self.memory_prefix,
             chat=self.chat,
+            read_only=self.read_only,
         )
 
 

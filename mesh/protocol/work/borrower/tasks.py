@@ -839,7 +839,7 @@ def _keep_proposal(task: Task, attempt: Attempt, proposal: Proposal) -> None:
 def _keep_result(task: Task, attempt: Attempt, result: TaskResult) -> None:
     task.value, task.exit_status, task.check = result.value, result.exit_status, result.check
     task.result_files = result.files or (task.result_files if task.checkpoint or task.given else None)
-    task.heard = result.heard
+    task.heard, task.commit = result.heard, result.commit
     task.output, task.output_files = result.output, result.output_files
     task.exact = result.output is None and result.output_files is None
     if result.warning:

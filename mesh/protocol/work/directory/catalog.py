@@ -17,14 +17,14 @@ from mesh.protocol.core.notices import OwnEntryWanted
 from mesh.protocol.core.sendable import clipped
 from mesh.protocol.messages import Name, Natural
 from mesh.protocol.work.check_io import CHECKER
-from mesh.protocol.work.messages import MAX_ABOUT, Offer
+from mesh.protocol.work.messages import MAX_ABOUT, Offer, ProjectName
 from wire import cbor
 from wire.errors import DecodeError
 from wire.ids import SwarmId
 
 COLLECTION, KEY = "catalog", "pools"
 MAX_POOLS = 64
-ABOUT_BYTES = 5 * 1024  # of all `about` texts together, so that the largest catalog fits into one entry
+ABOUT_BYTES = 3 * 1024  # of all `about` texts together, so that the largest catalog fits into one entry
 
 
 class ListedPool(Struct, frozen=True, array_like=True):
@@ -36,6 +36,7 @@ class ListedPool(Struct, frozen=True, array_like=True):
     coding_agent: Annotated[str, Meta(max_length=64)] = ""
     works_on: bool = False
     about: Annotated[str, Meta(max_length=MAX_ABOUT)] = ""
+    project: ProjectName = ""
 
 
 ListedPools = Annotated[tuple[ListedPool, ...], Meta(max_length=MAX_POOLS)]
@@ -53,7 +54,7 @@ def is_public(pool: Pool) -> bool:
 
 
 def listed(offer: Offer) -> ListedPool:
-    return ListedPool(offer.type, offer.total, offer.cost_milli, offer.coding_agent, offer.works_on, offer.about)
+    return ListedPool(*(getattr(offer, name) for name in ListedPool.__struct_fields__))
 
 
 def listing(pools: Collection[Pool]) -> tuple[ListedPool, ...]:
@@ -67,6 +68,7 @@ def listing(pools: Collection[Pool]) -> tuple[ListedPool, ...]:
             coding_agent=pool.coding_agent,
             works_on=bool(pool.works_on),
             about=clipped(pool.about[:MAX_ABOUT], room),
+            project=pool.project,
         )
         for pool in pools
     )

@@ -30,6 +30,7 @@ from mesh.protocol.agent_io import (
     AgentGone,
     AgentReady,
     PoolsChanged,
+    ProjectSeen,
     ReportAgents,
     abilities_of,
     efforts_of,
@@ -106,7 +107,12 @@ class Lending(Service):
         return self._direct.table(guarded(self._context, heard, {Sender.LEASE_BORROWER: self._has_lease}, otherwise))
 
     def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
-        return {AgentReady: self._agent_ready, AgentGone: self._agent_gone, Departed: self._on_departed}
+        return {
+            AgentReady: self._agent_ready,
+            AgentGone: self._agent_gone,
+            ProjectSeen: self._project_seen,
+            Departed: self._on_departed,
+        }
 
     def begin(self, now: Instant, out: Outbox) -> None:
         if self._roster.agents:
@@ -197,6 +203,8 @@ class Lending(Service):
                 "about": agent.pool.about or None,
                 "works_on": bool(agent.pool.works_on),
                 "images": list(agent.pool.images),
+                "project": agent.pool.project or None,
+                "commit": self._roster.commit_of(agent.pool) or None,
             }
             for agent in self._roster.present()
         ]
@@ -430,6 +438,10 @@ class Lending(Service):
                 self.end(lent, "the lender no longer lends to you", now, out)
             elif not self._entitlement.may_keep(lent) and (lent.run is None or not lent.run.started):
                 self.end(lent, "its agent is no longer lent", now, out)
+        self._publish(now, out)
+
+    def _project_seen(self, notice: ProjectSeen, now: Instant, out: Outbox) -> None:
+        self._roster.commits[notice.type] = notice.commit
         self._publish(now, out)
 
     def _agent_ready(self, notice: AgentReady, now: Instant, out: Outbox) -> None:

@@ -32,7 +32,7 @@ HEAD_START = seconds(0.05)  # the delay of offers for each rank that a waiting b
 OFFERS_PAUSE = seconds(2)  # between two reports of free agents to a member that does not wait
 DRIFT_PAUSE = seconds(15)  # the same, while a pool at work has about as many free agents as was told
 LISTINGS_BYTES = 24 * 1024  # of hosts, tools, models and images, in all offers together
-ABOUT_BYTES = 13 * 1024  # of the `about` texts, in all offers together
+ABOUT_BYTES = 6 * 1024  # of the `about` texts, in all offers together
 LOOK_AT_CLOCK = seconds(60)  # while a pause lasts: the wall clock may be set, and the machine may sleep
 
 
@@ -113,6 +113,8 @@ class OwnOffers:
             about=clipped(pool.about[:MAX_ABOUT], ABOUT_BYTES // max(1, len(self._roster.pools))),
             works_on=bool(pool.works_on),
             images=_listing(pool.images, room),
+            project=pool.project,
+            commit=self._roster.commit_of(pool),
         )
 
     def _waiters(self, type_: str) -> list[PeerId]:

@@ -182,6 +182,7 @@ class Roster:
         self.stopping: dict[str, tuple[PeerId, str]] = {}  # runs without a lease: their borrower and conversation
         self.arriving: dict[bytes, Arriving] = {}  # by lease
         self.forwarding: dict[tuple[PeerId, bytes], PeerId] = {}  # (borrower, lease): where its agent has moved
+        self.commits: dict[str, str] = {}  # of the pools' projects, by type
         self._runs_begun = 0
         self.configure(context.config.agents, context.config.blocked)
 
@@ -195,6 +196,10 @@ class Roster:
         for agent in self.agents.values():
             agent.retired = agent.name not in wanted
             agent.ready &= not agent.retired
+
+    def commit_of(self, pool: Pool) -> str:
+        """Return the commit that a pool's project was last seen at. Empty if it has none."""
+        return self.commits.get(pool.type, "") if pool.project else ""
 
     def present(self) -> list[Agent]:
         """Configured agents, and retired ones that finish a run."""

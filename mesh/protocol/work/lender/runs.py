@@ -315,6 +315,7 @@ class Runs(Service):
             personal=order.personal,
             options=order.options,
             chat=chat,
+            read_only=order.read_only,
         )
         out.add(Instruct(order=task))
 
@@ -681,6 +682,7 @@ class Runs(Service):
             ended_ms=self._context.wall_ms(now),
             heard=_heard(ended),
             room=self._backlogs.room_after(run, now),
+            commit=self._roster.commit_of(run.pool),
         )
 
     def _wanted_back(self, lent: LentLease, now: Instant) -> bool:

@@ -77,6 +77,7 @@ class Draft(Struct, frozen=True, array_like=True, kw_only=True):
     start: Start = Start()  # until there is a base, it has only the changes to build on
     lacks: str = ""  # a warning about changes of earlier tasks that the base lacks
     size: Natural = 0  # bytes of `changes`
+    read_only: bool = False  # its turns are questions. Each gets the newest base, and leaves no change
 
     @property
     def key(self) -> tuple[PeerId, str]:
@@ -141,7 +142,11 @@ class Drafts(Service):
         draft = self._drafts.get((borrower, order.conversation))
         if draft is None or (draft.type, draft.repo) != (pool.type, pool.works_on):
             draft = Draft(borrower=borrower, conversation=order.conversation, type=pool.type, repo=pool.works_on)
+            draft = replace(draft, read_only=order.read_only)
             self._make_room(borrower, out)
+        has_begun = draft.base is not None
+        if draft.read_only:
+            draft = replace(draft, base=None)
         if draft.base is None:
             draft = replace(draft, start=Start(builds_on=needed.accepted), lacks=needed.warning)
         has_history = not self._conversations.absent(borrower, order.conversation, pool.type)
@@ -160,7 +165,8 @@ class Drafts(Service):
             repo=True,
             want_files=True,
             takes_checkpoints=True,
-            resumes=has_history and draft.base is not None,
+            resumes=has_history and has_begun,
+            read_only=draft.read_only,
             checkpoint=Checkpoint(pool.coding_agent, draft.changes),
         )
 
@@ -185,7 +191,8 @@ class Drafts(Service):
         self._keep(draft, now, out)
         anew = draft.turn == 1 and draft.task != draft.conversation
         warning = "; ".join(filter(None, (draft.lacks, ANEW if anew else result.warning)))[:512]
-        return draft, replace(result, files=None, checkpoint=None, conversation_s=0, room=0, warning=warning)
+        result = replace(result, files=None, checkpoint=None, conversation_s=0, room=0)
+        return draft, replace(result, warning=warning, commit=draft.start.tip)
 
     def reviewed(self, key: tuple[PeerId, str], waits: bool, comment: str, now: Instant, out: Outbox) -> None:
         """Record whether a draft's change waits for a review. `comment` is set if the owner sent it back."""

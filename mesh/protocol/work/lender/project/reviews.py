@@ -124,7 +124,7 @@ class Reviews(Service):
             if review.draft.task == order.task and review.result is not None:
                 return replace(review.result, run=order.run, proposal=review.proposal(review.result))
         taken = {one.draft.conversation for one in reviews if one.is_open} | self._drafts.working(borrower)
-        if len(taken - {order.conversation}) >= MAX_WAITING:
+        if len(taken - {order.conversation}) >= MAX_WAITING and not order.read_only:
             return later(f"{MAX_WAITING} changes that you asked for wait for the review of {me}")
         return None
 
@@ -153,6 +153,8 @@ class Reviews(Service):
 
     def turn_ended(self, draft: Draft, ended: RunEnded, result: TaskResult, now: Instant, out: Outbox) -> TaskResult:
         """Open a review if a successful turn changed this node's project. Return the result for the borrower."""
+        if draft.read_only:
+            ended = replace(ended, files=None)
         draft, result = self._drafts.ended(draft, ended, result, now, out)
         unchecked = ended.change is not None and ended.change.check and ended.check is None  # after a rejected plan
         if draft.base is None or ended.files is None or result.error or result.lost or unchecked:
@@ -259,7 +261,8 @@ class Reviews(Service):
     def _based(self, review: Review) -> Based:
         draft, pool = review.draft, self._roster.pools.get(review.draft.type)
         assert draft.base is not None, "a review has a base"
-        return Based(draft.repo, draft.start.branch or (pool.base if pool else ""), draft.base)
+        branch = pool.start_ref(draft.start.branch or pool.base) if pool else draft.start.branch
+        return Based(draft.repo, branch, draft.base)
 
     def _accept(self, request_id: int, asked: AcceptReview, now: Instant, out: Outbox) -> None:
         review = self._find(asked.review)

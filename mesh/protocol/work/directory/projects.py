@@ -1,0 +1,88 @@
+"""The projects that this swarm can ask: those that pools know or work on, also while their owners are away."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from consensus.membership import Member
+from mesh.protocol.commands import FailureKind
+from mesh.protocol.core.context import Context
+from mesh.protocol.task_events import escaped
+from mesh.protocol.work.borrower.answers import Refused, Row
+from mesh.protocol.work.borrower.offers import ReceivedOffers
+from mesh.protocol.work.directory.catalog import ListedPool
+from mesh.protocol.work.directory.known_pools import KnownPools
+from mesh.protocol.work.messages import Offer
+from wire.ids import SwarmId
+from zenmesh.common.policy import forbidden_text
+from zenmesh.common.project_names import full_name
+from zenmesh.errors import Rejected, UsageError
+
+
+class OfferedProject(NamedTuple):
+    """A project, and the pool that answers for it. Its owner wrote `about`."""
+
+    name: str  # with its owner: alice/api
+    owner: str
+    swarm: SwarmId  # the owner's id
+    type: str
+    about: str
+    commit: str  # empty while its owner is offline
+    takes_changes: bool
+    answers: bool  # False: the owner's node is too old for questions
+    unavailable: str  # why it takes no task now
+
+    def row(self) -> Row:
+        """Return it as a row of `zenmesh.results`."""
+        return {name: None if value == "" else value for name, value in self._asdict().items() if name != "swarm"}
+
+
+class Projects:
+    """Finds projects among the known pools."""
+
+    def __init__(self, context: Context, offers: ReceivedOffers, known: KnownPools) -> None:
+        self._context = context
+        self._offers = offers
+        self._known = known
+
+    def all(self) -> list[OfferedProject]:
+        """Return the projects by name. Of two pools for one project, that which takes changes counts."""
+        found = [
+            self._project(member, pool)
+            for member in self._context.chain.members()
+            for pool in self._known.of(member)
+            if pool.project or pool.works_on
+        ]
+        found.sort(key=lambda one: (one.takes_changes, not one.unavailable))
+        return sorted({one.name: one for one in found}.values())
+
+    def find(self, name: str) -> OfferedProject:
+        """Return the project of this name, with or without its owner. Raises Refused."""
+        projects = {one.name: one for one in self.all()}
+        try:
+            return projects[full_name(name, projects)]
+        except UsageError as error:
+            raise Refused(FailureKind.USAGE, str(error)) from None
+        except Rejected as error:
+            raise Refused(FailureKind.REJECTED, str(error)) from None
+
+    def _project(self, member: Member, pool: ListedPool) -> OfferedProject:
+        offer = self._known.offers_of(member).get(pool.type)
+        return OfferedProject(
+            name=f"{member.name}/{pool.project or escaped(pool.type)}",  # an older node names no project
+            owner=member.name,
+            swarm=member.swarm,
+            type=pool.type,
+            about=escaped(pool.about),
+            commit="" if offer is None else offer.commit,
+            takes_changes=pool.works_on,
+            answers=bool(pool.project),
+            unavailable=self._why_unavailable(member, pool, offer),
+        )
+
+    def _why_unavailable(self, member: Member, pool: ListedPool, offer: Offer | None) -> str:
+        if offer is not None:
+            return escaped(offer.paused) if offer.total else f"the node of {member.name} takes no new work"
+        if self._offers.is_forbidden(pool.type):
+            return forbidden_text(pool.type, self._offers.allowed_types() or ())
+        return f"{member.name} is offline"

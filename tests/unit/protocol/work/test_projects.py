@@ -1,0 +1,67 @@
+"""Offers name their projects. A question to one changes nothing there, and its answer names a commit."""
+
+from dataclasses import replace
+
+import pytest
+
+from chaos.coding import MAINTAINER
+from mesh.protocol.agent_io import ProjectSeen
+from mesh.protocol.events import Notice
+from mesh.protocol.work.commands import GetAgents, TaskSubmit
+from mesh.protocol.work.lender.project import reviews
+from mesh.protocol.work.review_commands import ListReviews
+from tests.support.borrower import ask, pool, refused, restart, sim_of, submit
+from wire.time import SECOND
+
+API = replace(MAINTAINER, type="api-dev", project="api")
+COMMIT = "c0ffee" * 6 + "beef"
+
+
+@pytest.fixture
+def sim():
+    docs = replace(pool(), knows="/docs", project="docs", lend_to=("alpha",))
+    return sim_of({"beta": (API, docs)}, "alpha", "beta", "gamma")[0]
+
+
+def projects(sim, name="alpha"):
+    return {row["name"]: row for row in ask(sim, name, GetAgents())["projects"]}
+
+
+def question(sim, **fields):
+    return submit(sim, "alpha", type=API.type, data=b"how are orders cancelled?", wait_s=30, **fields)
+
+
+def test_a_project_is_listed_for_its_borrowers_also_while_its_owner_is_away(sim):
+    sim.world.deliver(sim["beta"], Notice(body=ProjectSeen(type=API.type, commit=COMMIT)))
+    sim.world.run(SECOND)
+    assert projects(sim)["beta/api"] == {
+        "name": "beta/api",
+        "owner": "beta",
+        "type": "api-dev",
+        "about": "the API",
+        "commit": COMMIT,
+        "takes_changes": True,
+        "answers": True,
+        "unavailable": None,
+    }
+    assert not projects(sim)["beta/docs"]["takes_changes"]
+    assert list(projects(sim, "gamma")) == ["beta/api"]
+    sim.world.crash(sim["beta"])
+    sim.world.run(60 * SECOND)
+    restart(sim, "alpha")
+    assert [row["unavailable"] for row in projects(sim).values()] == ["beta is offline"] * 2
+
+
+def test_a_question_opens_no_review_and_waits_for_none(sim, monkeypatch):
+    monkeypatch.setattr(reviews, "MAX_WAITING", 1)
+    change = question(sim)
+    first = question(sim, read_only=True)
+    further = question(sim, continues=first["id"])
+    assert [(one["state"], one["read_only"], one["review"]) for one in (first, further)] == [("DONE", True, None)] * 2
+    assert [review["id"] for review in ask(sim, "beta", ListReviews())["reviews"]] == [change["review"]["id"]]
+    assert "whole conversation" in refused(sim, "alpha", TaskSubmit(continues=change["id"], read_only=True)).message
+
+
+def test_a_question_takes_no_files(sim):
+    with_files = TaskSubmit(type=pool().type, files="ab" * 32, read_only=True)
+    assert "only words" in refused(sim, "alpha", with_files).message
