@@ -180,7 +180,8 @@ def test_a_decision_is_printed_or_written_once(alpha: Machine, beta: Machine, tm
     file = tmp_path / "d.json"
     written = beta.json("decisions", "--id", decided["proposal"], "--output", str(file))
     assert (written["file"], "proof" in written) == (str(file), False)
-    assert json.loads(file.read_text()) == decided
+    assert json.loads(file.read_text()) | {"votes": decided["votes"]} == decided
+    assert "votes" not in json.loads(file.read_text())  # earlier releases verify it too
     again = beta("decisions", "--id", decided["proposal"], "--output", str(file))
     assert (again.code, "is there already: name another file" in again.err) == (2, True)
     other = beta("decisions", "--id", decided["proposal"], "--output", str(tmp_path / "e.json"))
