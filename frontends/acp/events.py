@@ -13,6 +13,7 @@ from acp import schema
 from frontends.acp import markdown
 from frontends.acp.editor import Content, Editor, text_content
 from frontends.acp.paths import local_path
+from frontends.text.task_events import asked_title
 from mesh.protocol.task_events import Action, escaped
 from zenmesh.common.times import expected_text
 
@@ -90,6 +91,11 @@ class TurnView:
                 editor.note("The turn goes on in another process.")
             case "said" | "question" | "plan" | "answered":
                 self._talk(event, replay)
+            case "asked":
+                editor.note(markdown.label(asked_title(event)))
+                for line in markdown.block(text).split("\n"):
+                    editor.say(line, "note")
+                editor.end_message()
 
     def show_reason(self, info: TaskInfo) -> None:
         """Show why the task waits at this node."""

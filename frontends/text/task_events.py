@@ -21,6 +21,7 @@ OUTPUT_LINES = 4
 FAILURE_LINES = 12
 DIFF_LINES = 24
 COMMAND_LINES = 6
+ANSWER_LINES = 24  # of another project
 WIDTH = 240  # characters of one line of output or of a diff
 RUNNING_CALLS = 4  # the most running tool calls that are shown at once
 MAX_OPEN = 100  # open tool calls that are tracked; a lender might never end them
@@ -114,6 +115,8 @@ class EventView:
                 self._cost += [f"about {usd}"] if (usd := usd_text(event["usd"])) else []
             case "said" | "question" | "plan" | "answered":
                 yield from self._talk(event)
+            case "asked":
+                yield from self._asked(event)
             case "review" if event["state"] != "waiting":  # a pending review is shown with the final output
                 yield from self._begin(event["seq"])
                 state = " ".join(filter(None, [event["state"].replace("_", " "), event["branch"]]))
@@ -168,6 +171,16 @@ class EventView:
         if lines:
             yield from self._begin(event["seq"])
             yield from ((("> " if self._styled else f"[{kind}] ", "cyan"), (line, "cyan")) for line in lines)
+
+    def _asked(self, event: TaskEvent) -> Iterator[Row]:
+        """Show all of a question, since it has left for another team, and the beginning of its answer."""
+        lines = event["text"].splitlines()
+        yield from self._begin(event["seq"])
+        yield self._title("project", asked_title(event), "red" if event["state"] == "failed" else "magenta")
+        for line in lines if event["state"] == "asked" else _first(lines, ANSWER_LINES):
+            yield ("  │ " if self._styled else "  | ", "dim"), (line, "")
+        if event["state"] != "asked" and len(lines) > ANSWER_LINES:
+            yield self._remark("project", f"`zenmesh task wait {event['id'][:8]}` shows all of it")
 
     def _todos(self, event: TaskEvent) -> Iterator[Row]:
         items = [(_MARKS[item["status"]], item["text"]) for item in event["items"]]
@@ -228,6 +241,21 @@ class LastWords:
             self.lines, self._has_ended = deque(event["text"].splitlines(), maxlen=1000), True
         elif event["kind"] in ("tool", "tool_start", "said", "question") or event.get("what") == "check":
             self._has_ended = True
+
+
+def asked_title(event: TaskEvent) -> str:
+    """Return the line above a question to another project, or above its answer, with the commit and the cost."""
+    project, tokens = event["project"], event["input_tokens"] + event["output_tokens"]
+    if event["state"] == "asked":
+        return f"Question to {project}"
+    commit, dirty, _ = event["commit"].partition("-dirty")
+    details = [
+        f"commit {commit[:8]}{dirty}" if commit else "",
+        f"{tokens:,} tokens" if tokens else "",
+        f"about {usd}" if (usd := usd_text(event["usd"])) else "",
+    ]
+    title = f"Answer of {project}" if event["state"] == "answered" else f"No answer from {project}"
+    return f"{title} ({', '.join(filter(None, details))})" if any(details) else title
 
 
 def is_note(event: TaskEvent) -> bool:

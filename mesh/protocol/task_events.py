@@ -21,6 +21,7 @@ FETCHING = "its directory is on the way"  # the note of a run while its lender f
 MAX_TODOS = 50
 MAX_FIELDS = 8  # of a question
 MAX_OPTIONS = 12  # of a field
+CONSENT = "allow-"  # begins the id of a question that the borrower's own node puts to its user
 
 Count = Annotated[int, Meta(ge=0, le=1 << 53)]
 Call = Annotated[str, Meta(min_length=1, max_length=64)]  # names a tool call within one attempt
@@ -180,8 +181,22 @@ class Reviewed:
     branch: str = ""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Asked:
+    """A question has gone to another project, or has ended. `text` is the question, its answer, or why it failed."""
+
+    id: Name  # of the question's task
+    project: str
+    text: str
+    state: Literal["asked", "answered", "failed"] = "asked"
+    commit: str = ""
+    input_tokens: Count = 0
+    output_tokens: Count = 0
+    usd: float | None = None
+
+
 Talk = Said | Question | Plan | Answered
-Event = ToolStart | ToolOutput | ToolEnd | Diff | Todos | Wait | Cost | Restart | Partial | Talk | Reviewed
+Event = ToolStart | ToolOutput | ToolEnd | Diff | Todos | Wait | Cost | Restart | Partial | Talk | Reviewed | Asked
 
 KINDS: Mapping[str, type[Event]] = {
     "tool_start": ToolStart,
@@ -198,6 +213,7 @@ KINDS: Mapping[str, type[Event]] = {
     "plan": Plan,
     "answered": Answered,
     "review": Reviewed,
+    "asked": Asked,
 }
 LINES = ("text", "thought", "tool", "stdout", "stderr")
 TALK = ("said", "question", "plan", "answered")
@@ -237,7 +253,9 @@ def checked(kind: str, text: str) -> Pair | None:
     if kind in LINES:
         return kind, escaped(text)[:MAX_EVENT]
     event = decode(kind, text)
-    return None if event is None else encode(event)
+    if event is None or (isinstance(event, Talk) and event.id.startswith(CONSENT)):
+        return None
+    return encode(event)
 
 
 def as_line(kind: str, text: str) -> Pair | None:
@@ -247,6 +265,8 @@ def as_line(kind: str, text: str) -> Pair | None:
             return "tool", title
         case ToolEnd(text=title, failed=True):
             return "tool", f"failed: {title}"
+        case Asked(project=project, state=state):
+            return "tool", f"question to {project}: {state}"
     return None if kind in KINDS else (kind, text)
 
 

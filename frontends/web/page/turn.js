@@ -2,7 +2,7 @@
 
 import { h } from "./dom.js";
 import { AWAITED, folded, todoList, toolCall } from "./events.js";
-import { cost, duration, number, plain, pretty, shortId, tokens, visible } from "./format.js";
+import { cost, dollars, duration, number, plain, pretty, shortId, tokens, visible } from "./format.js";
 import { markdown } from "./markdown.js";
 import { planCard, questionCard } from "./questions.js";
 import { notice } from "./widgets.js";
@@ -106,10 +106,23 @@ function shown(block, task, trees, act) {
             return h("p.note", {}, `Waited for ${AWAITED[block.what]}${text && ": "}${visible(text)}`);
         case "restart":
             return h("p.note", {}, "The turn goes on in another process.");
+        case "asked":
+            return askedCard(block);
         case "notice":
             return h("p.note", {}, visible(plain(text)));
     }
     return null;
+}
+
+/** Returns a question to another project, or its answer with the commit and the cost. */
+function askedCard(event) {
+    const { project, state, text, commit, usd } = event;
+    const title = { asked: "Question to", answered: "Answer of" }[state] ?? "No answer from";
+    const spent = usd === null ? tokens(event) > 0 && `${number(tokens(event))} tokens` : dollars(usd);
+    const details = [commit && `commit ${visible(commit).replace(/^(\w{8})\w*/, "$1")}`, spent].filter(Boolean);
+    const name = h("strong", {}, `${title} ${visible(project)}`);
+    const head = h("header", {}, name, h("small.muted", {}, details.join(" · ")));
+    return h("div.panel", {}, head, h("p", {}, visible(plain(text))));
 }
 
 function todoCard(items) {

@@ -99,7 +99,8 @@ class Live:
             case task_events.Question() | task_events.Plan() as asked:
                 self.question, self.question_seq = asked, line.seq
                 self.in_plan_mode = line.kind == "plan" or self.in_plan_mode
-                if isinstance(asked, task_events.Question) and len(self.asked) < MAX_ASKED:
+                of_agent = not asked.id.startswith(task_events.CONSENT)
+                if isinstance(asked, task_events.Question) and of_agent and len(self.asked) < MAX_ASKED:
                     self.asked[asked.id] = _brief(asked)
             case task_events.Answered(id=id_, approved=approved):
                 self.question = None if self.question and self.question.id == id_ else self.question
