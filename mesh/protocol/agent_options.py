@@ -32,6 +32,7 @@ class AgentOptions:
 
     memory_prefix: MemoryPrefix | None = None  # the task may use the shared keys that begin with it
     start_in: Subdirectory | None = None  # in a chat: where the agent begins, below the top of `files`
+    project_tools: bool = False  # it gets the tools for other projects. That grants nothing: `ask` does, or her yes
 
 
 # A task with one of these options goes only to lenders with the feature. An older lender ignores any other option.

@@ -3,4 +3,5 @@
 EXAMPLES = {
     "memory_prefix": "notes/",
     "start_in": "src",
+    "project_tools": True,
 }

@@ -52,6 +52,7 @@ class TaskOptions(TypedDict, total=False):
     start_in: str | None
     despite_block: Sequence[str] | None
     read_only: bool
+    project_tools: bool
 
 
 class Derived(Enum):
@@ -120,6 +121,7 @@ _SPENDING = _all(
     SAME, turn=_EACH_TURN, send_back=WITHIN, retry=WITHIN, attempt=SHARE, check_run=_LOCAL, subtask=WITHIN
 )
 _RIGHT = _all(_ON_REQUEST, say=SAME, retry=SAME, attempt=SAME, subtask=WITHIN)
+_ASKING = _all(_ON_REQUEST, turn=SAME, chat=SAME, say=SAME, send_back=SAME, retry=SAME, attempt=SAME)
 _ONCE = _all(_ONE_TASK, retry=SAME, attempt=SAME)
 
 # fmt: off
@@ -201,6 +203,10 @@ _ROWS = (
     Setting(
         "subtask_depth", int, "--subtask-depth N", "Let the agent submit subtasks, N levels deep.",
         _RIGHT, "submit map", bounds=(0, 4), stored="subtask_depth",
+    ),
+    Setting(
+        "project_tools", bool, "", "The agent has tools for other projects. Your node sets it as needed.",
+        _ASKING, stored="options",
     ),
     Setting(
         "setup", str, "--setup COMMAND", "Run this before the agent, such as 'npm ci'.",

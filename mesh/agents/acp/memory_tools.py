@@ -37,7 +37,7 @@ def memory_tools(prefix: str) -> dict[str, Tool]:
     yours = f"Your keys begin with {prefix}\n"
 
     def list_keys(prefix: str = prefix, after: str | None = None) -> str:
-        page = _call("shared/list", given(prefix=prefix, after=after or None, limit=PAGE))
+        page = call_node("shared/list", given(prefix=prefix, after=after or None, limit=PAGE))
         keys = sorted(key for of_kind in page["keys"].values() for key in of_kind)
         more = "\nThere are more keys. Call again with the last one as `after`." if "next" in page else ""
         return yours + quoted(keys) + more
@@ -68,15 +68,16 @@ def memory_tools(prefix: str) -> dict[str, Tool]:
 
 
 def _read(key: str, offset: int = 0) -> str:
-    return quoted(_call("shared/get", {"key": key})["value"], max(0, offset))
+    return quoted(call_node("shared/get", {"key": key})["value"], max(0, offset))
 
 
 def _write(key: str, value: str) -> str:
-    _call("shared/put", {"key": key, "value": value})
+    call_node("shared/put", {"key": key, "value": value})
     return f"Wrote {key}."
 
 
-def _call(operation: str, fields: Json) -> Json:
+def call_node(operation: str, fields: Json) -> Json:
+    """Send an operation to the borrower's node, through the task socket."""
     return Session(open_transport(None, None), 0, lambda _: None, None).call(operation, fields)
 
 

@@ -27,6 +27,11 @@ class Record(msgspec.Struct):
     personal: str = ""  # the version of the borrower's personal files. An agent reads them only when it starts
     memory_prefix: str = ""  # of the last turn. An agent also gets its tools only when it starts
     start_in: str = ""  # the directory of the session, below the task's
+    project_tools: bool = False  # like `memory_prefix`
+
+    @property
+    def has_tools(self) -> bool:
+        return bool(self.memory_prefix) or self.project_tools
 
     @classmethod
     def load(cls, home: str) -> Record:

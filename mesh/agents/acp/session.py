@@ -177,19 +177,22 @@ class Session:
         work = _below(work, record.start_in) if self.agent.resumes_anywhere else work
         async with asyncio.timeout(START_S):
             self._hello = await self.connection.initialize(acp.PROTOCOL_VERSION, client_capabilities=_CLIENT)
-            servers = [self._serve_memory(record.memory_prefix)] if record.memory_prefix and self.takes_tools else []
+            servers = [self._serve_tools(record)] if record.has_tools and self.takes_tools else []
             opened = await self._load(record, work, servers) if record.session else None
             if opened is None:
                 opened = await new_session(self.connection, self._can, work, servers)
                 record.session, record.heard, self.is_new = opened.session_id, {}, True
         self.id, self.options = record.session, Options(self.connection, record.session, opened, self.agent.mode)
 
-    def _serve_memory(self, prefix: str) -> McpServer:
-        """Serve the tools for the shared memory until the session closes. Other turns do not load these modules."""
+    def _serve_tools(self, record: Record) -> McpServer:
+        """Serve the tools of zenmesh until the session closes. Turns without tools do not load these modules."""
         from mesh.agents.acp.memory_tools import memory_tools
-        from mesh.agents.acp.tool_server import serving
+        from mesh.agents.acp.tool_server import project_tools, serving
 
-        return self._stack.enter_context(serving(memory_tools(prefix)))
+        tools = project_tools() if record.project_tools else {}
+        if record.memory_prefix:
+            tools |= memory_tools(record.memory_prefix)
+        return self._stack.enter_context(serving(tools))
 
     async def _load(self, record: Record, work: str, servers: list[McpServer]) -> Opened | None:
         """Load the session, or return None. Drop from `record.heard` the messages that its history lacks."""

@@ -28,6 +28,7 @@ Update = schema.ToolCallStart | schema.ToolCallProgress | schema.ToolCallUpdate
 
 _FENCED = re.compile(r"(`{3,})\w*\n(.*)\n\1\s*", re.DOTALL)
 _OF_MEMORY = re.compile(r"(?:mcp__)?zenmesh[_: ]+memory_(list|read|write)")  # each agent spells it differently
+_OF_PROJECTS = re.compile(r"(?:mcp__)?zenmesh[_: ]+(projects|ask)")
 _ERROR_TAG = re.compile(r"</?tool_use_error>")
 
 
@@ -37,7 +38,8 @@ class ToolCall:
     def __init__(self, name: str, work: str, emit: Callable[[Event], None]) -> None:
         self._name, self._work, self._emit = name, work, emit
         self._title, self._command, self._path = "tool", "", ""
-        self._memory_title = ""  # names the key, which the agent's own title does not
+        self._own_title = ""  # for a tool of zenmesh: the agent's own title names no key and no project
+        self._of_projects = False  # the borrower's node shows questions and answers, so this shows only an error
         self._action: Action = "other"
         self._start: ToolStart | None = None
         self._ended = False
@@ -56,6 +58,8 @@ class ToolCall:
         runs = update.status not in (None, "pending")
         # Claude Code announces a call without arguments, sends them next, and never says that the call runs.
         has_arguments = update.raw_input and not isinstance(update, schema.ToolCallStart)
+        if self._of_projects and self._start is None and update.status != "failed":
+            return
         if self._start is None and (granted or runs or has_arguments or self._command):
             self._start = self._started()
             self._emit(self._start)
@@ -88,7 +92,11 @@ class ToolCall:
         self._title = update.title or self._title
         if tool := _OF_MEMORY.fullmatch(self._title):
             key = _field(update.raw_input, "key") or _field(update.raw_input, "arguments", "key") or ""
-            self._memory_title = f"{tool[1].capitalize()} shared memory {key}"
+            self._own_title = f"{tool[1].capitalize()} shared memory {key}"
+        elif tool := _OF_PROJECTS.fullmatch(self._title):
+            name = _field(update.raw_input, "project") or _field(update.raw_input, "arguments", "project")
+            self._own_title = "List projects" if tool[1] == "projects" else f"Ask {name or 'a project'}"
+            self._of_projects = True
         if update.kind in get_args(Action):
             self._action = cast(Action, update.kind)
         if isinstance(command := _field(update.raw_input, "command"), str):
@@ -100,8 +108,8 @@ class ToolCall:
 
     def _started(self) -> ToolStart:
         title, action, path = self._title, self._action, self._path
-        if self._memory_title:
-            title, action = self._memory_title, "other"
+        if self._own_title:
+            title, action = self._own_title, "other"
         if action in ("read", "edit", "delete") and path and f" {path}" not in title:
             title = f"{action.capitalize()} {path}"
         return ToolStart(

@@ -11,6 +11,7 @@ token in its command line.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import json
 import os
 import secrets
@@ -25,7 +26,8 @@ from typing import Any
 
 from acp import schema
 
-from mesh.agents.acp.memory_tools import Json, Tool
+from mesh.agents.acp.memory_tools import Json, Tool, call_node
+from mesh.agents.acp.project_tools import READ_ONLY, ProjectTools, tools_of
 from zenmesh.errors import UsageError, ZenmeshError
 
 NAME = "zenmesh"
@@ -33,6 +35,18 @@ VERSIONS = ("2025-06-18", "2025-03-26", "2025-11-25")  # the first is for a clie
 MAX_REQUEST = 1 << 20  # bytes
 _TYPES = {"string": str, "integer": int}
 _NO_SUCH_METHOD = {"code": -32601, "message": "no such method"}
+
+
+def project_tools() -> dict[str, Tool]:
+    """Return the methods of `ProjectTools` as tools, by name."""
+    tools = {}
+    for name, method in tools_of(ProjectTools(call_node)).items():
+        required, optional = Json(), Json()
+        for parameter in inspect.signature(method, eval_str=True).parameters.values():
+            schemas = required if parameter.default is parameter.empty else optional
+            schemas[parameter.name] = {"type": "integer" if parameter.annotation is int else "string"}
+        tools[name] = Tool(inspect.getdoc(method) or "", required, optional, method, writes=name not in READ_ONLY)
+    return tools
 
 
 @contextmanager

@@ -45,6 +45,10 @@ REJECTED = "The plan is not approved. Revise it, and propose it again:"
 NOBODY = "nobody is attached"
 NOT_APPROVED = "the answer is a plan that nobody has approved yet"
 NO_TOOLS = "this agent has no tools for the shared memory, because it cannot use an MCP server over HTTP"
+PROJECTS = (
+    "If your work depends on a project of another team, do not guess how it works: the tools projects and ask of the "
+    "MCP server zenmesh list such projects, and put a question to an agent that reads their code."
+)
 _UNFINISHED = {
     "max_tokens": "the model's answer reached its length limit",
     "max_turn_requests": "the agent reached its limit of model requests in one turn",
@@ -85,7 +89,8 @@ async def take_turn(
     attachments = [*(name for words in unheard for name in words.attachments), *borrower.attachments]
     all_notes, before = [*notes, *_notes(agent, record, task if repeats else None)], running_commands()
     link(borrower.links, home)
-    earlier_prefix = record.memory_prefix
+    earlier_prefix, could_ask = record.memory_prefix, record.project_tools
+    record.project_tools = borrower.options.project_tools
     record.personal, record.memory_prefix = borrower.personal, borrower.options.memory_prefix or ""
     turn = _Turn(used, transcript, borrower, record, home)
     try:
@@ -94,6 +99,8 @@ async def take_turn(
                 transcript.warn(NO_TOOLS)
             elif record.memory_prefix != ("" if used.is_new else earlier_prefix):
                 record.notes.append(_memory_note(record.memory_prefix))
+            if record.project_tools and used.takes_tools and (used.is_new or not could_ask):
+                record.notes.append(PROJECTS)
             if refusal := await used.commands.refusal(prompt):
                 transcript.command = prompt.split()[0]
                 _skip_turn(record, notes, used.is_new, home)
