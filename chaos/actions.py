@@ -1,16 +1,19 @@
 """The actions of a scenario. Each is a small JSON object with `do` and `at_ms`.
 
 Times are virtual milliseconds from the start of the faults. Hosts are named by swarm (`s1`, `s2`, …); a twin of `s2`
-is `s2'`. An action that does not apply, such as a crash of a stopped host, does nothing. So any subset of a
-scenario's actions is a valid scenario, which minimizing requires.
+is `s2'`. A role (`chaos.roles`) can stand for a host. An action that does not apply, such as a crash of a stopped
+host, does nothing, and the run reports that. So any subset of a scenario's actions is a valid scenario, which
+minimizing requires.
+
+A field that is `UNSET` is left out of the JSON, so files and digests that lack it stay the same.
 """
 
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Annotated
+from typing import Annotated, Any
 
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 
 from consensus.governance.actions import Priority
 
@@ -36,11 +39,14 @@ class Left(StrEnum):
 
 
 class Crash(Action, frozen=True, kw_only=True, tag="crash"):
-    """Crash a process after `steps` more disk calls or released effects (0: at once)."""
+    """Crash a process after `steps` more disk calls or released effects (0: at once). With `for_ms`, it starts
+    again after that time.
+    """
 
     host: str
     leaves: Left = Left.KILL
     steps: Count = 0
+    for_ms: Millis | UnsetType = UNSET
 
 
 class Start(Action, frozen=True, kw_only=True, tag="start"):
@@ -242,12 +248,25 @@ class Remove(Action, frozen=True, kw_only=True, tag="remove"):
 
 
 class Task(Action, frozen=True, kw_only=True, tag="task"):
-    """A user submits a task. If they are set, `targets` limits its lenders and `budget` limits its cost."""
+    """A user submits a task. If they are set, `targets` limits its lenders and `budget` limits its cost.
+
+    `type` names one of the scenario's `pools`. Its agent gets `input` (JSON) or `text`.
+    """
 
     host: str
     priority: Priority = Priority.NORMAL
     targets: tuple[str, ...] = ()
     budget: Annotated[int, Meta(ge=0, le=1_000_000)] | None = None
+    type: Name | UnsetType = UNSET
+    input: Any = UNSET
+    text: str | UnsetType = UNSET
+    retries: Annotated[int, Meta(ge=0, le=100)] | UnsetType = UNSET
+
+    def __post_init__(self) -> None:
+        if self.type is UNSET and (self.input, self.text, self.retries) != (UNSET, UNSET, UNSET):
+            raise ValueError("input, text and retries need a type: that of one of the scenario's pools")
+        if self.input is not UNSET and self.text is not UNSET:
+            raise ValueError("a task has an input or a text, not both")
 
 
 class Batch(Task, frozen=True, kw_only=True, tag="batch"):

@@ -54,13 +54,15 @@ def _book(world: World, action: Book) -> None:
             within_s=action.within_s,
             swarm=action.other,
         )
-        world.ask(host, order)
+        world.ask_for(action, host, order)
 
 
 def _unbook(world: World, action: Unbook) -> None:
     if (host := world.hosts.get(action.host)) is not None and host.process is not None:
-        for row in host.process.node.services.find(HeldBookings).rows(host.clocks.monotonic(world.now))[:1]:
-            world.ask(host, ReleaseBooking(booking=str(row["booking"])))
+        if rows := host.process.node.services.find(HeldBookings).rows(host.clocks.monotonic(world.now)):
+            world.ask_for(action, host, ReleaseBooking(booking=str(rows[0]["booking"])))
+        else:
+            world.summary.skip(action, f"{host.name} has no booking")
 
 
 BOOKING: dict[type[Action], Callable[[World, Any], None]] = {Book: _book, Unbook: _unbook}

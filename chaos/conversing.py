@@ -21,6 +21,7 @@ from mesh.protocol.work.commands import MoveAgent, TaskAnswer, TaskSay, TaskStop
 
 _LOOK_MS, _PATIENCE_MS = 200, 10_000  # the poll interval and timeout of waiting for the last turn to end
 _TURNS = 1_000  # the most turns searched on one host
+_NO_TURN = "the conversation has no turn"
 
 
 def _last_turn(host: Host, conversation: str) -> Task | None:
@@ -52,8 +53,10 @@ def _turn(world: World, action: Turn) -> None:
             max_tokens=action.max_tokens,
             attached=action.asks,
         )
-        world.ask(host, submit)
-    elif world.now < (action.at_ms + _PATIENCE_MS) * MILLISECOND:
+        world.ask_for(action, host, submit)
+        return
+    world.summary.skip(action, "the last turn did not end")
+    if world.now < (action.at_ms + _PATIENCE_MS) * MILLISECOND:
         world.later(_LOOK_MS * MILLISECOND, partial(_turn, world, action))
 
 
@@ -64,25 +67,32 @@ def sayings_in(text: str) -> list[str]:
 
 def _say(world: World, action: Say) -> None:
     host = world.hosts.get(action.host)
-    if host is None or host.process is None or (last := _last_turn(host, action.conversation)) is None:
+    if host is None or host.process is None:
+        return
+    if (last := _last_turn(host, action.conversation)) is None:
+        world.summary.skip(action, _NO_TURN)
         return
     text = f"<said {action.host}/{action.conversation}/{action.at_ms}>"
     if host.process.node.services.find(TaskStore).question(last) is None:
-        world.ask(host, TaskSay(task=last.id, text=text, key=text))
+        world.ask_for(action, host, TaskSay(task=last.id, text=text, key=text))
     else:
-        world.ask(host, TaskAnswer(task=last.id, text=text))
+        world.ask_for(action, host, TaskAnswer(task=last.id, text=text))
 
 
 def _cancel(world: World, action: Cancel) -> None:
     host = world.hosts.get(action.host)
-    if host is not None and (last := _last_turn(host, action.conversation)) is not None:
-        world.ask(host, TaskStop(task=last.id))
+    if host is None or host.process is None:
+        return
+    if (last := _last_turn(host, action.conversation)) is None:
+        world.summary.skip(action, _NO_TURN)
+    else:
+        world.ask_for(action, host, TaskStop(task=last.id))
 
 
 def _move(world: World, action: MoveConversations) -> None:
     if (host := world.hosts.get(action.host)) is not None:
         for agent in CODER.agents():
-            world.ask(host, MoveAgent(agent=agent))
+            world.ask_for(action, host, MoveAgent(agent=agent))
 
 
 CONVERSING: dict[type[Action], Callable[[World, Any], None]] = {

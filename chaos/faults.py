@@ -1,7 +1,7 @@
 """Performs the actions of a scenario, and heals hosts for the liveness phase.
 
 `DEEDS` has one function per action. An action with a duration undoes itself at its end. An action that does not
-apply, such as starting a running host, does nothing.
+apply, such as starting a running host, does nothing, and the summary says why.
 """
 
 from __future__ import annotations
@@ -38,11 +38,13 @@ from chaos.governance_actions import GOVERNANCE_ACTIONS
 from chaos.host import Host
 from chaos.hostility import HOSTILITY
 from chaos.link_faults import LINK_FAULTS, MILLISECOND, restore, sides
+from chaos.observing import leader, lender, obstacle
 from chaos.reviewing import REVIEWING
+from chaos.roles import LEADER, PATIENCE_MS, ROLES, Vacant, aim
 from chaos.scenario import hosts_of
 from chaos.trace import Kind
 from chaos.workers import POOL
-from chaos.world import World
+from chaos.world import SECOND, World
 from mesh.protocol.commands import MemoryPut, MemoryRemove
 from mesh.protocol.work.commands import MoveAgent, TaskItem, TaskSubmit, TaskSubmitMany
 from mesh.protocol.work.migration.source import Moves
@@ -54,10 +56,29 @@ _LOOK_MS, _PATIENCE_MS = 50, 10_000  # the poll interval and timeout of waiting 
 
 def perform(world: World, action: AnyAction) -> None:
     """Perform `action` now. Hosts that do not exist yet are skipped."""
+    if any(word in ROLES for word in hosts_of(action)):
+        _aim(world, action, min(world.now + PATIENCE_MS * MILLISECOND, world.scenario.faults_s * SECOND))
+        return
+    if why := obstacle(world, action):
+        world.summary.skip(action, why)
     if not isinstance(action, _USER):
+        world.performed.append(action)
         named = sides(action) or " ".join(hosts_of(action))
         world.trace.note(world.now, "", Kind.FAULT, type(action).__name__.lower(), named)
     DEEDS[type(action)](world, action)
+
+
+def _aim(world: World, action: AnyAction, until: int) -> None:
+    """Perform an action as soon as hosts have its roles, or give up at the time `until`."""
+    try:
+        aimed = aim(action, list(world.hosts), lambda role: leader(world) if role == LEADER else lender(world))
+    except Vacant as vacant:
+        if world.now + _LOOK_MS * MILLISECOND < until:
+            world.later(_LOOK_MS * MILLISECOND, partial(_aim, world, action, until))
+        else:
+            world.summary.skip(action, str(vacant))
+    else:
+        perform(world, msgspec.structs.replace(aimed, at_ms=world.now // MILLISECOND))
 
 
 def heal(world: World, core: Sequence[Host]) -> None:
@@ -88,6 +109,8 @@ def _crash(world: World, action: Crash) -> None:
     host = world.hosts.get(action.host)
     if host is None or host.process is None:
         return
+    if action.for_ms is not msgspec.UNSET:
+        world.later(action.for_ms * MILLISECOND, partial(world.start, host))
     if action.steps:
         host.disk.crash_at = host.disk.calls + action.steps
         host.process.fuse = action.steps
@@ -205,7 +228,7 @@ def _write(world: World, action: Write) -> None:
     host = world.hosts.get(action.host)
     if host is not None:
         text = world.rng.split(f"value/{action.key}/{action.at_ms}").bytes(max(1, action.size // 2)).hex()
-        world.ask(host, MemoryPut(key=action.key, value=f'"{text}"'.encode()))
+        world.ask_for(action, host, MemoryPut(key=action.key, value=f'"{text}"'.encode()))
 
 
 def _task(world: World, action: Task) -> None:
@@ -215,7 +238,7 @@ def _task(world: World, action: Task) -> None:
         submit = TaskSubmit(
             type=POOL.type, input=given, priority=action.priority, swarms=action.targets, budget=action.budget
         )
-        world.ask(host, submit)
+        world.ask_for(action, host, submit)
 
 
 def _batch(world: World, action: Batch) -> None:
@@ -225,7 +248,7 @@ def _batch(world: World, action: Batch) -> None:
         submit = TaskSubmitMany(
             type=POOL.type, items=items, priority=action.priority, swarms=action.targets, budget=action.budget
         )
-        world.ask(host, submit)
+        world.ask_for(action, host, submit)
 
 
 def _move(world: World, action: Move) -> None:
@@ -235,15 +258,17 @@ def _move(world: World, action: Move) -> None:
     working = [] if host.process is None else host.process.node.services.find(Moves).movable()
     if working:
         swarm = None if other is None else other.home.owner or other.name
-        world.ask(host, MoveAgent(agent=working[0], swarm=swarm))
-    elif world.now < (action.at_ms + _PATIENCE_MS) * MILLISECOND:
+        world.ask_for(action, host, MoveAgent(agent=working[0], swarm=swarm))
+        return
+    world.summary.skip(action, f"no agent works at {host.name}")
+    if world.now < (action.at_ms + _PATIENCE_MS) * MILLISECOND:
         world.later(_LOOK_MS * MILLISECOND, partial(_move, world, action))
 
 
 def _remove(world: World, action: Remove) -> None:
     host = world.hosts.get(action.host)
     if host is not None:
-        world.ask(host, MemoryRemove(key=action.key))
+        world.ask_for(action, host, MemoryRemove(key=action.key))
 
 
 DEEDS: dict[type[Action], Callable[[World, Any], None]] = {

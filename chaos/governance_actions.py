@@ -7,27 +7,43 @@ does nothing if its node is down or has nothing to vote on.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from chaos.actions import Action, Decide, Leave, Propose, Vote
 from chaos.checkers import Broken, Violation
 from chaos.checkers.progress import Progress
-from chaos.host import Host
 from chaos.world import SECOND, World
 from consensus.governance.actions import ACTIONS
 from mesh.protocol import commands
 
 _ASK_AGAIN = 2 * SECOND
-# For each action, the fields that name the target swarm and, where needed, the proposer.
-_ABOUT: dict[str, Callable[[Host, Host], Mapping[str, object]]] = {
-    "allocate_agents": lambda host, other: {"lender": _hex(host), "borrower": _hex(other)},
-    "set_priority": lambda host, other: {"kind": "swarm", "target": _hex(other)},
-    "admit": lambda host, other: {"certificate": other.home.certificate.hex(), "inviter": _hex(host)},
-    "expel": lambda host, other: {"swarm": _hex(other)},
-    "reinstate": lambda host, other: {"swarm": _hex(other)},
-    "set_weight": lambda host, other: {"swarm": _hex(other)},
-    "set_policy": lambda host, other: {"swarm": _hex(other)},
+# For each action, the fields that name the target swarm and, where needed, the proposer. Both are ids.
+_ABOUT: dict[str, Callable[[str, str], Mapping[str, object]]] = {
+    "allocate_agents": lambda host, other: {"lender": host, "borrower": other},
+    "set_priority": lambda host, other: {"kind": "swarm", "target": other},
+    "admit": lambda host, other: {"inviter": host},
+    "expel": lambda host, other: {"swarm": other},
+    "reinstate": lambda host, other: {"swarm": other},
+    "set_weight": lambda host, other: {"swarm": other},
+    "set_policy": lambda host, other: {"swarm": other},
 }
+
+
+def proposal_of(action: Propose, id_of: Callable[[str], str]) -> commands.Propose:
+    """Return the request of a `propose` action. `id_of` gives the id of a host's swarm."""
+    named = _ABOUT.get(action.action)
+    about = {} if action.other is None or named is None else named(id_of(action.host), id_of(action.other))
+    subject, details = ACTIONS[action.action].subject.value, {**about, **action.details}
+    return commands.Propose(subject=subject, action=action.action, details=details, deadline_s=action.deadline_s)
+
+
+def routine_proposal(action: Decide) -> Propose:
+    """Return the proposal of a `decide` action. It changes nothing, and queens approve it by default."""
+    return Propose(
+        at_ms=action.at_ms, host=action.host, action="set_priority", other=action.host, details={"priority": "normal"}
+    )
 
 
 def _propose(world: World, action: Propose) -> None:
@@ -35,12 +51,10 @@ def _propose(world: World, action: Propose) -> None:
     other = None if action.other is None else world.hosts.get(action.other)
     if host is None or (other is None and action.other is not None):
         return
-    named = _ABOUT.get(action.action)
-    about = {} if other is None or named is None else named(host, other)
-    subject = ACTIONS[action.action].subject.value
-    details = {**about, **action.details}
-    operation = commands.Propose(subject=subject, action=action.action, details=details, deadline_s=action.deadline_s)
-    world.ask(host, operation)
+    operation = proposal_of(action, partial(_id_of, world))
+    if action.action == "admit" and other is not None:
+        operation = replace(operation, details={"certificate": other.home.certificate.hex(), **operation.details})
+    world.ask_for(action, host, operation)
 
 
 def _vote(world: World, action: Vote) -> None:
@@ -50,42 +64,45 @@ def _vote(world: World, action: Vote) -> None:
     open_ = host.process.node.context.chain.standing.open.values()
     unvoted = (entry.proposal.id for entry in open_ if host.home.swarm not in entry.ballots)
     proposal = next(unvoted, None)
-    if proposal is not None:
-        world.ask(host, commands.Vote(proposal=proposal.hex(), choice=action.choice.value))
+    if proposal is None:
+        world.summary.skip(action, f"no proposal waits for the vote of {host.name}")
+    else:
+        world.ask_for(action, host, commands.Vote(proposal=proposal.hex(), choice=action.choice.value))
 
 
 def _leave(world: World, action: Leave) -> None:
     host = world.hosts.get(action.host)
     if host is not None:
-        world.ask(host, commands.Leave())
+        world.ask_for(action, host, commands.Leave())
 
 
 def _decide(world: World, action: Decide) -> None:
     before, until = world.ledger.chain.standing.history, world.now + action.for_ms * 1_000
     running = [host.process for host in world.hosts.values() if host.process is not None]
-    proposal = Propose(
-        at_ms=action.at_ms, host=action.host, action="set_priority", other=action.host, details={"priority": "normal"}
-    )
 
     def ask() -> None:
         running[:] = [process for process in running if process.alive and not process.paused]
         hosts = [process.host for process in running]
         is_decided = world.ledger.chain.standing.history != before
-        if is_decided or world.hosts.get(action.host) not in hosts or not world.quorate(hosts):
+        if is_decided:
+            return
+        if world.hosts.get(action.host) not in hosts or not world.quorate(hosts):
+            world.summary.skip(action, f"{action.host} is in no quorum of running hosts")
             return
         if world.now >= until:
             names = ", ".join(host.name for host in hosts)
             raise Broken(
                 Violation(Progress.name, world.now, action.host, f"{names} are a quorum, and decide nothing")
             )
-        _propose(world, proposal)
+        proposal = proposal_of(routine_proposal(action), partial(_id_of, world))
+        world.ask_for(action, world.hosts[action.host], proposal)
         world.later(_ASK_AGAIN, ask)
 
     ask()
 
 
-def _hex(host: Host) -> str:
-    return host.home.swarm.hex()
+def _id_of(world: World, host: str) -> str:
+    return world.hosts[host].home.swarm.hex()
 
 
 GOVERNANCE_ACTIONS: dict[type[Action], Callable[[World, Any], None]] = {

@@ -19,13 +19,12 @@ from msgspec.structs import asdict, replace
 
 from chaos.actions import AnyAction
 from chaos.checkers import Violation
+from chaos.roles import GROUPS, ROLES, SINGLE
 from chaos.runner import Report, run
 from chaos.scenario import SPARES, Scenario, hosts_of
 
 T = TypeVar("T")
 
-SINGLE = ("host", "other")
-GROUPS = ("sources", "targets", "towards")
 LEADS_MS = (0, 1_000, 5_000)  # the idle times to try before the first action
 
 
@@ -154,6 +153,8 @@ def without(scenario: Scenario, number: int) -> dict[str, object]:
     gone = {f"s{number}{what}" for what in ("", "'", *SPARES)}  # the swarm, its twin and its backups
 
     def renamed(host: str) -> str:
+        if host in ROLES:
+            return host
         digits = host.strip(f"s'{SPARES}")
         return f"s{int(digits) - 1}{host[1 + len(digits) :]}" if int(digits) > number else host
 
@@ -175,6 +176,7 @@ def without(scenario: Scenario, number: int) -> dict[str, object]:
     return {
         "swarms": swarms,
         **{name: remaining(getattr(scenario, name)) for name in lists},
+        "tasks_per_minute": scenario.tasks_per_minute if remaining(scenario.agents) else 0,
         "expire_s": tuple((renamed(host), seconds) for host, seconds in scenario.expire_s if host not in gone),
         "core": core if core is not None and len(core) > swarms // 2 else None,
         "actions": tuple(kept for action in scenario.actions if (kept := moved(action)) is not None),

@@ -11,13 +11,13 @@ hostile are healed and must converge. `random` has no script: it is the scenario
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 import msgspec
 
 from chaos import month
-from chaos.actions import AnyAction, Crash, Cut, Left, Lie, Link, Silence, Start, Twin
+from chaos.actions import AnyAction, Crash, Cut, Left, Lie, Link, Silence, Start, Task, Twin
 from chaos.fleet import story as fleet
 from chaos.generator import GOVERNED_SETTLE_S, NAME, SETTLE_S, generate, tasks, users
 from chaos.governance_schedule import questions
@@ -28,7 +28,8 @@ from wire.rng import Rng
 
 FAULTS_S = 60
 LOAD_PER_S = 20  # writes and removals of all users together
-TASKS_PER_S = 5  # about half of what the agents of ten swarms can do
+TASKS_PER_S = 1_000 / 60
+BUSY_AGENTS = 10  # of each swarm under high load
 _MOST_CUT_OFF = 2
 
 Story = Callable[[Rng, list[str], int], list[AnyAction]]  # takes a generator, the hosts and the length in ms
@@ -46,6 +47,7 @@ class Named:
     tasks_per_s: float = 0.5  # in total over all users
     hostile: int = 0  # how many of the last hosts are hostile
     faults_s: int = FAULTS_S
+    agents_each: int = 2
 
 
 def named(
@@ -109,6 +111,7 @@ def _scripted(name: str, seed: int, count: int, faults_s: int) -> Scenario:
         policy=Policy.DRAWN if governed else Policy.APPROVE,
         core=tuple(hosts[: count - entry.hostile]),
         agents=tuple(hosts) if entry.tasks_per_s else (),
+        agents_each=entry.agents_each,
         actions=tuple(sorted(actions, key=lambda action: action.at_ms)),
     )
 
@@ -130,8 +133,27 @@ def _month(name: str, seed: int, count: int, faults_s: int) -> Scenario:
     )
 
 
+def exchange(hosts: Sequence[str], at_ms: int) -> list[AnyAction]:
+    """Return a task of each host for an agent of the next one."""
+    lenders = [*hosts[1:], hosts[0]]
+    return [Task(at_ms=at_ms, host=host, targets=(lender,)) for host, lender in zip(hosts, lenders, strict=True)]
+
+
+def all_apart(hosts: Sequence[str], at_ms: int, for_ms: int) -> list[AnyAction]:
+    """Return the cuts that leave every host alone."""
+    return [
+        Cut(at_ms=at_ms, sources=(host,), targets=tuple(hosts[number:]), for_ms=for_ms)
+        for number, host in enumerate(hosts[:-1], 1)
+    ]
+
+
 def _happy_path(rng: Rng, hosts: list[str], length: int) -> list[AnyAction]:
-    return []
+    return exchange(hosts, length // 4)
+
+
+def _apart(rng: Rng, hosts: list[str], length: int) -> list[AnyAction]:
+    """Cut every host off from all others for the middle half of the run."""
+    return all_apart(hosts, length // 4, length // 2)
 
 
 def _partition(rng: Rng, hosts: list[str], length: int) -> list[AnyAction]:
@@ -171,12 +193,18 @@ def _recovery(rng: Rng, hosts: list[str], length: int) -> list[AnyAction]:
 
 
 NAMED: dict[str, Named] = {
-    "happy-path": Named(what="users write and give tasks, nothing goes wrong", swarms=3, story=_happy_path),
+    "happy-path": Named(what="users write and borrow agents, nothing goes wrong", swarms=3, story=_happy_path),
     "partition": Named(
         what="one or two swarms are cut off for half of the time; both sides go on writing",
         swarms=7,
         least=2,
         story=_partition,
+    ),
+    "apart": Named(
+        what="every swarm is cut off from all others for half of the time; each goes on writing and working",
+        swarms=3,
+        least=2,
+        story=_apart,
     ),
     "byzantine": Named(
         what="one swarm sends garbage, replays and two logs, and is silent towards some",
@@ -186,11 +214,12 @@ NAMED: dict[str, Named] = {
         hostile=1,
     ),
     "high-load": Named(
-        what=f"{LOAD_PER_S} writes and {TASKS_PER_S} tasks a second over slow, lossy links",
+        what=f"1000 tasks and {60 * LOAD_PER_S} writes a minute, {BUSY_AGENTS} agents a swarm, over bad links",
         swarms=10,
         story=_high_load,
         per_s=LOAD_PER_S,
         tasks_per_s=TASKS_PER_S,
+        agents_each=BUSY_AGENTS,
     ),
     "recovery": Named(
         what="all processes are killed at once, twice, some by a power cut; they start again from their disks",

@@ -97,7 +97,8 @@ class Environment(Protocol):
 
 def _pools(scenario: Scenario, host: str) -> tuple[Pool, ...]:
     coder = replace(CODER, knows="project", move_to=("*",)) if host in scenario.private else CODER
-    lenders = (POOL, scenario.agents), (coder, scenario.coders), (MAINTAINER, scenario.owners)
+    plain = replace(POOL, count=scenario.agents_each)
+    lenders = (plain, scenario.agents), (coder, scenario.coders), (MAINTAINER, scenario.owners)
     pools = [pool for pool, hosts in lenders if host in hosts]
     return tuple(replace(pool, cost_milli=1000 * scenario.cost_of(host)) for pool in pools)
 

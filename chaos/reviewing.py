@@ -68,13 +68,17 @@ def _step(world: World, action: Step) -> None:
             key=f"step/{action.name}",
             after=tuple(task.id for name in action.after if (task := _task_of(host, name))),
         )
-        world.ask(host, submit)
+        world.ask_for(action, host, submit)
 
 
 def _amend(world: World, action: Amend) -> None:
-    if (host := world.hosts.get(action.host)) is not None and (task := _task_of(host, action.name)) is not None:
+    if (host := world.hosts.get(action.host)) is None or host.process is None:
+        return
+    if (task := _task_of(host, action.name)) is None:
+        world.summary.skip(action, f"{host.name} has no step {action.name}")
+    else:
         text = f"<said {action.host}/{action.name}/{action.at_ms}>"
-        world.ask(host, TaskSay(task=task.id, text=text, key=text))
+        world.ask_for(action, host, TaskSay(task=task.id, text=text, key=text))
 
 
 def _judge(world: World, action: Judge) -> None:
@@ -83,8 +87,10 @@ def _judge(world: World, action: Judge) -> None:
     id_ = next((review.id.hex() for review in reviews_of(host) if review.state is ReviewState.WAITING), None)
     if id_ is not None:
         ask = {Verdict.ACCEPT: AcceptReview, Verdict.REJECT: RejectReview, Verdict.SEND_BACK: SendReviewBack}
-        world.ask(host, ask[action.verdict](review=id_, comment=f"{action.verdict} at {action.at_ms}"))
-    elif world.now < (action.at_ms + _PATIENCE_MS) * MILLISECOND:
+        world.ask_for(action, host, ask[action.verdict](review=id_, comment=f"{action.verdict} at {action.at_ms}"))
+        return
+    world.summary.skip(action, f"no change waits at {host.name}")
+    if world.now < (action.at_ms + _PATIENCE_MS) * MILLISECOND:
         world.later(_LOOK_MS * MILLISECOND, partial(_judge, world, action))
 
 

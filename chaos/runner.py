@@ -14,10 +14,11 @@ import gc
 import traceback
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import PurePath
 
+from chaos.actions import AnyAction, Task, Write
 from chaos.canaries import CANARIES
 from chaos.checkers import ALL, Broken, Checker, Panel, Violation
 from chaos.checkers.convergence import converged, forked
@@ -33,8 +34,10 @@ from chaos.checkers.takeovers import unsettled
 from chaos.faults import heal, perform
 from chaos.fleet.world import FleetWorld
 from chaos.host import Host
+from chaos.observing import leader, refusals
 from chaos.rules import Rules
-from chaos.scenario import Scenario
+from chaos.scenario import LIVE_ONLY, Scenario, given
+from chaos.summary import TOO_LATE, Summary
 from chaos.trace import Kind, Trace
 from chaos.world import SECOND, World
 from wire.errors import UsageError
@@ -56,6 +59,8 @@ class Report:
     trace: Trace
     settled: int | None  # how long the core took to converge, once it was healed
     core: tuple[str, ...]  # the healed hosts; empty if the run ended during the faults
+    summary: Summary = field(default_factory=Summary)
+    performed: tuple[AnyAction, ...] = ()  # the faults, with hosts in place of roles
 
 
 def run(
@@ -68,8 +73,11 @@ def run(
 ) -> Report:
     """Run `scenario` to its end or to the first violation; `progress` is called regularly with the virtual time.
 
-    `rules` defaults to those of the scenario's canary. Raises UsageError for an unknown canary.
+    `rules` defaults to those of the scenario's canary. Raises UsageError for an unknown canary, or for a scenario
+    that needs real processes.
     """
+    if real := [name for name in given(scenario) if name in LIVE_ONLY]:
+        raise UsageError(f"the field {real[0]} needs real processes: run this scenario with `zenmesh chaos live`")
     panel = FleetPanel([OneFederation()]) if scenario.expect else Panel([checker() for checker in checkers])
     world = (FleetWorld if scenario.expect else World)(scenario, (panel,), rules or rules_of(scenario.canary), keep)
     violation, settled = None, None
@@ -83,6 +91,8 @@ def run(
             violation = broken.violation
         except Exception as error:
             violation = _unforeseen(world, error)
+    for action, why in refusals(world):
+        world.summary.skip(action, why)
     return Report(
         scenario=scenario,
         violation=violation,
@@ -92,6 +102,8 @@ def run(
         trace=world.trace,
         settled=settled,
         core=tuple(host.name for host in core),
+        summary=world.summary,
+        performed=tuple(world.performed),
     )
 
 
@@ -164,14 +176,27 @@ def _core_with_a_quorum(world: World, rng: Rng, able: list[Host]) -> list[Host]:
 
 def _faults(world: World, progress: Callable[[int], None]) -> None:
     end = world.scenario.faults_s * SECOND
-    for action in world.scenario.actions:
+    for action in (*world.scenario.actions, *_steady_load(world.scenario)):
         if action.at_ms * 1_000 < end:
             world.at(action.at_ms * 1_000, partial(perform, world, action))
+        else:
+            world.summary.skip(action, TOO_LATE)
     for host in list(world.hosts.values()):
         world.start(host)
     for second in range(1, world.scenario.faults_s + 1):
         world.run(second * SECOND)
+        world.summary.leads(world.now // 1_000, leader(world))
         progress(world.now)
+
+
+def _steady_load(scenario: Scenario) -> Iterator[AnyAction]:
+    """Yield the writes and tasks of the scenario's rates. The hosts take turns."""
+    writers, submitters = scenario.hosts, scenario.hosts[::2]
+    for number in range(scenario.faults_s * scenario.writes_per_minute // 60):
+        at_ms = number * 60_000 // scenario.writes_per_minute
+        yield Write(at_ms=at_ms, host=writers[number % len(writers)], key=f"steady-{number}")
+    for number in range(scenario.faults_s * scenario.tasks_per_minute // 60):
+        yield Task(at_ms=number * 60_000 // scenario.tasks_per_minute, host=submitters[number % len(submitters)])
 
 
 def _settle(world: World, panel: Panel, core: list[Host], progress: Callable[[int], None]) -> int:
@@ -182,6 +207,7 @@ def _settle(world: World, panel: Panel, core: list[Host], progress: Callable[[in
     world.core = core
     while world.now < limit and not _is_settled(world, core):
         world.run(world.now + _LOOK)
+        world.summary.leads(world.now // 1_000, leader(world))
         progress(world.now)
     panel.ended(world, core)
     return world.now - began

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import StrEnum
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import Meta, Struct
 
-from chaos.actions import AnyAction, Propose
+from chaos.actions import AnyAction, Count, Propose, Start, Task
+from chaos.roles import GROUPS, OTHERS, ROLES, SINGLE
 from consensus.governance.actions import ACTIONS
 from mesh.protocol.config import ProfileName
 from wire.errors import UsageError
@@ -21,6 +22,9 @@ from wire.errors import UsageError
 MAX_SWARMS = 2_000
 COST = 50  # per hour, for a costly agent
 SPARES = "bc"  # the suffixes of backup hosts' names
+LIVE_ONLY = ("pools", "check", "config", "lans")  # the fields that need real processes
+# These are saved only if they are set: older versions refuse them.
+_NEWER = ("agents_each", "writes_per_minute", "tasks_per_minute", *LIVE_ONLY)
 
 
 class Policy(StrEnum):
@@ -66,6 +70,13 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     relay: bool = False  # there is a relay, which s1 is configured with
     expect: Annotated[int, Meta(ge=0, le=100)] = 0  # the hosts have only a secret, and so many are to vote
     founders: Annotated[int, Meta(ge=0)] = 0  # with `expect`: so many of the first hosts have it in their lines
+    agents_each: Annotated[int, Meta(ge=1, le=1_000)] = 2  # at each host of `agents`
+    writes_per_minute: Count = 0  # a steady load of all hosts together, beside the actions
+    tasks_per_minute: Count = 0  # the same, from every second host
+    pools: tuple[dict[str, Any], ...] = ()  # `[[agents]]` tables of config.toml, each with its `hosts`
+    check: tuple[str, ...] = ()  # a command that judges the results
+    config: dict[str, Any] | None = None  # fields of every node's config.toml
+    lans: tuple[tuple[str, ...], ...] = ()  # the hosts of each LAN, if there are several
 
     def __post_init__(self) -> None:
         if not 1 <= self.swarms <= MAX_SWARMS:
@@ -73,6 +84,8 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         if self.faults_s < 0 or self.settle_s < 0:
             raise ValueError("faults_s and settle_s must not be negative")
         self._check_governance()
+        self._check_work()
+        self._check_roles()
         known = {name for number in range(1, self.swarms + 1) for name in (f"s{number}", f"s{number}'")}
         known |= {spare for spares in spares_of(self.backups).values() for spare in spares}
         for host in (
@@ -85,13 +98,40 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             *self.owners,
             *self.closed,
             *(host for host, _ in self.expire_s),
-            *(host for action in self.actions for host in hosts_of(action)),
+            *(host for action in self.actions for host in hosts_of(action) if host not in ROLES),
+            *(host for pool in self.pools for host in pool.get("hosts", ())),
         ):
             if host not in known:
                 raise ValueError(f"no host is called {host!r}: there are s1 to s{self.swarms}")
+        if self.lans and sorted(host for lan in self.lans for host in lan) != sorted(self.hosts):
+            raise ValueError("lans: each host must be on exactly one")
+
+    @property
+    def hosts(self) -> tuple[str, ...]:
+        """The first host of each swarm."""
+        return tuple(f"s{number}" for number in range(1, self.swarms + 1))
 
     def cost_of(self, host: str) -> int:
         return COST if host in self.costly else 0
+
+    def _check_work(self) -> None:
+        if self.tasks_per_minute and not self.agents:
+            raise ValueError("tasks_per_minute: name the hosts that do these tasks in agents")
+        for pool in self.pools:
+            hosts = pool.get("hosts", [])
+            if not isinstance(hosts, list) or not all(isinstance(host, str) for host in hosts):
+                raise ValueError('pools: hosts is a list, such as ["s2", "s3"]')
+        types = [pool.get("type") for pool in self.pools]
+        for action in self.actions:
+            if isinstance(action, Task) and action.type and action.type not in types:
+                raise ValueError(f"none of the pools has the type {action.type!r}")
+
+    def _check_roles(self) -> None:
+        for action in self.actions:
+            if any(getattr(action, name, None) == OTHERS for name in SINGLE):
+                raise ValueError(f"{OTHERS!r} stands for several hosts, so it fits only into a list")
+            if isinstance(action, Start) and action.host in ROLES:
+                raise ValueError("a host that is down has no role: give its crash a for_ms")
 
     def _check_governance(self) -> None:
         if not self.govern and (self.handover or self.late or self.backups):
@@ -113,16 +153,24 @@ def spares_of(backups: Sequence[str]) -> dict[str, tuple[str, ...]]:
 
 
 def hosts_of(action: AnyAction) -> tuple[str, ...]:
-    """Return every host that an action names."""
+    """Return every host and role that an action names."""
     fields = msgspec.structs.asdict(action)
-    single = [fields[name] for name in ("host", "other") if fields.get(name) is not None]
-    groups = [fields[name] for name in ("sources", "targets", "towards") if name in fields]
+    single = [fields[name] for name in SINGLE if fields.get(name) is not None]
+    groups = [fields[name] for name in GROUPS if name in fields]
     return (*single, *(host for group in groups for host in group))
+
+
+def given(scenario: Scenario) -> list[str]:
+    """Return the names of the fields that differ from their defaults."""
+    fields = msgspec.structs.fields(scenario)
+    return [field.name for field in fields if getattr(scenario, field.name) != field.default]
 
 
 def dump(scenario: Scenario) -> bytes:
     """Encode a scenario as indented JSON, for people to read and edit."""
-    return msgspec.json.format(msgspec.json.encode(scenario), indent=2) + b"\n"
+    unset = set(_NEWER).difference(given(scenario))
+    fields = {name: value for name, value in msgspec.structs.asdict(scenario).items() if name not in unset}
+    return msgspec.json.format(msgspec.json.encode(fields), indent=2) + b"\n"
 
 
 def load(text: bytes) -> Scenario:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from copy import copy
 from typing import Protocol
 
-from chaos.actions import Left
+from chaos.actions import AnyAction, Left
 from chaos.disk import Crash, SimulatedDisk
 from chaos.federation import Home, SimulatedFederation, found
 from chaos.gossip import Gossip
@@ -27,10 +27,11 @@ from chaos.relay import SimulatedRelay
 from chaos.rules import Rules
 from chaos.scenario import Scenario
 from chaos.simulation import Simulation
+from chaos.summary import Summary
 from chaos.trace import Kind
 from mesh.protocol.commands import Operation
 from mesh.protocol.core.verifier import MemoVerifier
-from mesh.protocol.effects import Effect, Persist, Send
+from mesh.protocol.effects import Effect, Persist, Send, Trace
 from mesh.protocol.events import Command, InEvent
 from mesh.storage.store import Store
 from wire import keys
@@ -88,6 +89,9 @@ class World(Simulation):
         self._owners: dict[bytes, Host] = {}
         self.recent_tasks: deque[tuple[Host, Send]] = deque(maxlen=4)  # the targets of cheats
         self.core: Sequence[Host] = ()  # the healed hosts; empty until the faults end
+        self.summary = Summary()
+        self.performed: list[AnyAction] = []  # with hosts in place of roles
+        self.requests: list[tuple[AnyAction, Host, int]] = []  # that actions have made
         self._found(scenario)
         self.relay = SimulatedRelay(self, self.links, self.verify) if scenario.relay else None
 
@@ -230,6 +234,14 @@ class World(Simulation):
             host.process.feed(Command(request_id=request, operation=operation))
         return request
 
+    def ask_for(self, action: AnyAction, host: Host, operation: Operation) -> None:
+        """Send the request of an action. The summary reports it if the node is down or refuses."""
+        if host.process is None:
+            self.summary.skip(action, f"{host.name} is down")
+        else:
+            self.summary.did(action)
+        self.requests.append((action, host, self.ask(host, operation)))
+
     # notifying observers
 
     def fallen(self, process: Running, invariant: str) -> None:
@@ -259,5 +271,8 @@ class World(Simulation):
         """Tell the observers of an effect that is about to leave."""
         if type(effect) is Send and code_of(effect.message) == _TASK:
             self.recent_tasks.append((process.host, effect))
+        elif type(effect) is Trace:
+            swarm = process.host.home.owner or process.host.home.name
+            self.summary.note(swarm, effect.record.kind, effect.record.fields)
         for observer in self.observers:
             observer.releasing(self, process, effect)

@@ -91,15 +91,16 @@ def lenders_of(world: World, host: Host, core: Sequence[Host], task: Task | None
     agent = (POOL if type_ == POOL.type else CODER).coding_agent
     if task is not None and task.checkpoint and task.checkpoint.coding_agent not in ("", agent):
         return []  # a hostile lender's checkpoint names an agent that no pool of this type has, so the task must wait
-    return [one for one in lenders if (borrows or one is host) and not _waits_for_absent(one, core)]
+    allowed = [one for one in lenders if borrows or one is host]
+    return [one for one in allowed if not _waits_for_absent(one, core, scenario.agents_each)]
 
 
-def _waits_for_absent(lender: Host, core: Sequence[Host]) -> bool:
+def _waits_for_absent(lender: Host, core: Sequence[Host], agents: int) -> bool:
     """Return True if every agent of `lender` waits for a borrower outside the core. That may last until a timeout."""
     if lender.process is None:
         return False
     peers, heir_of = {host.peer for host in core}, lender.process.node.context.heir_of
-    return sum(heir_of(borrower_of(run)) not in peers for run in lender.process.workers.asking()) == POOL.count
+    return sum(heir_of(borrower_of(run)) not in peers for run in lender.process.workers.asking()) == agents
 
 
 def unfinished(world: World, core: Sequence[Host]) -> list[tuple[Host, str]]:

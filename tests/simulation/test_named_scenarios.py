@@ -18,6 +18,7 @@ from wire.errors import UsageError
 SIZES: dict[str, dict[int, int]] = {
     "happy-path": {3: 20},
     "partition": {2: 20, 3: 20, 7: 30},
+    "apart": {3: 20},
     "byzantine": {3: 20, 4: 30},
     "high-load": {1: 10, 10: 5},
     "recovery": {1: 20, 5: 30},

@@ -148,6 +148,22 @@ _Violation = _object(
     "Violation", checker=str, at_s=(float, "in simulated time"), host=(str | None, "null: no single host"), what=str
 )
 _VIOLATIONS = (list[_Violation], "at most one: a run ends with the first invariant that breaks")
+_Happened = _object(
+    "Happened",
+    tasks=_object(
+        "TaskCounts",
+        **dict.fromkeys(("submitted", "done", "failed", "cancelled", "unfinished"), int),
+        lent=(int, "an agent of another swarm had them"),
+        retried=(int, "they began more than once"),
+    ),
+    moves=_object("MoveCounts", done=int, aborted=int, unfinished=int),
+    decisions=_object("DecisionCounts", approved=int, rejected=int, expired=int),
+    leaders=(
+        list[_object("Leader", at_ms=int, swarm=str)],
+        "the first leader that most nodes named, and each change",
+    ),
+    did_nothing=list[_object("SkippedAction", do=str, at_ms=int, why=(str, "for people"))],
+)
 _Run = _object(
     "Run",
     scenario=str,
@@ -157,6 +173,7 @@ _Run = _object(
     virtual_s=(float, "seconds of simulated time"),
     settled_s=(float | None, "how long the nodes took to agree after the faults ended; null if they did not"),
     events=int,
+    happened=_Happened,
     violations=_VIOLATIONS,
     trace_digest=(Id, "equal for equal scenarios under equal code"),
     page=_PAGE,

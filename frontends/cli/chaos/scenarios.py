@@ -19,6 +19,7 @@ import typer
 from frontends.cli.asking import Result, hand_over
 from frontends.cli.chaos.files import command, read, write_new
 from frontends.cli.chaos.screen import meter
+from frontends.cli.chaos.summary_text import summary_facts
 from frontends.cli.console import facts, table
 from frontends.cli.options import JsonOption, between
 from wire.errors import FailureKind, UsageError
@@ -129,6 +130,7 @@ def _run(scenario: Scenario, again: str, trace: Path | None, as_json: bool) -> d
         "virtual_s": report.virtual / 1e6,
         "settled_s": None if report.settled is None else report.settled / 1e6,
         "events": report.events,
+        "happened": report.summary.as_json(),
         "violations": [] if report.violation is None else [as_dict(report.violation)],
         "trace_digest": report.digest,
         "page": None if trace is None else str(trace),
@@ -137,11 +139,14 @@ def _run(scenario: Scenario, again: str, trace: Path | None, as_json: bool) -> d
 
 
 def _write_page(file: Path, report: Report, again: str) -> None:
+    from msgspec.structs import replace
+
     from chaos.timeline import page
 
     title = f"{report.scenario.name}: {report.violation.checker if report.violation else 'held'}"
     violations = [] if report.violation is None else [report.violation]
-    file.write_text(page(report.trace, report.scenario, title=title, violations=violations, command=again), "utf-8")
+    aimed = replace(report.scenario, actions=report.performed)
+    file.write_text(page(report.trace, aimed, title=title, violations=violations, command=again), "utf-8")
 
 
 def as_dict(violation: Violation) -> dict[str, Any]:
@@ -165,6 +170,7 @@ def _show_run(result: Result) -> None:
             "scenario": f"{result['scenario']}, {result['swarms']} swarms, seed {result['seed']}",
             "file": result["file"],
             "canary": result["canary"],
+            **summary_facts(result["happened"]),
             "took": f"{result['virtual_s']:.1f} s of simulated time, {result['events']} events",
             "agreed": None if settled is None else f"{settled:.1f} s after the core was repaired",
             "digest": result["trace_digest"],

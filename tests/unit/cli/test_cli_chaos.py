@@ -85,7 +85,8 @@ def test_a_run_for_people_tells_how_far_it_is_and_what_came_of_it() -> None:
     assert ran.code == 0
     lines = ran.out.splitlines()
     assert lines[0] == "1 of 5 s of faults"
-    assert [line.split()[0] for line in lines[-5:]] == ["scenario", "took", "agreed", "digest", "held"]
+    assert [line.split()[0] for line in lines[-4:]] == ["took", "agreed", "digest", "held"]
+    assert re.search(r"^tasks +5 submitted, 5 done, \d lent", ran.out, re.MULTILINE)
     assert re.fullmatch(r"agreed +\d+\.\d s after the core was repaired", lines[-3])
 
 
