@@ -136,6 +136,8 @@ class Host:
 class PoolContext:
     """The resources that the agents of one pool share."""
 
+    has_remote_gateway = False
+
     def __init__(self, host: Host, pool: Pool, sandbox: Sandbox) -> None:
         self.host = host
         self.directory = host.private / "pools" / os.urandom(4).hex()
@@ -209,8 +211,8 @@ class AgentContext:
     @property
     def trust(self) -> dict[str, str]:
         """The variables by which its processes trust the lender's and the gateway's certificates."""
-        pool = self.setup.pool
-        return trust_variables(self.pool.index_tokens, GATEWAY_DIR, pool.indexes, pool.allow_hosts)
+        pool, is_remote = self.setup.pool, self.shared.has_remote_gateway
+        return trust_variables(self.pool.index_tokens, GATEWAY_DIR, pool.indexes, pool.allow_hosts, is_remote)
 
     async def meet_needs(self, project: Project, sent: bytes | None) -> tuple[Lack, str] | None:
         """Give all later processes what `project` needs, until `leave_image`. `sent` is the root of its files.

@@ -33,6 +33,13 @@ def is_loopback(entry: str) -> bool:
     return host == "localhost"
 
 
+def is_address(host: str) -> bool:
+    """Return True if `host` is an IP address, and no name."""
+    with suppress(ValueError):
+        return bool(ip_address(host))
+    return False
+
+
 def joined(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ssl
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, suppress
 
@@ -55,6 +56,22 @@ class Connection:
             if len(body) > MAX_BODY:
                 raise Refused(f"a request may have at most {MAX_BODY >> 20} MiB", 413)
         return bytes(body)
+
+    @asynccontextmanager
+    async def tunnel(self, tls: ssl.SSLContext | None = None) -> AsyncIterator[Connection]:
+        """Accept CONNECT, and yield the connection inside the tunnel. A refusal in the block is answered there."""
+        with suppress(trio.BrokenResourceError):
+            await self.stream.send_all(b"HTTP/1.1 200 Connection established\r\n\r\n")
+        inner = Connection(self.stream if tls is None else trio.SSLStream(self.stream, tls, server_side=True))
+        if tls is None and self.unread:
+            inner._http.receive_data(self.unread)
+        try:
+            yield inner
+        except Refused as refused:
+            await inner.refuse(refused)
+        if tls is not None:
+            with trio.move_on_after(LINGER_S), suppress(trio.BrokenResourceError):
+                await inner.stream.aclose()  # an answer without a length ends with this
 
     @asynccontextmanager
     async def while_awaited(self) -> AsyncIterator[None]:

@@ -4,19 +4,24 @@ A name is resolved once, and the connection goes to an address that was checked.
 stand in `allow_hosts` itself: the owner of a name could otherwise point it into the lender's network. Nobody else
 controls the name `localhost`, so it is never resolved, and means the lender's loopback.
 
-A socks5:// proxy gets an address that was checked. Any other gets the name, after the same check, because its rules
-go by names. In many companies only the proxy can resolve public names. Then no address can be checked, and the server
-must prove with a certificate that the name is its own. A server of the lender's network cannot do that for a
-stranger's name.
+The lender's own proxy may resolve a name to any address. Yet its rules go by names, and in many companies only it can
+resolve public names. So it gets a name only for TLS that the gateway itself speaks, and the server must prove on that
+very connection that the name is its own. A server of the lender's network cannot do that for a stranger's name. The
+agent's TLS then ends at the gateway. For all else, the proxy gets an address that was checked.
+
+If the proxy has a password, the gateway reads each answer: see `error_pages.py`.
 """
 
 from __future__ import annotations
 
 import re
 import socket
+import ssl
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from functools import cached_property
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import SplitResult, urlsplit
 
 import h11
@@ -24,9 +29,16 @@ import httpx
 import trio
 
 from mesh.agents.gateway import way_out
+from mesh.agents.gateway.addresses import is_address
 from mesh.agents.gateway.addresses import is_loopback as is_loopback
 from mesh.agents.gateway.addresses import joined as joined
+from mesh.agents.gateway.client import tls_context
 from mesh.agents.gateway.connection import Connection, Refused
+from mesh.agents.gateway.error_pages import has_login
+from mesh.agents.gateway.forwarding import Forwarded, join
+
+if TYPE_CHECKING:
+    from mesh.agents.gateway.private.certificates import Identity
 
 WEB_PORTS = (80, 443)  # the ports that an entry without a port allows
 MAX_REFUSED = 8  # the most refused hosts that are reported for a run or a pool
@@ -35,17 +47,16 @@ Resolver = Callable[[str], Awaitable[list[str]]]
 
 _ENTRY = re.compile(r"([a-z0-9][a-z0-9._-]{0,252}|\[[0-9a-f:.]{2,45}\])(:\d+)?", re.ASCII)  # the agent chose it
 _NAT64 = ip_network("64:ff9b::/96")
-_METHODS = (b"CONNECT", b"GET", b"HEAD", b"POST", b"PUT", b"PATCH", b"DELETE", b"OPTIONS")  # TRACE shows a password
-_NOT_PASSED = (
-    *(b"host", b"connection", b"proxy-connection", b"proxy-authorization", b"upgrade"),
-    *(b"content-length", b"transfer-encoding", b"expect"),
-)
-_PASSED_OF_ERRORS = (b"www-authenticate", b"retry-after")
+_UNREACHED = (502, 503)  # by these, a proxy that inspects TLS says that a server has no HTTPS
 _WITHOUT_TLS = (22, 80)  # ports
 
 
 class Unresolved(Refused):
     """This machine has no address for an allowed name."""
+
+
+class Unproved(Refused):
+    """The server behind the lender's proxy has not proved its name."""
 
 
 class NotAllowed(Refused):
@@ -55,6 +66,13 @@ class NotAllowed(Refused):
         super().__init__(message, 403)
         name = f"[{host}]" if ":" in host else host
         self.lacks = name if port in WEB_PORTS else f"{name}:{port}"
+
+
+class Far(NamedTuple):
+    """A connection to a host. If `is_proved`, it is the gateway's own TLS, and the server has proved its name."""
+
+    stream: trio.abc.Stream
+    is_proved: bool = False
 
 
 class Proxy:
@@ -70,70 +88,104 @@ class Proxy:
         self._allowed = allowed
         self._on_refused = on_refused
         self._refused: set[str] = set()
-        self._proved: set[tuple[str, int]] = set()
+        self._without_https: set[str] = set()
+
+    @cached_property
+    def identity(self) -> Identity:
+        """The gateway's certificate for the allowed hosts."""
+        from mesh.agents.gateway.private.certificates import identity_for  # its libraries take memory
+
+        return identity_for(frozenset(urlsplit(f"//{entry}").hostname or "" for entry in self._allowed))
+
+    @cached_property
+    def _tls(self) -> ssl.SSLContext:
+        try:
+            return tls_context()
+        except ValueError as error:
+            raise Refused(str(error), 502) from None
 
     async def serve(self, request: h11.Request, connection: Connection) -> None:
         """Open a tunnel for CONNECT, or pass on one request of plain HTTP. Raises Refused."""
         target, host, port = target_of(request)
-        if target.scheme != "http" or request.method not in _METHODS:
+        if target.scheme != "http":
             raise Refused("the proxy takes CONNECT, and the usual methods for http:// addresses")
         self.demand(host, port)
-        if request.method == b"CONNECT":
-            async with await self.open(host, port) as far:
-                self._reached(host, port)
-                await _join(connection.stream, far, connection.unread)
+        if request.method != b"CONNECT":
+            await self._pass_on(request, connection, host, port, path_of(target))
+        elif port == 80 and (proxy := way_out.proxy_to("http", host, port)):  # most open tunnels only to port 443
+            await self._addresses(proxy, host, port)
+            async with connection.tunnel() as inner:
+                request = await inner.request()
+                await self._pass_on(request, inner, host, port, request.target.decode())
         else:
-            await self._pass_on(request, connection)
+            await self._tunnel(connection, host, port)
 
-    async def open(self, host: str, port: int) -> trio.abc.Stream:
+    async def _tunnel(self, connection: Connection, host: str, port: int) -> None:
+        proxy, far = way_out.proxy_to("https", host, port), await self.open(host, port)
+        async with far.stream, connection.tunnel(self.identity.context if far.is_proved else None) as inner:
+            self._reached(host, port)
+            if has_login(proxy):
+                request, authority = await inner.request(), joined(host, port).removesuffix(":443")
+                forwarded = await Forwarded.read(request, inner, authority, request.target.decode())
+                await forwarded.send(inner.stream, far.stream, proxy)
+            else:
+                await join(inner.stream, far.stream, inner.unread)
+
+    async def open(self, host: str, port: int) -> Far:
         """Return a connection to an allowed host. Raises Refused."""
         proxy = way_out.proxy_to("http" if port == 80 else "https", host, port)
-        return await self._open(proxy, host, port, 443 if port in _WITHOUT_TLS else port)
+        addresses = await self._addresses(proxy, host, port)
+        if proxy is not None and port not in _WITHOUT_TLS and _asks_by_name(proxy, host, addresses):
+            try:
+                return Far(await self._prove(proxy, host, port), is_proved=True)
+            except Unproved:
+                if not addresses or (has_login(proxy) and port == 443):  # the gateway could not read that tunnel
+                    raise
+        return Far(await _connect(proxy, host, addresses, port))
 
-    async def _open(self, proxy: httpx.Proxy | None, host: str, port: int, tls_port: int) -> trio.abc.Stream:
-        if proxy is None:
-            return await way_out.connect(host, await allowed_addresses(host, port, self._allowed), port)
-        if way_out.takes_addresses(proxy):
-            with suppress(Unresolved):
-                return await way_out.tunnel_to_any(proxy, await allowed_addresses(host, port, self._allowed), port)
-        await self._check(proxy, host, port, tls_port)
-        return await way_out.tunnel(proxy, host, port)
-
-    async def _check(self, proxy: httpx.Proxy, host: str, port: int, tls_port: int) -> None:
-        """Raise Refused unless the lender's proxy may be asked for this host. It may choose any of its addresses."""
-        if (host, port) in self._proved:
-            return
+    async def _addresses(self, proxy: httpx.Proxy | None, host: str, port: int) -> list[str]:
+        """Return the checked addresses, or none if only the proxy can resolve `host`. Raises Refused."""
+        may_choose = proxy is not None and not way_out.takes_addresses(proxy)
         try:
-            await allowed_addresses(host, port, self._allowed, each=True)
+            return await allowed_addresses(host, port, self._allowed, each=may_choose)
         except Unresolved:
-            if problem := await way_out.handshake(await way_out.tunnel(proxy, host, tls_port), host):
-                raise Refused(f"only the lender's proxy can resolve {host}, and {problem}", 502) from None
-            self._proved.add((host, port))
+            if proxy is None:
+                raise
+            return []
 
-    async def _pass_on(self, request: h11.Request, connection: Connection) -> None:
-        target, host, port = target_of(request)
-        body = await connection.body()
-        authority = joined(host, port).removesuffix(":80")
-        path = (target.path or "/") + (f"?{target.query}" if target.query else "")
-        headers = [(name, value) for name, value in request.headers if name not in _NOT_PASSED]
-        headers += [(b"host", authority.encode()), (b"connection", b"close")]
-        if body or request.method not in (b"GET", b"HEAD"):
-            headers.append((b"content-length", b"%d" % len(body)))
-        proxy, http = way_out.proxy_to("http", host, port), h11.Connection(h11.CLIENT)
-        login = []
-        if proxy is not None and way_out.speaks_http(proxy):  # most proxies open tunnels only to port 443
-            await self._check(proxy, host, port, 443)
-            path, login = f"http://{authority}{path}", way_out.login_of(proxy)
+    async def _prove(self, proxy: httpx.Proxy, host: str, port: int) -> trio.abc.Stream:
+        """Ask the proxy for a name, and begin TLS. Raises Unproved, and Refused for a refusal of the proxy."""
+        tls = self._tls
+        secure = await way_out.secured(await way_out.tunnel(proxy, host, port), host, tls)
+        if isinstance(secure, str):
+            raise Unproved(f"the lender's proxy reaches {host}, but {secure}", 502)
+        return secure
+
+    async def _pass_on(self, request: h11.Request, connection: Connection, host: str, port: int, path: str) -> None:
+        """Pass on a request of plain HTTP. It goes as HTTPS if only so the proxy can be asked for the name."""
+        forwarded = await Forwarded.read(request, connection, joined(host, port).removesuffix(":80"), path)
+        proxy = way_out.proxy_to("http", host, port)
+        addresses = await self._addresses(proxy, host, port)
+        has_https = port == 80 and self.allows(host, 443) and host not in self._without_https
+        if proxy and has_https and not is_address(host) and _asks_by_name(proxy, host, addresses):
+            try:
+                async with await self._prove(proxy, host, 443) as far:
+                    self._reached(host, port)
+                    await forwarded.send(connection.stream, far, proxy, failures=_UNREACHED if addresses else ())
+                return
+            except Refused as refused:
+                if not addresses or refused.status == httpx.codes.FORBIDDEN:  # the proxy's rules forbid the name
+                    raise
+                self._without_https.add(host)
+        origin = ""
+        if proxy is not None and way_out.speaks_http(proxy) and addresses:
+            origin = "http://" + joined(addresses[0], port).removesuffix(":80")
             far = await way_out.connect_to_proxy(proxy)
         else:
-            far = await self._open(proxy, host, port, 443)
+            far = await _connect(proxy, host, addresses, port)
         async with far:
             self._reached(host, port)
-            head = http.send(h11.Request(method=request.method, target=path, headers=[*headers, *login]))
-            with suppress(trio.BrokenResourceError):
-                await far.send_all(head + body)
-            begun = await _without_error_page(far, http, authority) if login else b""
-            await _copy(far, connection.stream, begun)
+            await forwarded.send(connection.stream, far, proxy, origin=origin)
 
     def _reached(self, host: str, port: int) -> None:
         if self._on_reached is not None:
@@ -152,6 +204,19 @@ class Proxy:
         if _ENTRY.fullmatch(entry) and entry not in self._refused and len(self._refused) < MAX_REFUSED:
             self._refused.add(entry)
             self._on_refused(entry)
+
+
+def _asks_by_name(proxy: httpx.Proxy, host: str, addresses: list[str]) -> bool:
+    """Return True if the gateway's own TLS is tried first."""
+    return has_login(proxy) or not addresses or not (way_out.takes_addresses(proxy) or is_address(host))
+
+
+async def _connect(proxy: httpx.Proxy | None, host: str, addresses: list[str], port: int) -> trio.abc.Stream:
+    if proxy is None:
+        return await way_out.connect(host, addresses, port)
+    if not addresses:
+        raise Refused(f"only the lender's proxy can resolve {host}, so it can be reached only with HTTPS", 502)
+    return await way_out.tunnel_to_any(proxy, addresses, port)
 
 
 def names_for(port: int, allowed: Iterable[str]) -> set[str | None]:
@@ -215,6 +280,11 @@ def target_of(request: h11.Request) -> tuple[SplitResult, str, int]:
         raise Refused("the request names no host") from None
 
 
+def path_of(target: SplitResult) -> str:
+    """Return the path of an address, with its query."""
+    return (target.path or "/") + (f"?{target.query}" if target.query else "")
+
+
 async def serve_host(
     request: h11.Request,
     connection: Connection,
@@ -223,43 +293,3 @@ async def serve_host(
 ) -> None:
     """Answer one request outside of a run, where nobody is told of a refused host. Raises Refused."""
     await Proxy(allowed, lambda host: None, on_reached).serve(request, connection)
-
-
-async def _without_error_page(proxy: trio.abc.Stream, http: h11.Connection, address: str) -> bytes:
-    """Return the beginning of a proxy's answer. An error ends after its head: its page may quote the password."""
-    received = bytearray()
-    async with way_out.answering(address):
-        while not isinstance(answer := http.next_event(), h11.Response):
-            if answer is h11.NEED_DATA:
-                received += (part := await proxy.receive_some())
-                http.receive_data(part)
-    if not httpx.codes.is_error(answer.status_code):
-        return bytes(received)
-    if answer.status_code == httpx.codes.PROXY_AUTHENTICATION_REQUIRED:
-        raise way_out.refusal(answer.status_code, address)
-    await trio.aclose_forcefully(proxy)
-    headers = [header for header in answer.headers if header[0] in _PASSED_OF_ERRORS]
-    headers += [(b"connection", b"close"), (b"content-length", b"0")]
-    return h11.Connection(h11.SERVER).send(h11.Response(status_code=answer.status_code, headers=headers))
-
-
-async def _join(near: trio.abc.Stream, far: trio.abc.Stream, unread: bytes) -> None:
-    async def upwards(scope: trio.CancelScope) -> None:
-        await _copy(near, far, unread)
-        if not isinstance(far, trio.abc.HalfCloseableStream):
-            scope.cancel()
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(upwards, nursery.cancel_scope)
-        await _copy(far, near, b"HTTP/1.1 200 Connection established\r\n\r\n")
-        nursery.cancel_scope.cancel()
-
-
-async def _copy(source: trio.abc.Stream, sink: trio.abc.Stream, first: bytes) -> None:
-    with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
-        await sink.send_all(first)
-        async for part in source:
-            await sink.send_all(part)
-    if isinstance(sink, trio.abc.HalfCloseableStream):  # TLS to a proxy is not
-        with suppress(trio.BrokenResourceError):
-            await sink.send_eof()

@@ -13,9 +13,10 @@ from msgspec.structs import replace
 
 from mesh.agents.gateway.billing import Billing, OutputRate
 from mesh.agents.gateway.budget import Budget
-from mesh.agents.gateway.client import failure_of_transport
+from mesh.agents.gateway.client import failure_of_transport, parsed_proxy, proxy_for
 from mesh.agents.gateway.connection import Connection, Refused
 from mesh.agents.gateway.endings import Ending
+from mesh.agents.gateway.error_pages import safe_body
 from mesh.agents.gateway.failures import REFUSES_ALL, REPAIR_S, error_in, failure_of, is_too_long, words_of
 from mesh.agents.gateway.keys import renewed
 from mesh.agents.gateway.litellm import unwrapped
@@ -195,7 +196,8 @@ class Inference:
     async def _pass_error(
         self, answer: httpx.Response, upstream: Upstream, connection: Connection, note: _Note
     ) -> None:
-        body = await answer.aread()
+        proxy = parsed_proxy(address) if (address := proxy_for(self._access.url)) else None
+        body = safe_body(proxy, answer.headers.get("content-type", ""), await answer.aread())
         error = error_in(body)
         failure = failure_of(answer.status_code, error, answer.headers, upstream.key)
         if failure.of_task and not is_too_long(error) and await self._refuses_everything(upstream):

@@ -15,6 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
+from urllib.request import getproxies_environment
 
 from mesh.agents.gateway.mirrors.names import INDEX_HOSTS, public_hosts
 from wire.errors import ZenmeshError
@@ -125,6 +126,11 @@ def own_indexes() -> dict[str, str]:
         if own := [url for url in urls if url.split("/")[2] not in INDEX_HOSTS[kind]]:
             found[kind] = own[0]
     return found
+
+
+def has_proxy() -> bool:
+    """Return True if the user has a proxy for some hosts."""
+    return bool(getproxies_environment().keys() & {"http", "https", "all"} or values_of("proxy"))
 
 
 def own_proxy(host: str) -> tuple[str, str]:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from ipaddress import ip_address
 from urllib.parse import urlsplit
 
 import h11
@@ -18,6 +17,8 @@ import msgspec
 import trio
 
 from mesh.agents.gateway import way_out
+from mesh.agents.gateway.addresses import is_address
+from mesh.agents.gateway.client import tls_context
 from mesh.agents.gateway.connection import Connection, Refused
 from mesh.agents.gateway.hosts import Proxy, joined, serve_host
 
@@ -64,14 +65,8 @@ async def try_all(pools: list[Targets]) -> list[list[Tried]]:
 
 def _hosts_to_try(targets: Targets) -> list[str]:
     """Leave out the hosts of indexes, and addresses beside names: those are often listed for a name's sake."""
-    hosts = [host for host in targets.hosts if not _is_address(host)] or targets.hosts
+    hosts = [host for host in targets.hosts if not is_address(urlsplit(f"//{host}").hostname or "")] or targets.hosts
     return [host for host in hosts if host not in {urlsplit(url).netloc for url in targets.indexes}]
-
-
-def _is_address(entry: str) -> bool:
-    with suppress(ValueError):
-        return bool(ip_address(urlsplit(f"//{entry}").hostname or ""))
-    return False
 
 
 async def _try_index(url: str, targets: Targets) -> str:
@@ -88,11 +83,14 @@ async def _try_host(entry: str, targets: Targets) -> str:
     proxy, place = Proxy(targets.hosts, lambda host: None), urlsplit(f"//{entry}")
     host = place.hostname or ""
     try:
-        stream = await proxy.open(host, place.port or 443)
+        far = await proxy.open(host, place.port or 443)
     except Refused as refused:
         return "" if await _answers_without_tls(targets.hosts, joined(host, place.port or 80)) else str(refused)
-    async with stream:
-        return await way_out.handshake(stream, host) if place.port in (None, 443) else ""
+    async with far.stream:
+        if far.is_proved or place.port not in (None, 443):
+            return ""
+        secure = await way_out.secured(far.stream, host, tls_context())
+        return secure if isinstance(secure, str) else ""
 
 
 async def _answers_without_tls(allowed: tuple[str, ...], address: str) -> bool:

@@ -43,7 +43,8 @@ from mesh.agents.gateway.messages import (
 )
 from mesh.agents.gateway.model_server import KeyHeader
 from mesh.agents.gateway.omissions import Omission, Omissions
-from mesh.agents.gateway.private.tokens import BUNDLE
+from mesh.agents.gateway.own_settings import has_proxy
+from mesh.agents.gateway.private.tokens import BUNDLE, JAVA_BUNDLE, JAVA_PASSWORD
 from mesh.protocol.spending import Limits, Quota, Usage
 from wire.errors import ZenmeshError
 
@@ -141,7 +142,7 @@ async def _serve_run(state: _Run, pace: OutputRate, key_header: KeyHeader) -> No
     try:
         client = client_for(order.access.url)
         relay = _relay_for(state, proxy)
-        _write_certificates(order, relay)
+        _write_certificates(order, proxy, relay)
         listener = _listen(order.directory)
     except (OSError, ValueError, ZenmeshError) as error:
         LOGGER.error("the gateway cannot open: %s", error)
@@ -178,9 +179,15 @@ def _relay_for(state: _Run, proxy: Proxy) -> Relay | None:
     return Relay(state.order.access, proxy, state.reached, state.refused_package)
 
 
-def _write_certificates(order: Open, relay: Relay | None) -> None:
-    if order.access.hosts or relay:
-        Path(os.fsdecode(order.directory), BUNDLE).write_bytes(bundle(relay.authority if relay else b""))
+def _write_certificates(order: Open, proxy: Proxy, relay: Relay | None) -> None:
+    directory, of_relay = Path(os.fsdecode(order.directory)), relay.authority if relay else b""
+    if order.access.hosts and has_proxy():
+        from mesh.agents.gateway.private.certificates import java_store  # its libraries take memory
+
+        (directory / BUNDLE).write_bytes(certificates := bundle(of_relay + proxy.identity.authority))
+        (directory / JAVA_BUNDLE).write_bytes(java_store(certificates, JAVA_PASSWORD))
+    elif order.access.hosts or relay:
+        (directory / BUNDLE).write_bytes(bundle(of_relay))
 
 
 def _listen(directory: bytes) -> trio.SocketListener:

@@ -18,7 +18,7 @@ import trio
 from socksio import socks5
 
 from mesh.agents.gateway.addresses import is_loopback, joined
-from mesh.agents.gateway.client import client_for, is_exempt, parsed_proxy, tls_context
+from mesh.agents.gateway.client import client_for, is_exempt, parsed_proxy
 from mesh.agents.gateway.connection import Refused
 from mesh.agents.gateway.own_settings import own_proxy
 
@@ -130,20 +130,20 @@ async def answering(address: str) -> AsyncIterator[None]:
         raise Refused(f"the lender's proxy gives no whole answer for {address}", 502) from None
 
 
-async def handshake(stream: trio.abc.Stream, host: str) -> str:
-    """Begin TLS, and close the stream. Return why the server has not proved to be `host`, or ""."""
+async def secured(stream: trio.abc.Stream, host: str, tls: ssl.SSLContext) -> trio.abc.Stream | str:
+    """Begin TLS. If the server does not prove to be `host`, close the stream and return why."""
+    secure = trio.SSLStream(stream, tls, server_hostname=host, https_compatible=True)
     try:
         with trio.fail_after(PROXY_S):
-            await trio.SSLStream(stream, tls_context(), server_hostname=host).do_handshake()
-    except ValueError as error:
-        return str(error)
-    except (trio.BrokenResourceError, trio.TooSlowError) as error:
+            await secure.do_handshake()
+    except BaseException as error:
+        await trio.aclose_forcefully(stream)
+        if not isinstance(error, trio.BrokenResourceError | trio.TooSlowError):
+            raise
         if isinstance(error.__cause__, ssl.SSLCertVerificationError):
             return f"its certificate is not trusted: {error.__cause__.verify_message}"
         return "it does not answer with TLS"
-    finally:
-        await trio.aclose_forcefully(stream)
-    return ""
+    return secure
 
 
 async def _ask_http(stream: trio.abc.Stream, proxy: httpx.Proxy, address: str) -> None:

@@ -69,6 +69,8 @@ class GatewayProxy(Gateway):
 class SharedProxy(PoolContext):
     """A worker's view of the resources that the agents of a pool share."""
 
+    has_remote_gateway = True
+
     def __init__(self, host: Host, pool: Pool, sandbox: Sandbox, *, channel: Channel, gateway: Gateway) -> None:
         super().__init__(host, pool, sandbox)
         self.gateway = gateway if self.gateway else None

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import gzip
 import os
+import re
 import socket
 import ssl
 import sys
 import threading
-from contextlib import suppress
+from contextlib import contextmanager, suppress
+from itertools import takewhile
 from pathlib import Path
 from socketserver import StreamRequestHandler, ThreadingTCPServer
+from urllib.parse import quote
 
 import httpx
 import pytest
@@ -26,6 +30,7 @@ from mesh.agents.gateway.private.index import send
 from mesh.agents.gateway.private.tokens import trust_variables
 from mesh.agents.gateway.reach import Targets, Tried, try_all
 from mesh.agents.gateway.way_out import proxy_to
+from tests.support.gateways import gateway as gateway_of
 from tests.support.indexes import Index, basic
 from tests.unit.agents.test_gateway_client import serving, socks_proxy
 from wire.errors import ZenmeshError
@@ -33,11 +38,21 @@ from wire.errors import ZenmeshError
 LOGIN = basic("alice", "p#ss")
 ADDRESSES = {"public.test": ["11.22.33.44"], "private.test": ["10.1.2.3"], "both.test": ["11.22.33.44", "10.1.2.3"]}
 HOSTS = (*ADDRESSES, "unknown.test", "posing.test")
+PAGES = {  # the headers and the body of each error
+    "/quoted": b"\r\n" + LOGIN.encode(),
+    "/mailto": b"\r\n" + quote(LOGIN).encode(),
+    "/escaped": b"\r\nalice:p&#35;ss",
+    "/page": b"content-type: text/html\r\n\r\n" + LOGIN.encode()[:-3],
+    "/packed": b"content-encoding: gzip\r\n\r\n" + gzip.compress(LOGIN.encode()),
+    "/missing": b'content-type: application/json\r\n\r\n{"error": "no such package"}',
+}
 
 
 @pytest.fixture(autouse=True)
 def shell(monkeypatch, tmp_path):
     async def resolve(host, *_, **__):
+        if host[0].isdigit():
+            return [(0, 0, 0, "", (host, 0))]
         if host not in ADDRESSES:
             raise socket.gaierror
         return [(0, 0, 0, "", (address, 0)) for address in ADDRESSES[host]]
@@ -47,28 +62,47 @@ def shell(monkeypatch, tmp_path):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
 
 
+class Asked(list):
+    """The first line of each request that the proxy has read, also inside of its tunnels."""
+
+    def __init__(self):
+        super().__init__()
+        self.misleads = False  # it resolves each name to a server of the company, which has another certificate
+        self.login = LOGIN
+
+
 @pytest.fixture
 def asked(monkeypatch, tmp_path):
-    """Name a proxy whose pages quote the request, as Squid's do. Yield the first line of each request to it."""
-    identity, lines = identity_for(frozenset({"unknown.test", "public.test"})), []
+    """Name a proxy that inspects TLS, and whose pages quote the request to it, as Squid's do."""
+    identity, lines = identity_for(frozenset({"unknown.test", "public.test"})), Asked()
+
+    def answer(stream, login=b""):
+        head = b"".join(takewhile(bytes.strip, stream))
+        lines.append(line := head.decode().partition(" HTTP/")[0])
+        if lines.login.encode() not in login + head:
+            return b"HTTP/1.1 407 No\r\n\r\n" + head
+        if "/failing" in line:
+            stream.read(int(re.search(rb"(?i)content-length: (\d+)", head)[1]))
+            return b"HTTP/1.1 503 No\r\n\r\n" + login
+        for path, page in PAGES.items():
+            if path in line:
+                return b"HTTP/1.1 403 No\r\n" + page
+        if "/socket" in line and b"upgrade" in head:
+            return b"HTTP/1.1 101 Switching Protocols\r\n\r\n"
+        return b"HTTP/1.1 200 OK\r\n\r\n" + stream.read(4 * line.startswith("POST"))
 
     class Handler(StreamRequestHandler):
         def handle(self):
-            head = b"".join(iter(self.rfile.readline, b"\r\n"))
-            lines.append(line := head.decode().partition(" HTTP/")[0])
-            if LOGIN.encode() not in head or "/denied" in line:
-                self.wfile.write(b"HTTP/1.1 %d No\r\n\r\n%s" % (403 if "/denied" in line else 407, head))
-                return
-            if "/socket" in line and b"upgrade" in head:
-                self.wfile.write(b"HTTP/1.1 101 Switching Protocols\r\n\r\n")
-                return
-            self.wfile.write(b"HTTP/1.1 200 OK\r\n\r\n" + self.rfile.read(4 * line.startswith("POST")))
-            if line.startswith("CONNECT"):
-                with suppress(OSError):
-                    identity.context.wrap_socket(self.connection, server_side=True).close()
+            self.wfile.write(first := answer(self.rfile))
+            if b" 200 " in first and lines[-1].startswith("CONNECT"):
+                server = identity_for(frozenset({"wiki.test"})) if lines.misleads else identity
+                with suppress(OSError), server.context.wrap_socket(self.connection, server_side=True) as secure:
+                    with secure.makefile("rb") as inner:
+                        if inner.peek(1):
+                            secure.sendall(answer(inner, LOGIN.encode()))
 
-    (tmp_path / "company.pem").write_bytes(identity.authority)
-    monkeypatch.setenv("NODE_EXTRA_CA_CERTS", str(tmp_path / "company.pem"))
+    (tmp_path / "company.pem").write_bytes(identity.authority + identity_for(frozenset({"wiki.test"})).authority)
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "company.pem"))
     with ThreadingTCPServer(("127.0.0.1", 0), Handler) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         monkeypatch.setenv("all_proxy", f"http://alice:p%23ss@127.0.0.1:{server.server_address[1]}")
@@ -76,21 +110,80 @@ def asked(monkeypatch, tmp_path):
         server.shutdown()
 
 
-async def ask(line, body="", header="host: x"):
-    """Return the gateway's answer to an agent's request. Raises Refused."""
+@pytest.fixture
+def no_password(asked, monkeypatch):
+    asked.login = ""
+    monkeypatch.setenv("all_proxy", os.environ["all_proxy"].replace("alice:p%23ss@", ""))  # noqa: SIM112
+
+
+async def ask(line, body="", header="host: x", proxy=None, through=""):
+    """Return the gateway's answer to an agent's request, which may go `through` a tunnel. Raises Refused."""
+    proxy = proxy or Proxy(HOSTS, lambda host: None)
     agent, gateway = map(trio.SocketStream, trio.socket.socketpair())
-    async with agent, gateway:
-        await agent.send_all(f"{line} HTTP/1.1\r\n{header}\r\ncontent-length: {len(body)}\r\n\r\n{body}".encode())
-        await agent.send_eof()
-        connection = Connection(gateway)
-        await Proxy(HOSTS, lambda host: None).serve(await connection.request(), connection)
-        return b"".join([part async for part in agent]).decode()
+    request, answer = f"{line} HTTP/1.1\r\n{header}\r\ncontent-length: {len(body)}\r\n\r\n{body}", bytearray()
+
+    async def as_agent():
+        async with agent:
+            stream = agent
+            if through:
+                await agent.send_all(f"CONNECT {through} HTTP/1.1\r\nhost: x\r\n\r\n".encode())
+                if not await agent.receive_some():
+                    return
+            if through.endswith(":443"):
+                tls = ssl.create_default_context(cadata=proxy.identity.authority.decode())
+                stream = trio.SSLStream(agent, tls, server_hostname=through.partition(":")[0])
+            await stream.send_all(request.encode())
+            async for part in stream:
+                answer.extend(part)
+
+    with collapsed():
+        async with trio.open_nursery() as nursery, gateway:
+            nursery.start_soon(as_agent)
+            connection = Connection(gateway)
+            await proxy.serve(await connection.request(), connection)
+    return answer.decode()
+
+
+@contextmanager
+def collapsed():
+    try:
+        yield
+    except ExceptionGroup as group:
+        raise group.exceptions[0] from None
 
 
 async def test_the_proxy_gets_an_allowed_name_and_the_body_of_a_post(asked):
-    assert (await ask("CONNECT public.test:443")).startswith("HTTP/1.1 200 ")
+    assert (await ask("POST /a.git?b", "want", through="public.test:443")).endswith("\r\n\r\nwant")
     assert (await ask("POST http://me@public.test/a.git?b", "want")).endswith("\r\n\r\nwant")
-    assert asked == ["CONNECT public.test:443", "POST http://public.test/a.git?b"]
+    assert (await ask("POST /a.git?b", "want", through="public.test:80")).endswith("\r\n\r\nwant")
+    assert asked == ["CONNECT public.test:443", "POST /a.git?b"] * 3
+
+
+@pytest.mark.usefixtures("no_password")
+async def test_without_a_password_a_tunnel_carries_any_protocol(asked):
+    answer = await ask("GET /socket", header="host: x\r\nupgrade: websocket", through="unknown.test:443")
+    assert answer.startswith("HTTP/1.1 101 ")
+
+
+@pytest.mark.parametrize("host", ["public.test", "unknown.test"])
+async def test_a_name_that_the_proxy_resolves_anew_must_prove_itself_on_each_connection(asked, host):
+    proxy = Proxy(HOSTS, pytest.fail)
+    assert (await ask("GET /first", proxy=proxy, through=f"{host}:443")).startswith("HTTP/1.1 200 ")
+    asked.misleads = True
+    with pytest.raises(Refused, match="certificate is not trusted"):
+        await ask("GET /second", proxy=proxy, through=f"{host}:443")
+    assert "GET /second" not in asked
+
+
+@pytest.mark.usefixtures("no_password")
+async def test_what_cannot_be_proved_goes_to_the_checked_address(asked):
+    asked.misleads = True
+    await ask("GET http://public.test/a")
+    await (await Proxy(HOSTS, pytest.fail).open("public.test", 443)).stream.aclose()
+    by_address = ["GET http://11.22.33.44/a", "CONNECT 11.22.33.44:443"]
+    assert [line for line in asked if line != "CONNECT public.test:443"] == by_address
+    with pytest.raises(Refused, match="only with HTTPS"):
+        await ask("GET http://unknown.test:81/", proxy=Proxy(["unknown.test:81"], pytest.fail))
 
 
 @pytest.mark.parametrize("host", ["other.test", "private.test", "both.test", "public.test:8443"])
@@ -101,24 +194,38 @@ async def test_the_proxy_is_not_asked_for_what_the_lender_has_not_allowed(asked,
     assert (refused.value.status, asked) == (403, [])
 
 
-@pytest.mark.long
 async def test_a_name_that_only_the_proxy_knows_needs_its_certificate(asked):
-    assert (await ask("CONNECT unknown.test:443")).startswith("HTTP/1.1 200 ")
+    assert (await ask("GET http://unknown.test/")).startswith("HTTP/1.1 200 ")
     with pytest.raises(Refused, match="certificate is not trusted"):
         await ask("GET http://posing.test/")
     assert asked[2:] == ["CONNECT posing.test:443"]
 
 
-async def test_no_page_of_the_proxy_shows_its_password(asked, monkeypatch):
-    answer = await ask("GET http://public.test/denied")
-    assert answer.startswith("HTTP/1.1 403")
-    assert LOGIN not in answer
+@pytest.mark.parametrize("path", PAGES)
+async def test_an_error_passes_unless_it_may_show_the_proxys_password(asked, path):
+    plain = await ask(f"GET http://public.test:81{path}", proxy=Proxy(["public.test:81"], pytest.fail))
+    for answer in (plain, await ask(f"GET {path}", through="public.test:443")):
+        assert answer.startswith("HTTP/1.1 403")
+        assert answer.partition("\r\n\r\n")[2] == ('{"error": "no such package"}' if path == "/missing" else "")
+
+
+async def test_no_request_can_ask_for_the_proxys_password(asked, monkeypatch):
     with pytest.raises(Refused, match="usual methods"):
         await ask("TRACE http://public.test/")
+    assert "usual methods" in await ask("TRACE /", through="public.test:443")
     monkeypatch.setenv("all_proxy", f"http://alice:old@127.0.0.1:{proxy_to('http', 'public.test', 80).url.port}")
     for line in ("CONNECT public.test:443", "GET http://public.test/"):
         with pytest.raises(Refused, match="refuses hers"):
             await ask(line)
+
+
+@pytest.mark.long
+def test_a_page_of_the_proxy_in_place_of_the_models_answer_is_left_out(asked, tmp_path):
+    (key := tmp_path / "key").write_text("made-up-key")
+    pool = {"model_api": "anthropic", "model_url": "https://public.test/failing", "key_file": str(key)}
+    with gateway_of(**pool) as open_run:
+        answer = open_run().http.post("/v1/messages", json={"model": "m", "max_tokens": 1, "messages": []})
+    assert (answer.status_code, answer.text) == (503, "")
 
 
 async def test_a_plain_request_cannot_switch_to_another_protocol(asked):
@@ -136,17 +243,14 @@ async def test_a_socks_proxy_carries_a_tunnel(monkeypatch):
     with socket.create_server(("127.0.0.1", 0)) as server, socks_proxy() as (address, ports):
         monkeypatch.setenv("all_proxy", address)
         port = server.getsockname()[1]
-        await (await Proxy([f"public.test:{port}"], pytest.fail).open("public.test", port)).aclose()
+        await (await Proxy([f"11.22.33.44:{port}"], pytest.fail).open("11.22.33.44", port)).stream.aclose()
     assert ports == [port]
 
 
 @pytest.mark.parametrize(
-    ("scheme", "host", "target"),
-    [("socks5", "both.test", socket.inet_aton("11.22.33.44")), ("socks5h", "public.test", b"\x0bpublic.test")],
+    ("scheme", "host", "names"), [("socks5", "both.test", []), ("socks5h", "public.test", [b"\x0bpublic.test"])]
 )
-async def test_a_socks_proxy_gets_the_checked_address_unless_it_is_to_resolve_names(
-    monkeypatch, scheme, host, target
-):
+async def test_a_socks_proxy_gets_the_checked_address_for_a_server_without_tls(monkeypatch, scheme, host, names):
     targets = []
 
     def serve(near, *_):
@@ -157,10 +261,10 @@ async def test_a_socks_proxy_gets_the_checked_address_unless_it_is_to_resolve_na
 
     with serving(serve) as port:
         monkeypatch.setenv("all_proxy", f"{scheme}://127.0.0.1:{port}")
-        await (await Proxy(HOSTS, pytest.fail).open(host, 443)).aclose()
+        await (await Proxy(HOSTS, pytest.fail).open(host, 443)).stream.aclose()
         with pytest.raises(Refused, match="private address"):
             await Proxy(HOSTS, pytest.fail).open("private.test", 443)
-    assert targets == [target]
+    assert targets == [*names, socket.inet_aton("11.22.33.44")]
 
 
 @pytest.mark.long
@@ -236,6 +340,13 @@ def test_a_sandbox_gets_the_certificates_that_npm_has_but_no_key(tmp_path):
     ).get_ca_certs(binary_form=True)
     assert b"KEY-----" not in bundle()
     assert "NODE_EXTRA_CA_CERTS" in trust_variables((), "/run", hosts=["own.test"])
+
+
+def test_a_sandbox_trusts_the_gateway_if_there_may_be_a_proxy(monkeypatch):
+    assert "SSL_CERT_FILE" in trust_variables((), "/run", hosts=["own.test"], is_remote=True)
+    monkeypatch.setenv("https_proxy", "proxy.test:81")
+    assert {"SSL_CERT_FILE", "_JAVA_OPTIONS"} <= trust_variables((), "/run", hosts=["own.test"]).keys()
+    assert not trust_variables((), "/run")
 
 
 @pytest.mark.long

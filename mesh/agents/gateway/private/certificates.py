@@ -1,21 +1,29 @@
-"""The certificates with which the gateway answers for private indexes. No key is ever written to disk."""
+"""The certificates with which the gateway ends an agent's TLS. No key is ever written to disk."""
 
 from __future__ import annotations
 
 import os
 import ssl
+import warnings
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from functools import cache
+from functools import cache, lru_cache
 from ipaddress import ip_address
 from typing import NamedTuple
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from cryptography.hazmat.primitives.serialization import (
+    BestAvailableEncryption,
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+    pkcs12,
+)
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
+_END = b"-----END CERTIFICATE-----"
 _SIGNS_CERTIFICATES = x509.KeyUsage(False, False, False, False, False, True, False, False, False)
 
 
@@ -33,14 +41,15 @@ def identity_for(hosts: frozenset[str]) -> Identity:
     The extensions are those that the strict checks of Python 3.13 and of rustls demand.
     """
     signer, key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
+    issuer = f"zenmesh gateway CA {os.urandom(4).hex()}"  # a sandbox may trust two of them
     authority = (
-        _draft("zenmesh gateway CA", signer)
+        _draft(issuer, issuer, signer)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_SIGNS_CERTIFICATES, critical=True)
         .sign(signer, hashes.SHA256())
     )
     leaf = (
-        _draft("zenmesh gateway", key)
+        _draft(issuer, "zenmesh gateway", key)
         .add_extension(x509.SubjectAlternativeName(map(_name_of, sorted(hosts))), critical=False)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False)
@@ -54,10 +63,21 @@ def identity_for(hosts: frozenset[str]) -> Identity:
     return Identity(context, authority.public_bytes(Encoding.PEM))
 
 
-def _draft(name: str, key: ec.EllipticCurvePrivateKey) -> x509.CertificateBuilder:
+@lru_cache(maxsize=1)
+def java_store(certificates: bytes, password: str) -> bytes:
+    """Return the certificates of a bundle in the form that Java reads. A broken one is left out."""
+    found = []
+    with warnings.catch_warnings(action="ignore"):  # old authorities have serial numbers that are forbidden now
+        for number, text in enumerate(certificates.split(_END)):
+            with suppress(ValueError, x509.InvalidVersion):
+                found.append(pkcs12.PKCS12Certificate(x509.load_pem_x509_certificate(text + _END), b"%d" % number))
+        return pkcs12.serialize_java_truststore(found, BestAvailableEncryption(password.encode()))
+
+
+def _draft(issuer: str, name: str, key: ec.EllipticCurvePrivateKey) -> x509.CertificateBuilder:
     now = datetime.now(UTC)
     return x509.CertificateBuilder(
-        issuer_name=x509.Name.from_rfc4514_string("CN=zenmesh gateway CA"),
+        issuer_name=x509.Name.from_rfc4514_string(f"CN={issuer}"),
         subject_name=x509.Name.from_rfc4514_string(f"CN={name}"),
         public_key=key.public_key(),
         serial_number=x509.random_serial_number(),

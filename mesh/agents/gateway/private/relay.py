@@ -8,12 +8,11 @@ from __future__ import annotations
 import logging
 import ssl
 from collections.abc import AsyncIterator, Callable
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 
 import h11
 import httpx
 import msgspec
-import trio
 
 from mesh.agents.gateway.connection import Connection, Refused
 from mesh.agents.gateway.hosts import Proxy, joined, target_of
@@ -70,23 +69,19 @@ class Relay:
     async def serve(self, tunnel: h11.Request, outer: Connection) -> None:
         """Open the tunnel, and answer the one request that comes through it."""
         server = self._servers[_address_in(tunnel)]
-        with suppress(trio.BrokenResourceError):
-            await outer.stream.send_all(b"HTTP/1.1 200 Connection established\r\n\r\n")
-        inner = Connection(outer.stream)
-        if self._tls is not None and server.scheme == "https":
-            inner = Connection(trio.SSLStream(outer.stream, self._tls, server_side=True, https_compatible=True))
+        async with outer.tunnel(self._tls if server.scheme == "https" else None) as inner:
+            await self._serve(await inner.request(), server, inner)
+
+    async def _serve(self, request: h11.Request, server: httpx.URL, connection: Connection) -> None:
+        self._renew_tokens()
         try:
-            request = await inner.request()
-            self._renew_tokens()
-            await self._answer(request, server, inner)
+            await self._answer(request, server, connection)
         except IndexRefusal as refusal:
             self._on_refusal(refusal.failure(request.target))
-            await inner.refuse(refusal)
-        except Refused as refused:
-            await inner.refuse(refused)
+            raise
         except (httpx.HTTPError, httpx.InvalidURL, msgspec.DecodeError) as error:
             LOGGER.warning("the index for %s: %s", server, self._blank(repr(error).encode()).decode())
-            await inner.refuse(Refused("the index gives no whole answer; the lender's log says why", 502))
+            raise Refused("the index gives no whole answer; the lender's log says why", 502) from None
 
     def _renew_tokens(self) -> None:
         indexes = {*self._indexes, *(index for _, index in self._mirrors.values())}

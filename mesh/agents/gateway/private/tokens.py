@@ -13,9 +13,12 @@ from mesh.agents.gateway.authorities import has_own_authorities
 from mesh.agents.gateway.keys import MAX_KEY_BYTES
 from mesh.agents.gateway.messages import PrivateIndex
 from mesh.agents.gateway.mirrors.names import mirrors_in
+from mesh.agents.gateway.own_settings import has_proxy
 from wire.text import saved_text
 
 BUNDLE = "certificates.pem"  # beside the socket of a run
+JAVA_BUNDLE = "certificates.p12"  # the same, if the lender has a proxy
+JAVA_PASSWORD = "changeit"  # as that of Java's own store; it holds nothing secret
 MIN_SECRET = 8  # characters. The gateway blanks the secret in all answers, and a shorter one may occur in a package
 
 _ENTRY = re.compile(r"(pypi|npm)=(https?://[\w.:\[\]-]+(?:/[\w./:%~+@-]*)?),([/~][^\0]*)", re.ASCII)
@@ -82,9 +85,19 @@ def token_problem(entries: Iterable[str]) -> str:
 
 
 def trust_variables(
-    entries: Iterable[str], directory: str, indexes: Iterable[str] = (), hosts: Collection[str] = ()
+    entries: Iterable[str],
+    directory: str,
+    indexes: Iterable[str] = (),
+    hosts: Collection[str] = (),
+    is_remote: bool = False,
 ) -> dict[str, str]:
-    """Return the variables that make programs trust the lender's certificates, and the gateway's in `directory`."""
+    """Return the variables that make programs trust the lender's certificates, and the gateway's in `directory`.
+
+    If the gateway `is_remote`, this machine's settings do not tell whether they are needed.
+    """
     has_tls = mirrors_in(indexes) or any(IndexToken.parse(entry).url.startswith("https:") for entry in entries)
-    is_needed = has_tls or (hosts and has_own_authorities())
-    return dict.fromkeys(TRUST, f"{directory}/{BUNDLE}") if is_needed else {}
+    variables = dict.fromkeys(TRUST, f"{directory}/{BUNDLE}")
+    if hosts and not is_remote and has_proxy():
+        store = f"-Djavax.net.ssl.trustStore={directory}/{JAVA_BUNDLE}"
+        return variables | {"_JAVA_OPTIONS": f"{store} -Djavax.net.ssl.trustStorePassword={JAVA_PASSWORD}"}
+    return variables if has_tls or (hosts and (is_remote or has_own_authorities())) else {}

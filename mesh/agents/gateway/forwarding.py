@@ -1,0 +1,101 @@
+"""Passes an agent's bytes on to a host that is connected already: a whole tunnel, or one request."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from contextlib import suppress
+from dataclasses import dataclass
+
+import h11
+import httpx
+import trio
+
+from mesh.agents.gateway import way_out
+from mesh.agents.gateway.connection import Connection, Refused
+from mesh.agents.gateway.error_pages import has_login, safe_error
+
+_METHODS = (b"GET", b"HEAD", b"POST", b"PUT", b"PATCH", b"DELETE", b"OPTIONS")  # TRACE shows a password
+_NOT_PASSED = (
+    *(b"host", b"connection", b"proxy-connection", b"proxy-authorization", b"upgrade"),
+    *(b"content-length", b"transfer-encoding", b"expect"),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Forwarded:
+    """An agent's request, as it goes to the host."""
+
+    method: bytes
+    path: str
+    headers: list[tuple[bytes, bytes]]
+    body: bytes
+
+    @classmethod
+    async def read(cls, request: h11.Request, connection: Connection, authority: str, path: str) -> Forwarded:
+        """Read the body of `request`. Raises Refused."""
+        if request.method not in _METHODS or not path.startswith("/"):
+            raise Refused("the proxy takes CONNECT, and the usual methods for http:// addresses")
+        body = await connection.body()
+        headers = [(name, value) for name, value in request.headers if name not in _NOT_PASSED]
+        headers += [(b"host", authority.encode()), (b"connection", b"close")]
+        if body or request.method not in (b"GET", b"HEAD"):
+            headers.append((b"content-length", b"%d" % len(body)))
+        return cls(request.method, path, headers, body)
+
+    async def send(
+        self,
+        near: trio.abc.Stream,
+        far: trio.abc.Stream,
+        proxy: httpx.Proxy | None,
+        *,
+        origin: str = "",
+        failures: Container[int] = (),
+    ) -> None:
+        """Send it to `far`, and the answer to `near`. With `origin`, `far` is the proxy itself, which asks there.
+
+        Raises Refused, also for an answer whose status is one of `failures`.
+        """
+        http, address = h11.Connection(h11.CLIENT), dict(self.headers)[b"host"].decode()
+        login = way_out.login_of(proxy) if proxy and origin else []
+        head = http.send(h11.Request(method=self.method, target=origin + self.path, headers=[*self.headers, *login]))
+        with suppress(trio.BrokenResourceError):
+            await far.send_all(head + self.body)
+        received = bytearray()
+        if proxy is not None:
+            async with way_out.answering(address):
+                while not isinstance(answer := http.next_event(), h11.Response):
+                    if answer is h11.NEED_DATA:
+                        received += (part := await far.receive_some())
+                        http.receive_data(part)
+            status = answer.status_code
+            if status == httpx.codes.PROXY_AUTHENTICATION_REQUIRED or status in failures:
+                raise way_out.refusal(status, address)
+            if has_login(proxy) and status >= httpx.codes.BAD_REQUEST:
+                received[:] = await safe_error(proxy, answer, http, far)
+                await trio.aclose_forcefully(far)
+        await _copy(far, near, bytes(received))
+
+
+async def join(near: trio.abc.Stream, far: trio.abc.Stream, unread: bytes) -> None:
+    """Copy in both directions, until the host has no more to send. `unread` has come from `near` already."""
+
+    async def upwards(scope: trio.CancelScope) -> None:
+        await _copy(near, far, unread)
+        if not isinstance(far, trio.abc.HalfCloseableStream):
+            scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(upwards, nursery.cancel_scope)
+        await _copy(far, near, b"")
+        nursery.cancel_scope.cancel()
+
+
+async def _copy(source: trio.abc.Stream, sink: trio.abc.Stream, first: bytes) -> None:
+    with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+        if first:
+            await sink.send_all(first)
+        async for part in source:
+            await sink.send_all(part)
+    if isinstance(sink, trio.abc.HalfCloseableStream):  # TLS is not
+        with suppress(trio.BrokenResourceError):
+            await sink.send_eof()
