@@ -148,6 +148,8 @@ class TaskEvent(TypedDict):
     approved: NotRequired[Annotated[bool | None, _doc("answered: null for a question, or a plan that nobody judged")]]
     state: NotRequired[Annotated[str, _doc("review: as in the task's `review`; `text` is the owner's comment")]]
     branch: NotRequired[Annotated[str, _doc("review: in the owner's repository, or empty")]]
+    project: NotRequired[Annotated[str, _doc("asked: its name. `state` is asked, answered or failed")]]
+    commit: NotRequired[Annotated[str, _doc("asked: that the answer is about, or empty")]]
 
 
 class Words(TypedDict):
@@ -667,6 +669,23 @@ class OfferedProject(TypedDict):
     takes_changes: Annotated[bool, _doc("its owner reviews each")]
     answers: Annotated[bool, _doc("false: its owner's node is too old for questions")]
     unavailable: Annotated[str | None, _doc("why it takes no task now")]
+
+
+class AskableProjects(TypedDict):
+    """The projects that the caller may ask."""
+
+    projects: list[OfferedProject]
+
+
+class ProjectAnswer(TypedDict):
+    """How a question to a project stands."""
+
+    project: str
+    state: Annotated[Literal["answered", "waiting", "failed"], _doc("waiting: send the same question again")]
+    text: Annotated[str, _doc("the answer, or the reason. Another swarm may have written it")]
+    task: Annotated[str | None, _doc("of the question, once it has ended")]
+    commit: Annotated[str | None, _doc("that the answer is about")]
+    cost: Cost | None
 
 
 class Agents(TypedDict):
@@ -1633,6 +1652,8 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "conversation/list": (ConversationList,),
     "conversation/show": (ConversationTurns,),
     "conversation/rewind": (TaskInfo,),
+    "project/askable": (AskableProjects,),
+    "project/ask": (ProjectAnswer,),
     "conversation/dismiss": (ConversationInfo,),
     "conversation/rm": (Removed,),
     "agents": (Agents,),

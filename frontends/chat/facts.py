@@ -15,6 +15,7 @@ from frontends.text.costs import cost_text, usd_cell, usd_text
 from wire.text import counted, shortened
 from zenmesh.client.async_client import in_thread
 from zenmesh.client.session import given
+from zenmesh.client.submission import several
 from zenmesh.conversation.conversation import limits_after
 from zenmesh.conversation.offers import offline_members
 from zenmesh.files.borrower.switching import branch_text
@@ -49,6 +50,7 @@ async def show_status(talk: Talk, _: str) -> None:
         "effort": talk.chosen("effort"),
         "mode": "plan: the agent changes nothing until you approve" * talk.plans,
         "memory": conversation.options.get("memory_prefix"),
+        "may ask": ", ".join(several(conversation.options.get("ask"))),
         "attached": ", ".join(path.name for path in talk.wishes.attach),
         "to apply": counted(len(follower.changes), "file") if follower.changes else info and "nothing",
         "cost": info and _spent(info),

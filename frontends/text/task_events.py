@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from frontends.text.controls import harmless
 from frontends.text.costs import usd_text
-from frontends.text.turns import question_lines
+from frontends.text.turns import commit_text, question_lines
 from wire.text import counted
 
 if TYPE_CHECKING:
@@ -248,9 +248,8 @@ def asked_title(event: TaskEvent) -> str:
     project, tokens = event["project"], event["input_tokens"] + event["output_tokens"]
     if event["state"] == "asked":
         return f"Question to {project}"
-    commit, dirty, _ = event["commit"].partition("-dirty")
     details = [
-        f"commit {commit[:8]}{dirty}" if commit else "",
+        f"commit {commit_text(event['commit'])}" if event["commit"] else "",
         f"{tokens:,} tokens" if tokens else "",
         f"about {usd}" if (usd := usd_text(event["usd"])) else "",
     ]

@@ -70,6 +70,8 @@ SCOPES: Mapping[str, Scope] = {
     "plan/cancel": Scope.TASKS,
     "task/rm": Scope.TASKS,
     "conversation/rewind": Scope.TASKS,
+    "project/askable": Scope.TASKS,
+    "project/ask": Scope.TASKS,
     "conversation/dismiss": Scope.TASKS,
     "conversation/rm": Scope.TASKS,
     "files/missing": Scope.TASKS,

@@ -47,6 +47,7 @@ VALUES = {
     "name": "first",
     "personal": b"p" * 32,
     "checks": "changes",
+    "ask": ("api",),
     "read_only": True,
 }
 LEFT = {

@@ -57,7 +57,7 @@ def _existing_task_socket(path: Path) -> Path:
     if not path.exists():
         raise UsageError(
             "this agent has no task socket now: it exists only during a task that was submitted with "
-            "--memory-prefix or --subtask-depth"
+            "--ask, --memory-prefix or --subtask-depth"
         )
     return path
 

@@ -52,6 +52,7 @@ class TaskOptions(TypedDict, total=False):
     start_in: str | None
     despite_block: Sequence[str] | None
     read_only: bool
+    ask: str | Sequence[str]
     project_tools: bool
 
 
@@ -203,6 +204,10 @@ _ROWS = (
     Setting(
         "subtask_depth", int, "--subtask-depth N", "Let the agent submit subtasks, N levels deep.",
         _RIGHT, "submit map", bounds=(0, 4), stored="subtask_depth",
+    ),
+    Setting(
+        "ask", list, "--ask PROJECT", "Let the agent ask this project, in words only. Repeatable.",
+        _ASKING, "submit map chat plan user", stored="ask",
     ),
     Setting(
         "project_tools", bool, "", "The agent has tools for other projects. Your node sets it as needed.",

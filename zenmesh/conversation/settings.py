@@ -58,6 +58,13 @@ def own_excludes(*, ignored: bool = False) -> tuple[str, ...]:
     return tuple(several(restrictions(ignored=ignored).get("exclude")))
 
 
+def askable(*, ignored: bool = False) -> list[str] | None:
+    """Return the projects that her own agent may ask: those of `ask`, and of the swarms of `to`. None means all."""
+    values = settings.values if (settings := user_settings(ignored=ignored)) else {}
+    names = [*several(values.get("ask")), *(f"{swarm}/*" for swarm in several(values.get("to")))]
+    return names if names or "ask" in values else None
+
+
 def restricted(
     session: Session,
     types: Sequence[str],

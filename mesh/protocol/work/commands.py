@@ -38,6 +38,7 @@ Data = Annotated[bytes, Meta(max_length=MAX_VALUE)]  # base64 in JSON, while a p
 Ids = Annotated[tuple[Id, ...], Meta(max_length=MAX_BATCH)]
 Roots = Annotated[tuple[Root, ...], Meta(max_length=MAX_ATTACHMENTS)]  # each a directory with one file
 Answer = str | Annotated[tuple[str, ...], Meta(max_length=MAX_OPTIONS + 1)]
+ProjectNames = Annotated[tuple[Key, ...], Meta(max_length=64)]  # alice/api, api or alice/*
 Cursor = Annotated[int, Meta(ge=0, le=1 << 53)]
 
 
@@ -105,6 +106,7 @@ class TaskOptions(AgentOptions, ServiceOperation):
     # The named swarms that get the task although they are blocked. None: all, since the user has just named them.
     despite_block: tuple[str, ...] | None = None
     read_only: bool = False  # a question: it sends only words, and changes nothing. It holds for the conversation
+    ask: ProjectNames = ()  # the projects that its agent may ask. They stay at this node, and hold for later turns
 
 
 class AgentHistory(Struct, frozen=True, forbid_unknown_fields=True):

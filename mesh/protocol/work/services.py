@@ -19,6 +19,7 @@ from mesh.protocol.work.backups.receiver import Receiver
 from mesh.protocol.work.backups.takeovers import Takeovers
 from mesh.protocol.work.borrower.answers import Answers
 from mesh.protocol.work.borrower.borrowing import Borrowing
+from mesh.protocol.work.borrower.conversations.consents import Consents
 from mesh.protocol.work.borrower.conversations.listing import ConversationList
 from mesh.protocol.work.borrower.conversations.rewinding import Rewinding
 from mesh.protocol.work.borrower.conversations.steering import Steering
@@ -35,13 +36,14 @@ from mesh.protocol.work.borrower.reservations import Reservations
 from mesh.protocol.work.borrower.reviews import AskedReviews
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.submission import Submission
-from mesh.protocol.work.borrower.task_socket.calls import Calls
+from mesh.protocol.work.borrower.task_socket.calls import Calls, OnCall
 from mesh.protocol.work.borrower.task_socket.deadlocks import Deadlocks
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.copies.deletions import Deletions
 from mesh.protocol.work.copies.quota import DiskQuota
 from mesh.protocol.work.copies.removals import Removals
 from mesh.protocol.work.copies.requests import DeletionRequests
+from mesh.protocol.work.directory.asking import Asking, AskProject, ListAskable
 from mesh.protocol.work.directory.known_pools import KnownPools
 from mesh.protocol.work.directory.own_agents import OwnAgents
 from mesh.protocol.work.directory.projects import Projects
@@ -140,11 +142,14 @@ def borrower_services(
     tasks = Tasks(context, direct, borrowing, files, store, offers)
     answers = Answers(store, tasks)
     submission = Submission(context, store, offers, tasks, answers, lending.entitlement.would_expose)
-    steering = Steering(context, direct, files, store, offers, tasks, answers, submission)
+    consents = Consents(context, store, tasks)
+    steering = Steering(context, direct, files, store, offers, tasks, answers, submission, consents)
     operations = TaskOperations(context, store, tasks, answers)
     reports = Reports(context, direct, files, ledger, store, tasks)
     deadlocks = Deadlocks(context, offers, tasks)
-    calls = Calls(context, direct, store, submission, operations, deadlocks, memory, offers.why_blocked)
+    asking = Asking(context, store, offers, tasks, answers, submission, projects, deadlocks, consents)
+    of_projects: dict[type, OnCall] = {ListAskable: asking.list_projects, AskProject: asking.ask}
+    calls = Calls(context, direct, store, submission, operations, deadlocks, memory, offers.why_blocked, of_projects)
     status = WorkStatus(context, lending, offers, reservations, projects), known
     talks = ConversationList(store, answers), Rewinding(context, store, tasks, answers)
     checks = Checks(context, store, tasks)
@@ -158,4 +163,4 @@ def borrower_services(
     orders = BookingOrders(context, direct, offers, borrowing)
     of_agents = requests, reservations, borrowing.bookings, orders, WaitingTasks(context, store, tasks)
     of_tasks = store, tasks, reports, submission, steering, operations, checks, best_of, dependencies, plans, reviews
-    return borrowing, *of_agents, *of_tasks, calls, *status, *talks, deletions, removals, notifications
+    return borrowing, *of_agents, *of_tasks, calls, asking, *status, *talks, deletions, removals, notifications

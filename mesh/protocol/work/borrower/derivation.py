@@ -48,6 +48,19 @@ def derive_anew(task: Task, last: Task) -> None:
     task.count_replaced(last)
 
 
+def derive_question(question: Task, asker: Task) -> None:
+    """Make a question a subtask that has none of the asker's files and rights, and that the asker pays for.
+
+    Raises Refused.
+    """
+    free = asker.free
+    if 0 in (free.tokens, free.micro_usd):
+        raise Refused(FailureKind.REJECTED, "nothing is left of this turn's limit for a question")
+    question.parent = question.charged_to = asker.id
+    question.max_tokens, question.max_micro_usd = free.tokens, free.micro_usd
+    question.priority, question.budget_milli = asker.priority, asker.budget_milli
+
+
 def _inherit(kind: Derived, task: Task, parent: Task, among: int = 1) -> None:
     free = parent.free
     left = {"max_tokens": free.tokens, "max_usd": free.micro_usd, "conversation_usd": free.micro_usd}
@@ -96,6 +109,7 @@ def _join_conversation(task: Task, last: Task) -> None:
         raise Refused(FailureKind.USAGE, "--read-only holds for a whole conversation: begin a new one")
     task.works_on, task.builds_on = last.works_on, last.builds_on
     task.type, task.continues, task.conversation = last.type, last.id, last.conversation or last.id
+    task.consents = tuple((id_, yes) for id_, yes in last.consents if yes)
     task.origin, task.repository = task.origin or last.origin, task.repository or last.repository
 
 
@@ -121,6 +135,7 @@ def _check_subtask(task: Task, parent: Task) -> None:
         "it names a swarm that its parent may not use": all(map(parent.admits, task.swarms)),
         "its memory_prefix is outside its parent's": prefix is None or parent.may_use_key(prefix),
         "it can only get the files that its parent was sent": task.files in (None, parent.files),
+        "it cannot ask other projects": not (task.ask or task.options.project_tools),
         "it cannot have attachments": not task.attachments,
         "it cannot have personal files": not task.personal,
         "it cannot run after other tasks": not task.after,

@@ -47,7 +47,7 @@ class Notifications(Service):
         self._store = store
         self._answers = answers
         self._notifies = context.config.notifies
-        self._asked: dict[str, int] = {}  # by task: how many remarks it had at the last question that was notified
+        self._asked: dict[str, int] = {}  # by task: how many replies it had at the last question that was notified
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
         return {
@@ -76,9 +76,10 @@ class Notifications(Service):
 
     def _question(self, task: Task, now: Instant, out: Outbox) -> None:
         """Notify of an open question. The next needs a word of the user first, so a lender cannot flood him."""
-        if (asked := self._store.question(task)) is None or self._asked.get(task.id) == len(task.remarks):
+        replies = len(task.remarks) + len(task.consents)
+        if (asked := self._store.question(task)) is None or self._asked.get(task.id) == replies:
             return
-        self._asked[task.id] = len(task.remarks)
+        self._asked[task.id] = replies
         if isinstance(asked, Plan):
             self._about(task, "approval", "waits for your approval of its plan", now, out)
         else:
@@ -88,7 +89,7 @@ class Notifications(Service):
         task = notice.task
         self._asked.pop(task.id, None)
         is_turn = (task.conversation_id or task.works_on) and not (task.in_plan or task.parent or task.batch)
-        if not (self._notifies and is_turn and task.state in _ENDS) or task.next_turn:
+        if not (self._notifies and is_turn and task.state in _ENDS) or task.next_turn or task.asked:
             return
         if task.state is TaskState.DONE and task.plan:
             self._about(task, "approval", "has ended its turn, and its plan is not approved", now, out)

@@ -82,7 +82,7 @@ class ReceivedOffers:
     ) -> None:
         self._context = context
         self._direct = direct
-        self._why_distrusted = why_distrusted
+        self.why_distrusted = why_distrusted
         self._lent_to_others = lent_to_others
         self._offers: dict[PeerId, dict[str, Offer]] = {}
         self._away: dict[PeerId, dict[str, Offer]] = {}  # what lenders offered until their links broke
@@ -251,15 +251,15 @@ class ReceivedOffers:
     def _why_unnamed(self, want: Requirements, peer: PeerId) -> str:
         """Say why this lender would get the task only if the user named it now."""
         swarm = self._context.swarm_of(peer)
-        return "" if want.swarm or swarm in want.despite_block else self._why_distrusted(swarm)
+        return "" if want.swarm or swarm in want.despite_block else self.why_distrusted(swarm)
 
     def why_blocked(self, task: Task, swarm: SwarmId | None) -> str:
         """Say why a block keeps this task's words and files from a swarm; empty if none does."""
-        return "" if swarm in task.despite_block else self._why_distrusted(swarm)
+        return "" if swarm in task.despite_block else self.why_distrusted(swarm)
 
     def block_warning(self, task: Task) -> str:
         """Return a warning for a task whose command has named blocked swarms."""
-        reasons = (self._why_distrusted(SwarmId(swarm)) for swarm in task.despite_block)
+        reasons = (self.why_distrusted(SwarmId(swarm)) for swarm in task.despite_block)
         return "; ".join(f"{why}, and may get this task only because --to names it" for why in reasons if why)
 
     def permitted(self, task: Task) -> tuple[bytes, ...]:
@@ -438,14 +438,26 @@ class ReceivedOffers:
             )
         if task.chat and task.chat.unheard:
             lacks.append((Feature.CHATS, peers, "pass on a prompt whose turn ended before the agent got it"))
+        coders = [peer for peer in peers if self.coding_agent(peer, task.type)]
         if task.memory_prefix:
-            coders = [peer for peer in peers if self.coding_agent(peer, task.type)]
             lacks.append((Feature.MEMORY_TOOLS, coders, "give a coding agent tools for the memory"))
-        return "; ".join(
+        if task.ask:
+            lacks.append((Feature.PROJECTS, coders, "give a coding agent tools for other projects"))
+        warnings = [
             f"the zenmesh of {self._names(old)} is too old to {what} (that needs {needed_for(feature)})"
             for feature, concerned, what in lacks
             if (old := [peer for peer in concerned if not self._direct.knows(peer, feature)])
-        )
+        ]
+        if task.subtask_depth and coders:
+            warnings.append("a coding agent has no tool for subtasks: --ask PROJECT lets it ask another project")
+        if missing := [name for name in task.ask if not self._offers_project(name)]:
+            warnings.append(f"--ask names {', '.join(missing)}, which nobody in reach offers")
+        return "; ".join(warnings)
+
+    def _offers_project(self, name: str) -> bool:
+        owner, _, project = name.rpartition("/")
+        offered = (offer.project for peer, offer in self if owner in ("", self._context.name_of_peer(peer)))
+        return any(project in (one, "*") for one in offered if one)
 
     def _away_with(self, want: Requirements) -> list[PeerId]:
         """Return the unreachable members that offered matching agents. They may come back."""

@@ -151,6 +151,8 @@ class Reports(Service):
             return
         task.count(attempt, more)
         for ancestor in self._store.ancestors(task):
+            if ancestor.id == task.charged_to:  # the cost of a question is part of its turn's own
+                continue
             ancestor.subtask_tokens = min(MAX_TOKENS, ancestor.subtask_tokens + more.total)
             ancestor.subtask_micro_usd = min(MAX_TOKENS, ancestor.subtask_micro_usd + more.micro_usd)
             self._store.save(ancestor, now)
@@ -173,7 +175,7 @@ class Reports(Service):
     def _limit_tokens(self, task: Task, now: Instant, out: Outbox) -> None:
         """Fail tasks whose total with their subtasks has reached a limit. A lender can limit only a single run."""
         for one in (task, *self._store.ancestors(task)):
-            if one.subtask_tokens and one.used_up and not one.comparison:  # best-of attempts have their own limits
+            if one.subtasks and one.used_up and not one.comparison:  # best-of attempts have their own limits
                 why = f"it has used its {one.used_up}, together with its subtasks"
                 self._tasks.terminate(one, TaskState.FAILED, why, now, out)
 

@@ -19,7 +19,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import dollars, micro_usd
 from mesh.protocol.work.borrower.answers import Answers, Refused, Row, refusable
 from mesh.protocol.work.borrower.chats import chat_of
-from mesh.protocol.work.borrower.derivation import derive, derive_anew
+from mesh.protocol.work.borrower.derivation import derive, derive_anew, derive_question
 from mesh.protocol.work.borrower.notices import Attached, CheckSubmitted
 from mesh.protocol.work.borrower.offers import ReceivedOffers, Requirements, milli, unknown_swarm
 from mesh.protocol.work.borrower.queue import requirements_of
@@ -123,6 +123,26 @@ class Submission(Service):
         self._tasks.add(task, now, out)
         return task
 
+    def question(
+        self, options: TaskSubmit, project: str, conversation: str, asker: Task | None, now: Instant, out: Outbox
+    ) -> Task:
+        """Queue a question to a project, as a turn of `conversation`. Raises Refused."""
+        task = self._task(self._draft(options, None, now), TaskItem(data=options.data), None)
+        task.asked, task.conversation = project, conversation
+        if asker is not None:
+            derive_question(task, asker)
+        self._admit(options, [task], now)
+        self._count_subtasks(task, 1, now)
+        self._tasks.add(task, now, out)
+        self._store.commit(now, out)  # else a crash could forget a question that is being paid for
+        self._tasks.may_begin(now, out)
+        return task
+
+    def _count_subtasks(self, task: Task, count: int, now: Instant) -> None:
+        for ancestor in self._store.ancestors(task):
+            ancestor.subtasks += count
+            self._store.save(ancestor, now)
+
     def plan_tasks(
         self, plan: str, steps: Sequence[PlanStep], max_micro_usd: int | None, now: Instant
     ) -> tuple[list[Task], list[Task]]:
@@ -191,9 +211,7 @@ class Submission(Service):
             accepted.append((known, _other_work(known, task) or self._offers.block_warning(known)))
         if new:
             self._admit(options, list(new.values()), now)
-        for ancestor in self._store.ancestors(draft):
-            ancestor.subtasks += len(new)
-            self._store.save(ancestor, now)
+        self._count_subtasks(draft, len(new), now)
         for task in new.values():
             self._tasks.add(task, now, out)
             if _tries_project(task):
@@ -243,6 +261,7 @@ class Submission(Service):
             before_acceptance=options.before_acceptance,
             personal=_root(options.personal),
             read_only=options.read_only,
+            ask=options.ask,
         )
         draft.options = options
         if len(draft.packed_options) > MAX_PACKED:

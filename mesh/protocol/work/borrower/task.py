@@ -275,6 +275,11 @@ class Task(Struct, array_like=True, kw_only=True):
     read_only: bool = False
     commit: str = ""  # of the lender's project, as its agent had it
 
+    # questions between projects
+    ask: tuple[str, ...] = ()  # the projects that its agent may ask
+    consents: tuple[tuple[str, bool], ...] = ()  # the user's answers to the questions of this node, by id
+    asked: str = ""  # the project, if this task is a question from `project/ask`
+
     @property
     def true_end_ms(self) -> int:
         """When it ended for its user. `ended_ms` is when this node knew, and decides how long it is kept."""
@@ -329,7 +334,8 @@ class Task(Struct, array_like=True, kw_only=True):
     @property
     def calls(self) -> bool:
         """True if its agent gets a task socket."""
-        return self.memory_prefix is not None or self.subtask_depth > 0
+        asks = bool(self.ask) or self.options.project_tools
+        return asks or self.memory_prefix is not None or self.subtask_depth > 0
 
     @property
     def duration_ms(self) -> int | None:

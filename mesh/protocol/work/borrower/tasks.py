@@ -15,6 +15,7 @@ until the run has reported it, or has ended with a final count.
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
@@ -547,6 +548,8 @@ class Tasks(Service):
             task.batch, task.conversation = False, task.conversation or task.id
         with suppress(StoreError):  # a cancelled turn may have reported since; else the count at submission holds
             self.count_turns(task)
+        if (tools := self._gets_project_tools(task, borrowed.lender, now)) != task.options.project_tools:
+            task.options = dataclasses.replace(task.options, project_tools=tools)
         order = task.order(wall_ms, ahead=bool(borrowed.run))
         if order.ahead and (works_on or not order.may_wait()):
             return False
@@ -571,6 +574,15 @@ class Tasks(Service):
         self._direct.send(borrowed.lender, MessageType.TASK, order, now, out)
         self.changed(task, now, out)
         return True
+
+    def _gets_project_tools(self, task: Task, lender: PeerId, now: Instant) -> bool:
+        """Return True if the agent may ask a project, or its user is there to allow that. Later turns keep them."""
+        if not (self._offers.coding_agent(lender, task.type) and self._direct.knows(lender, Feature.PROJECTS)):
+            return False
+        if task.ask or task.options.project_tools:
+            return True
+        is_attended = task.repo and not task.parent and self.attendance.left_s(task, now) > 0
+        return is_attended and any(offer.project for _, offer in self._offers)
 
     def _warn_of_booking(self, task: Task, borrowed: BorrowedLease, now: Instant) -> None:
         promised_ms = borrowed.lease.duration_s * 1000 - (now - borrowed.granted) // MILLISECOND

@@ -148,6 +148,6 @@ class ConversationList(Service):
 
 
 def _is_listed(last_turn: Task) -> bool:
-    """Return False for plan steps, best-of attempts and checks. They are listed only once they are continued."""
+    """Return False for plan steps, attempts, checks and questions. They are listed only once they are continued."""
     is_check = last_turn.comparison is not None and not last_turn.comparison.best_of
-    return not (last_turn.in_plan or last_turn.is_attempt or is_check)
+    return not (last_turn.in_plan or last_turn.is_attempt or is_check or last_turn.asked)

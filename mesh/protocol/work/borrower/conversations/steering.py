@@ -29,6 +29,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.task_events import Plan, Question
 from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
+from mesh.protocol.work.borrower.conversations.consents import Consents
 from mesh.protocol.work.borrower.notices import Attached, RunMoved
 from mesh.protocol.work.borrower.offers import ReceivedOffers
 from mesh.protocol.work.borrower.queue import requirements_of
@@ -73,6 +74,7 @@ class Steering(Service):
         tasks: Tasks,
         answers: Answers,
         submission: Submission,
+        consents: Consents,
     ) -> None:
         self._context = context
         self._direct = direct
@@ -82,6 +84,7 @@ class Steering(Service):
         self._tasks = tasks
         self._answers = answers
         self._submission = submission
+        self._consents = consents
         tasks.on_end = self._carry_over
 
     def commands(self) -> Mapping[type, OnCommand]:
@@ -129,7 +132,9 @@ class Steering(Service):
         turns = self._turns(operation.task)
         task, question = turns[0], self._store.question(turns[0])
         given = next(((turn, one) for turn in turns if (one := turn.remark(operation.id or ""))), None)
-        if given is not None:
+        if self._consents.is_answered_by(task, operation):
+            self._consents.answer(task, operation, now, out)
+        elif given is not None:
             task, remark = given
             if remark.reply != _reply(remark.id, operation):
                 raise Refused(FailureKind.REJECTED, "this question has another answer already")

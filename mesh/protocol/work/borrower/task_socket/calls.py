@@ -1,4 +1,4 @@
-"""Calls from a running task: shared memory under one prefix, and subtasks.
+"""Calls from a running task: shared memory under one prefix, subtasks, and other projects.
 
     TASK_CALL ──► ExecuteCall ──the control API parses it──► ForTask ──its Reply──► CallExecuted ──► CALL_ANSWER
 
@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from typing import Any
 
 from msgspec import Struct
 
@@ -51,6 +52,7 @@ ANSWER_BYTES = 8 * MIB  # bytes of recent answers that are kept for repeated cal
 READS = ("shared/get", "shared/list")  # all that a task in plan mode may do with the memory
 
 CallId = tuple[PeerId, str, int]  # lender, run, number
+OnCall = Callable[[int, Any, Instant, Outbox, Task], None]  # it checks the rights of the task itself
 
 _BLOCKED = "the borrower answers no more calls of this task"
 
@@ -68,6 +70,7 @@ class Calls(Service):
         deadlocks: Deadlocks,
         memory: Mapping[type, OnCommand],
         why_blocked: Callable[[Task, SwarmId | None], str] = lambda task, swarm: "",
+        of_projects: Mapping[type, OnCall] = {},
     ) -> None:
         self._context = context
         self._direct = direct
@@ -78,6 +81,7 @@ class Calls(Service):
         self._deadlocks = deadlocks
         self._memory = memory
         self._why_blocked = why_blocked
+        self._of_projects = of_projects
         self._executing: dict[CallId, None] = {}
         self._answers: dict[CallId, CallAnswer] = {}
         self._answer_bytes = 0
@@ -147,6 +151,9 @@ class Calls(Service):
             raise Refused(FailureKind.REJECTED, "this attempt of the task has ended")
         if self._is_blocked(call.run, PeerId(task.lender)):
             raise Refused(FailureKind.REJECTED, _BLOCKED)
+        if type(operation) in self._of_projects:
+            self._of_projects[type(operation)](request_id, operation, now, out, task)
+            return
         match operation:
             case TaskSubmit(attached=True) | TaskEvents(attached=True):
                 raise Refused(FailureKind.REJECTED, "a task cannot answer the questions of its subtasks")
@@ -169,7 +176,9 @@ class Calls(Service):
                     raise Refused(FailureKind.REJECTED, "nothing was written: no plan is approved yet")
                 self._memory[type(operation)](request_id, operation, now, out)
             case _:
-                raise Refused(FailureKind.REJECTED, "a task may only use the shared memory and its own subtasks")
+                raise Refused(
+                    FailureKind.REJECTED, "a task may only use the shared memory, projects and its own subtasks"
+                )
         self._deadlocks.watch(request_id, task, now)
 
     def _check_subtasks(self, parent: Task, *ids: str) -> None:

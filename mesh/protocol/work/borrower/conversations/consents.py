@@ -1,0 +1,105 @@
+"""Asks the user for a yes or a no before this node does something for a running task.
+
+The question is an event of the turn, so every client shows and answers it like a question of the agent. But this node
+writes it, and keeps the answer. No lender can send an event with its id (`mesh.protocol.task_events.checked`).
+
+A yes holds for the conversation, and a no for the turn.
+"""
+
+from __future__ import annotations
+
+from mesh.protocol.commands import FailureKind
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.timers import Call
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.task_events import CONSENT, Answered, Field, Option, Question
+from mesh.protocol.work.borrower.answers import Refused
+from mesh.protocol.work.borrower.notices import TaskAsks
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.borrower.tasks import Tasks
+from mesh.protocol.work.commands import TaskAnswer
+from wire.ids import sha256
+from wire.time import Instant
+
+MAX_CONSENTS = 100  # the newest answers that a conversation keeps
+
+_FIELD = Field(name="allow", text="", options=(Option(label="No"), Option(label="Yes")))  # a stray Enter says no
+
+
+class Consents:
+    """The questions of this node to its user."""
+
+    def __init__(self, context: Context, store: TaskStore, tasks: Tasks) -> None:
+        self._context = context
+        self._store = store
+        self._tasks = tasks
+
+    def given(self, task: Task, subject: str) -> bool | None:
+        """Return the user's answer about `subject`, or None if there is none."""
+        return dict(task.consents).get(_id_of(subject))
+
+    def can_ask(self, task: Task, now: Instant) -> bool:
+        """Return True if a client is attached that can answer."""
+        return self._tasks.attendance.left_s(task, now) > 0
+
+    def ask(self, task: Task, text: str, now: Instant, out: Outbox, subject: str = "") -> bool | None:
+        """Return the user's answer, or put the question and return None. Raises Refused if nobody is attached.
+
+        One answer holds for all questions with the same `subject`. The default is the text.
+        """
+        id_, is_open = _id_of(subject or text), self._store.live(task).question
+        if (answer := self.given(task, subject or text)) is not None:
+            return answer
+        if not self.can_ask(task, now):
+            if is_open is not None and is_open.id == id_:
+                self._show(task, Answered(id=id_, text="nobody is attached"), now, out)
+            raise Refused(FailureKind.REJECTED, "the user has not allowed this, and is not there to be asked")
+        if is_open is None:  # the user sees one question at a time
+            self._show(task, Question(id=id_, text=text, fields=(_FIELD,)), now, out)
+            out.notify(TaskAsks(task))
+        return None
+
+    def wait(self, request_id: int, task: Task, until: Instant, again: Call, now: Instant, out: Outbox) -> None:
+        """Call `again` once no question is open, the task has ended, or at `until`."""
+
+        def soon(then: Instant, out: Outbox) -> None:  # a waiter is called in the middle of a change
+            self._context.timers.set(("consent", request_id), then, again)
+
+        self._tasks.waiters.add(
+            request_id, [task], until, soon, now, out, lambda: not self._store.live(task).question
+        )
+
+    def is_answered_by(self, task: Task, operation: TaskAnswer) -> bool:
+        """Return True if the answer is for a question of this node, and not for one of the agent."""
+        return self._id_in(task, operation).startswith(CONSENT)
+
+    def _id_in(self, task: Task, operation: TaskAnswer) -> str:
+        asked = self._store.question(task)
+        return operation.id or (asked.id if asked else "")
+
+    def answer(self, task: Task, operation: TaskAnswer, now: Instant, out: Outbox) -> None:
+        """Store the answer to a question of this node. Raises Refused."""
+        asked, id_, yes = self._store.question(task), self._id_in(task, operation), _is_yes(operation)
+        if asked is not None and asked.id == id_:
+            task.consents = (*task.consents, (id_, yes))[-MAX_CONSENTS:]
+            self._show(task, Answered(id=id_, text="Yes" if yes else "No"), now, out)
+        elif (id_, yes) not in task.consents:
+            raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} has no longer that question open")
+
+    def _show(self, task: Task, event: Question | Answered, now: Instant, out: Outbox) -> None:
+        self._store.save_event(task, event)
+        task.set_waiting(isinstance(event, Question), self._context.wall_ms(now))
+        self._store.save(task, now)
+        self._tasks.changed(task, now, out)
+
+
+def _id_of(subject: str) -> str:
+    return CONSENT + sha256(subject.encode())[:16].hex()
+
+
+def _is_yes(operation: TaskAnswer) -> bool:
+    """Only a plain yes counts: "yes, but not the prices" is a condition that this node cannot keep."""
+    given = (operation.answers or {}).get(_FIELD.name) or operation.text or ""
+    word = given if isinstance(given, str) else " ".join(given)
+    return word.strip().rstrip(".!").lower() in ("y", "yes") if operation.approve is None else operation.approve

@@ -1,0 +1,324 @@
+"""Questions to other projects: `project/askable` and `project/ask`, from a task's socket or from the user's client.
+
+    project/ask ──the right, or the user's yes──► a read-only task at the project ──► its answer, with the commit
+
+A question is a subtask that has only words. It gets no rights, so its agent cannot ask on. All questions of one
+conversation to one project are the turns of one conversation there, whose name follows from the two.
+
+Each call looks among these turns for its words, and makes a task only if it finds none. So a caller can wait again,
+and a turn can be retried, moved or rewound, and the question is paid once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from mesh.protocol.archive_io import Search
+from mesh.protocol.commands import FailureKind, ServiceOperation, at_most, operation
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnCommand, OnNotice, Service
+from mesh.protocol.features import Feature, needed_for
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.task_events import Asked
+from mesh.protocol.work.borrower.answers import Answers, Refused, Row, output_of, refusable
+from mesh.protocol.work.borrower.conversations.consents import Consents
+from mesh.protocol.work.borrower.notices import TaskEnded
+from mesh.protocol.work.borrower.offers import ReceivedOffers
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.submission import Submission
+from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.borrower.task_socket.deadlocks import Deadlocks
+from mesh.protocol.work.borrower.tasks import Tasks
+from mesh.protocol.work.commands import Key, ProjectNames, TaskState, TaskSubmit, Wait
+from mesh.protocol.work.directory.projects import OfferedProject, Projects
+from mesh.protocol.work.messages import CONVERSATION_S
+from wire.ids import sha256
+from wire.time import SECOND, Instant, seconds
+
+MAX_QUESTION = 4000  # characters, so that an event shows all of it
+MAX_ANSWER = 100_000  # characters that a caller gets
+MAX_QUESTIONS = 20  # of one turn
+RECENT = 200  # the questions to one project among which a repeated one is found
+ANSWER_WITHIN_S = 1800
+QUEUED_AT_MOST = seconds(120)  # at a stretch: the project's agents are busy, or its node went away during the answer
+LOOK_EVERY = seconds(2)
+
+
+@operation("project/askable")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListAskable(ServiceOperation):
+    """The projects that the caller may ask. A task whose user is attached also sees those that need her yes."""
+
+    only: ProjectNames | None = None  # as `ask` in `task/submit`. None: all. A task has its own right instead
+
+
+@operation("project/ask")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AskProject(ServiceOperation):
+    """Put a question to the agent of a project, and wait up to `wait_s` for its answer. Nothing changes there.
+    The same words wait for the same question again, and return its answer while the project keeps its commit.
+    A task asks in its own conversation, with its own right and limits: its call needs only the first three fields."""
+
+    project: Key
+    text: Annotated[str, at_most(MAX_QUESTION)]
+    wait_s: Wait = 30
+    conversation: Key = "default"  # the project's agent remembers the earlier questions with this name
+    only: ProjectNames | None = None  # as in `project/askable`
+    max_tokens: Annotated[int, Meta(ge=1, le=10**12)] | None = None
+    max_usd: Annotated[float, Meta(ge=0.0001, le=1e6)] | None = None
+    conversation_usd: Annotated[float, Meta(ge=0.0001, le=1e6)] | None = None  # for all questions to this project
+
+    def patience_s(self) -> float:
+        return float(self.wait_s)
+
+
+@dataclass(frozen=True, slots=True)
+class _Call:
+    asked: AskProject
+    asker: Task | None  # None: the user's own client
+    until: Instant
+
+
+class Asking(Service):
+    """Makes a task of each new question, and ends the questions that wait too long for an agent."""
+
+    def __init__(
+        self,
+        context: Context,
+        store: TaskStore,
+        offers: ReceivedOffers,
+        tasks: Tasks,
+        answers: Answers,
+        submission: Submission,
+        projects: Projects,
+        deadlocks: Deadlocks,
+        consents: Consents,
+    ) -> None:
+        self._context = context
+        self._store = store
+        self._offers = offers
+        self._tasks = tasks
+        self._answers = answers
+        self._submission = submission
+        self._projects = projects
+        self._deadlocks = deadlocks
+        self._consents = consents
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {ListAskable: refusable(self.list_projects), AskProject: refusable(self.ask)}
+
+    def notices(self) -> Mapping[type[Struct], OnNotice]:
+        return {TaskEnded: self._on_ended}
+
+    def begin(self, now: Instant, out: Outbox) -> None:
+        for task in self._store.all_active():
+            if task.asked:
+                self._watch(task, now, now, out)
+
+    # the right to ask
+
+    def list_projects(
+        self, request_id: int, operation: ListAskable, now: Instant, out: Outbox, asker: Task | None = None
+    ) -> None:
+        def is_askable(project: OfferedProject) -> bool:
+            if self._is_named(project, operation.only if asker is None else asker.ask):
+                return True
+            if asker is None:
+                return False
+            given = self._consents.given(asker, _subject(project))
+            return self._consents.can_ask(asker, now) if given is None else given
+
+        usable = (one for one in self._projects.all() if one.answers and not self._why_blocked(one))
+        self._answers.reply(request_id, {"projects": [one.row() for one in usable if is_askable(one)]}, now, out)
+
+    def _is_named(self, project: OfferedProject, names: Sequence[str] | None) -> bool:
+        """Return True if a right names the project. A name without its owner counts only while it is unique."""
+        if names is None or project.name in names or f"{project.owner}/*" in names:
+            return True
+        short = _short(project)
+        return short in names and [_short(one) for one in self._projects.all()].count(short) == 1
+
+    def _why_blocked(self, project: OfferedProject) -> str:
+        return self._offers.why_distrusted(project.swarm)
+
+    def _may_ask(self, call: _Call, project: OfferedProject, now: Instant, out: Outbox) -> bool:
+        """Return False while the user is being asked. Raises Refused."""
+        if blocked := self._why_blocked(project):
+            raise Refused(FailureKind.REJECTED, f"{blocked}, so its projects get no questions")
+        if self._is_named(project, call.asked.only if call.asker is None else call.asker.ask):
+            return True
+        allowed: bool | None = False
+        if call.asker is not None:
+            words = "".join(f"\n> {line}" for line in call.asked.text.splitlines())
+            text = f"May the agent ask {project.name} in this conversation? Only words go there. Its first question:"
+            allowed = self._consents.ask(call.asker, text + words, now, out, _subject(project))
+        if allowed is False:
+            raise Refused(FailureKind.REJECTED, f"the user does not allow questions to {project.name}")
+        return bool(allowed)
+
+    # one call
+
+    def ask(
+        self, request_id: int, operation: AskProject, now: Instant, out: Outbox, asker: Task | None = None
+    ) -> None:
+        if not operation.text.strip():
+            raise Refused(FailureKind.USAGE, "the question is empty")
+        self._proceed(request_id, _Call(operation, asker, now + operation.wait_s * SECOND), now, out)
+
+    def _proceed(self, request_id: int, call: _Call, now: Instant, out: Outbox) -> None:
+        """Answer a call, or wait for what it lacks and begin again. Raises Refused."""
+        asker, text = call.asker, call.asked.text.strip()
+        if asker is not None and asker.state is not TaskState.RUNNING:
+            raise Refused(FailureKind.REJECTED, "this attempt of the task has ended")
+        project, again = self._projects.find(call.asked.project), partial(refusable(self._proceed), request_id, call)
+        if not self._may_ask(call, project, now, out):
+            if asker is not None and now < call.until:
+                self._consents.wait(request_id, asker, call.until, again, now, out)
+            else:
+                self._answers.reply(request_id, _waiting(project, "the user is asked for permission"), now, out)
+            return
+        conversation = _conversation(call, project)
+        earlier = self._store.search(Search(conversation=conversation), RECENT)
+        question = self._known(earlier, text, asker, project)
+        if question is None and (not earlier or earlier[0].ended):
+            question = self._submit(call, project, conversation, next(iter(earlier), None), now, out)
+        if question is not None and question.ended:
+            self._answers.reply(request_id, self._outcome(question, now), now, out)
+        elif now >= call.until:
+            why = self._answers.reason(question) if question else "it still answers your earlier question"
+            self._answers.reply(request_id, _waiting(project, str(why or "its agent works on the answer")), now, out)
+        else:
+
+            def soon(then: Instant, out: Outbox) -> None:  # a waiter is called before the agent's lease is free
+                self._context.timers.set(("ask", request_id), then, again)
+
+            self._tasks.waiters.add(request_id, [question or earlier[0]], call.until, soon, now, out)
+            if asker is not None:
+                self._deadlocks.watch(request_id, asker, now)
+
+    def _known(self, earlier: Sequence[Task], text: str, asker: Task | None, project: OfferedProject) -> Task | None:
+        """Return the question with these words, unless they are to be asked anew."""
+        known = next((task for task in earlier if task.whole_prompt == text), None)
+        if known is None or not known.ended:
+            return known
+        if known.state is TaskState.DONE and known.commit == project.commit and known.commit.isalnum():  # not -dirty
+            return known
+        if asker is None:
+            return None if known.read else known
+        is_paid = bool(known.attempts)  # a failure that has cost nothing is told once, and can then be tried again
+        return known if known.parent == asker.id and (is_paid or not known.read) else None
+
+    def _submit(
+        self, call: _Call, project: OfferedProject, conversation: str, last: Task | None, now: Instant, out: Outbox
+    ) -> Task:
+        asked, asker = call.asked, call.asker
+        if why := project.unavailable if project.answers else f"its owner needs {needed_for(Feature.PROJECTS)}":
+            raise Refused(FailureKind.REJECTED, f"{project.name} cannot answer now: {why}. Go on without it")
+        if asker is not None and self._count(asker) >= MAX_QUESTIONS:
+            raise Refused(FailureKind.REJECTED, f"a turn may ask {MAX_QUESTIONS} questions")
+        kept_since_ms = self._context.wall_ms(now) - CONVERSATION_S * 1000
+        goes_on = last is not None and last.state is not TaskState.FAILED and last.ended_ms > kept_since_ms
+        options = TaskSubmit(
+            type=project.type,
+            swarm=project.owner,
+            despite_block=(),
+            read_only=True,
+            data=asked.text.strip().encode(),
+            continues=last.id if last is not None and goes_on else None,
+            deadline_s=ANSWER_WITHIN_S,
+            max_tokens=asked.max_tokens,
+            max_usd=asked.max_usd,
+            conversation_usd=asked.conversation_usd if asker is None else None,
+        )
+        question = self._submission.question(options, project.name, conversation, asker, now, out)
+        self._show(question, Asked(id=question.id, project=project.name, text=question.whole_prompt), now, out)
+        self._watch(question, now, now, out)
+        return question
+
+    def _count(self, asker: Task) -> int:
+        return sum(bool(task.asked) for task in self._store.search(Search(parent=asker.id), asker.subtasks))
+
+    def _outcome(self, question: Task, now: Instant) -> Row:
+        question = self._answers.fetch(question, now)
+        if not question.read:
+            question.read = True
+            self._store.save(question, now)
+        return {
+            "project": question.asked,
+            "task": question.id,
+            "state": _state(question),
+            "text": _text(question)[:MAX_ANSWER],
+            "commit": question.commit or None,
+            "cost": question.usage.cost_shown() if question.usage.total else None,
+        }
+
+    # the life of a question
+
+    def _watch(self, question: Task, since: Instant, now: Instant, out: Outbox) -> None:
+        """Fail a question that has been queued since `since` for too long, or that cannot begin."""
+        if question.ended:
+            return
+        why, since = "", since if question.state is TaskState.QUEUED else now
+        if now - since >= QUEUED_AT_MOST:
+            why = f"it has waited {QUEUED_AT_MOST // SECOND} s for an agent: {self._answers.reason(question)}"
+        elif not question.attempts and self._offers.are_complete(now):
+            why = next((one.unavailable for one in self._projects.all() if one.name == question.asked), "")
+        if why:
+            self._tasks.terminate(question, TaskState.FAILED, why, now, out)
+        else:
+            self._context.timers.set(("asked", question.id), now + LOOK_EVERY, partial(self._watch, question, since))
+
+    def _on_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:
+        if not (question := notice.task).asked:
+            return
+        self._context.timers.cancel(("asked", question.id))
+        event = Asked(
+            id=question.id,
+            project=question.asked,
+            state=_state(question),
+            text=_text(question),
+            commit=question.commit,
+            usd=question.usage.cost_shown()["usd"] if question.usage.total else None,
+            **question.usage.tokens_shown(),
+        )
+        self._show(question, event, now, out)
+
+    def _show(self, question: Task, event: Asked, now: Instant, out: Outbox) -> None:
+        if (asker := self._store.active(question.parent)) is not None:
+            self._store.save_event(asker, event)
+            self._store.commit_soon(now, None)
+            self._tasks.changed(asker, now, out)
+
+
+def _conversation(call: _Call, project: OfferedProject) -> str:
+    """Return the name of the conversation at the project."""
+    caller = f"client/{call.asked.conversation}" if call.asker is None else call.asker.conversation or call.asker.id
+    return sha256(f"{caller}\0{project.type}\0{_subject(project)}".encode())[:16].hex()
+
+
+def _subject(project: OfferedProject) -> str:
+    """Name a project by the id of its owner, since a newcomer may take her name."""
+    return f"ask {project.swarm.hex()}/{_short(project)}"
+
+
+def _short(project: OfferedProject) -> str:
+    return project.name.rpartition("/")[2]
+
+
+def _waiting(project: OfferedProject, why: str) -> Row:
+    return {"project": project.name, "task": None, "state": "waiting", "text": why, "commit": None, "cost": None}
+
+
+def _state(question: Task) -> str:
+    return "answered" if question.state is TaskState.DONE else "failed"
+
+
+def _text(question: Task) -> str:
+    if question.state is TaskState.DONE:
+        return output_of(question).decode(errors="replace").strip()
+    return str(question.error) or "the user has cancelled the question"
