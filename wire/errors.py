@@ -13,6 +13,7 @@ import re
 from enum import IntEnum, StrEnum
 from pathlib import PurePath
 
+from zenmesh.codes import Code, Coded, code_in
 from zenmesh.errors import Busy as Busy
 from zenmesh.errors import NoQuorum as NoQuorum
 from zenmesh.errors import NotMember as NotMember
@@ -41,9 +42,12 @@ class FailureKind(IntEnum):
 class ConfigError(ZenmeshError):
     """A setting or a file of the home is wrong; raised before anything starts."""
 
+    _general_code = Code.BAD_SETTING
+
     def __init__(self, field: str, value: object, rule: str) -> None:
         text = f"{field} is missing: {rule}" if value is None else f"{field} = {value!r}: {rule}"
-        super().__init__(re.sub(r"/token/(?!TOKEN\b)[\w-]+", "/token/…", text))  # a relay's token is secret
+        text = re.sub(r"/token/(?!TOKEN\b)[\w-]+", "/token/…", text)  # a relay's token is secret
+        super().__init__(Coded(code_in(rule), text))
         self.field = field
         self.value = value
         self.rule = rule
@@ -125,6 +129,8 @@ class Equivocation(RemoteError):
 class NotLeader(Unavailable):
     """Another node of this swarm is its queen; `hint` says which."""
 
+    _general_code = Code.NOT_QUEEN
+
     def __init__(self, message: str, hint: str = "", retry_after_s: float = 1.0) -> None:
         super().__init__(message, retry_after_s)
         self.hint = hint
@@ -140,6 +146,8 @@ class Overloaded(Unavailable):
 
 class StoreError(ZenmeshError):
     """A disk operation failed or lost data. It is fatal for the node, and names the file."""
+
+    _general_code = Code.STORAGE
 
     def __init__(self, path: PurePath | str, detail: str) -> None:
         super().__init__(f"{path}: {detail}")

@@ -59,7 +59,7 @@ __all__ = [
     "connect",
 ]
 
-_SUBMODULES = ("agent", "files", "results")
+_SUBMODULES = ("agent", "codes", "files", "results")
 _DEFINED_IN = {
     "AsyncClient": "client.async_client",
     "AsyncMemory": "client.async_client",

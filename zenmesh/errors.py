@@ -2,12 +2,25 @@
 
 from __future__ import annotations
 
+from zenmesh.codes import Code, Coded, code_in
+
 
 class ZenmeshError(Exception):
     """Base of every error that zenmesh raises on purpose. `retry_after_s` says when another try may work."""
 
     retry_after_s: float | None = None
     faults: dict[str, str] | None = None  # why each named part of the request was refused, such as a plan's steps
+    _general_code = Code.FAILED
+
+    @property
+    def error_code(self) -> str:
+        """The code for programs: that of its message, or else the general one of its class."""
+        return code_in(self.args[0] if self.args else "") or self._general_code.value
+
+    @property
+    def coded_message(self) -> Coded:
+        """Its message with its code, to pass both on."""
+        return Coded(self.error_code, str(self))
 
 
 class OperationFailed(ZenmeshError):
@@ -17,13 +30,19 @@ class OperationFailed(ZenmeshError):
 class UsageError(ZenmeshError):
     """The request is wrong. Sending it again changes nothing."""
 
+    _general_code = Code.USAGE
+
 
 class NotMember(UsageError):
     """This node belongs to no federation (yet)."""
 
+    _general_code = Code.NOT_MEMBER
+
 
 class Rejected(UsageError):
     """The federation refused the request."""
+
+    _general_code = Code.REJECTED
 
 
 class Unavailable(ZenmeshError):
@@ -37,17 +56,25 @@ class Unavailable(ZenmeshError):
 class NotRunning(Unavailable):
     """The node cannot be reached."""
 
+    _general_code = Code.NOT_RUNNING
+
 
 class NoQuorum(Unavailable):
     """Too few members are reachable to do this safely."""
+
+    _general_code = Code.NO_QUORUM
 
 
 class Busy(Unavailable):
     """Something temporary is in the way, such as another process or too many calls."""
 
+    _general_code = Code.BUSY
+
 
 class StorageError(ZenmeshError):
     """The node's disk is full or has failed."""
+
+    _general_code = Code.STORAGE
 
 
 class TaskFailed(ZenmeshError):
@@ -62,9 +89,13 @@ class TaskFailed(ZenmeshError):
 class TaskCancelled(TaskFailed):
     """Somebody cancelled the task."""
 
+    _general_code = Code.CANCELLED
+
 
 class WaitTimeout(ZenmeshError, TimeoutError):
     """The caller's timeout passed. The task, move or proposal goes on."""
+
+    _general_code = Code.WAIT_TIMEOUT
 
 
 BY_CODE: dict[int, type[ZenmeshError]] = {

@@ -51,6 +51,7 @@ class Attempt(TypedDict):
     started_ms: int
     ended_ms: int | None
     cause: Annotated[str | None, _doc("why it ended")]
+    cause_code: NotRequired[str | None]
 
 
 class ProjectCheck(TypedDict):
@@ -228,7 +229,10 @@ class TaskInfo(TypedDict):
     output: NotRequired[Annotated[str | None, _doc("the end of what a failed task printed")]]
     expected_ms: NotRequired[Annotated[int | None, _doc("while it waits: the next agent is free by then")]]
     not_before_ms: NotRequired[Annotated[int | None, _doc("the earliest time of the next attempt")]]
+    error_code: NotRequired[Annotated[str | None, _doc("the code of `error`")]]
+    reason_code: NotRequired[Annotated[str | None, _doc("the code of `reason`, if it has one")]]
     warnings: NotRequired[list[str]]
+    warning_codes: NotRequired[Annotated[list[str], _doc("the code of each warning")]]
     check: NotRequired[Annotated[ProjectCheck | None, _doc("null: it has none")]]
     agent_history: NotRequired[AgentHistory | None]
     checkpoint_due: NotRequired[Annotated[bool, _doc("it has ended, and its coding agent still saves its work")]]
@@ -515,6 +519,7 @@ class PlanStepInfo(TypedDict):
     reason: Annotated[str | None, _doc("why it waits, or why it has failed")]
     usd: float
     review: NotRequired[Annotated[ReviewState | None, _doc("of its change to a lender's project")]]
+    reason_code: NotRequired[Annotated[str | None, _doc("of a step that has not ended")]]
     warnings: NotRequired[Annotated[list[str], _doc("of its task, such as an earlier change that it lacks")]]
 
 

@@ -108,7 +108,7 @@ class Pools:
             try:
                 pools, sandbox = await trio.to_thread.run_sync(lambda: self._prepare(self._home.config()))
             except ZenmeshError as error:
-                return Failure(kind=FailureKind.USAGE, message=str(error))
+                return Failure(kind=FailureKind.USAGE, message=error.coded_message)
             if sandbox.problem and self.agents.sandbox.program:
                 message = f"nothing was changed, because agents would lose their sandbox: {sandbox.problem}"
                 return Failure(kind=FailureKind.FAILED, message=message)

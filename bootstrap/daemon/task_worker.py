@@ -93,7 +93,7 @@ class TaskWorker:
                 self._report(CallExecuted(call=call, result=msgspec.json.encode(dict(outcome.result))))
                 return
         except BadRequest as error:
-            outcome = Failure(kind=FailureKind.USAGE, message=str(error))
+            outcome = Failure(kind=FailureKind.USAGE, message=error.coded_message)
         except Exception:  # the call comes from another swarm, and must not crash the node
             LOGGER.exception("a task's call of %r failed", call.operation)
             outcome = Failure(kind=FailureKind.FAILED, message="the call failed: the borrower's log says why")

@@ -50,6 +50,7 @@ from mesh.protocol.peers.relay_address import MAX_RELAYS, parse_relay
 from mesh.protocol.schedule import parse_schedule
 from wire.errors import ConfigError, UsageError
 from wire.text import clean, escape, saved_text
+from zenmesh.codes import Code, Coded
 from zenmesh.common.project_names import LETTERS, MAX_NAME, default_name
 from zenmesh.images.names import ANY, rule_of
 
@@ -820,7 +821,7 @@ def _no_such_field(place: str, value: object, name: str, known: Iterable[str]) -
         hint = f"{last} belongs above the first [table] of the file"
     else:
         hint = f"did you mean {near[0]}?" if near else "known are " + ", ".join(known)
-    return ConfigError(place, value, f"no such field; {hint}")
+    return ConfigError(place, value, Coded(Code.UNKNOWN_SETTING, f"no such field; {hint}"))
 
 
 def check_field(name: str, value: object) -> Any:

@@ -14,9 +14,10 @@ from chaos.world import World
 from mesh.protocol.agent_io import RunTask
 from mesh.protocol.commands import Operation
 from mesh.protocol.effects import Effect, Instruct, Persist, RecordKind
-from mesh.protocol.work.borrower.task import REPLACED, Task
+from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.commands import TaskSubmit
 from wire import cbor
+from zenmesh.codes import Code
 
 
 class Confined(Checker):
@@ -67,7 +68,7 @@ class Budgeted(Checker):
     def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
         if record.kind is RecordKind.TASK and world.scenario.coders and process.host.honest:
             task = cbor.decode_as(record.body, Task)
-            if task.max_tokens is not None and not task.copied and task.error != REPLACED:
+            if task.max_tokens is not None and not task.copied and task.code != Code.QUEEN_REPLACED:
                 writer = process.host.name, process.node.context.me.term
                 counts = self._counts.setdefault(task.id, {}).setdefault(writer, [])
                 counts.append((task.run, task.usage.total, task.reserved, task.ended))

@@ -14,7 +14,7 @@
 A person reads the sentence on standard error. With `--json` it is one object on standard output instead, so that a
 program that asked for JSON finds exactly one object there, whatever happens:
 
-    {"error": {"kind": "not_running", "code": 3, "message": "…", "retry_after_s": null}}
+    {"error": {"kind": "not_running", "code": 3, "message": "…", "error_code": "not_running", "retry_after_s": null}}
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ import sys
 from frontends.cli.asking import print_json
 from frontends.text.complaints import Complaint
 from wire.text import clean
+from zenmesh.codes import code_in
 
 
 def tell(complaint: Complaint, as_json: bool) -> int:
@@ -32,7 +33,8 @@ def tell(complaint: Complaint, as_json: bool) -> int:
         error = {
             "kind": complaint.kind.name.lower(),
             "code": int(complaint.kind),
-            "message": complaint.message,
+            "message": str(complaint.message),
+            "error_code": code_in(complaint.message) or complaint.kind.name.lower(),
             "retry_after_s": complaint.retry_after_s,
         }
         print_json({"error": error})

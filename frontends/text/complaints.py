@@ -17,6 +17,7 @@ from wire.errors import (
     UsageError,
     ZenmeshError,
 )
+from zenmesh.codes import Coded
 from zenmesh.errors import StorageError, TaskFailed
 
 DEBUG = "ZENMESH_DEBUG"  # if set, an internal error is raised with its traceback
@@ -48,10 +49,10 @@ def complaint_of(error: Exception) -> Complaint:
     """Return the report for `error`. An unexpected error is raised again if $ZENMESH_DEBUG is set."""
     match error:
         case ConfigError(field=field, value=value, rule=rule) if field.startswith("/"):
-            return Complaint(kind=FailureKind.USAGE, message=f"{field} is {value}: {rule}")
+            return Complaint(kind=FailureKind.USAGE, message=Coded(error.error_code, f"{field} is {value}: {rule}"))
         case ZenmeshError():
             kind = next(kind for known, kind in KINDS if isinstance(error, known))
-            return Complaint(kind=kind, message=str(error), retry_after_s=error.retry_after_s)
+            return Complaint(kind=kind, message=error.coded_message, retry_after_s=error.retry_after_s)
         case FileNotFoundError(filename=None) if _cwd_is_removed():
             return Complaint(kind=FailureKind.FAILED, message="this directory was removed: change into another one")
         case OSError(strerror=str(reason)):

@@ -227,5 +227,5 @@ def _refusal(request: Request, error: HTTPException | ZenmeshError) -> Response:
         _, body = answer(Failure(kind=kind, message=error.detail))
     else:
         kind = FailureKind(code_of(error))
-        status, body = answer(Failure(kind=kind, message=str(error), retry_after_s=error.retry_after_s))
+        status, body = answer(Failure(kind=kind, message=error.coded_message, retry_after_s=error.retry_after_s))
     return JSONResponse(body, status, headers)

@@ -17,6 +17,7 @@ import trio
 
 from mesh.protocol.agent_io import AnswerCall, RunCall
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
+from zenmesh.codes import Coded
 
 ANSWER_S = 120.0  # longer than the longest poll
 
@@ -82,7 +83,7 @@ class TaskSocket:
 def _outcome(answer: AnswerCall) -> Outcome:
     if answer.failure:
         kind = FailureKind.__members__.get(answer.failure.upper(), FailureKind.FAILED)
-        return Failure(kind=kind, message=answer.message)
+        return Failure(kind=kind, message=Coded(answer.error_code, answer.message))
     try:
         return Success(result=msgspec.json.decode(answer.result, type=dict[str, msgspec.Raw]))
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):

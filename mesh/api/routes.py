@@ -18,6 +18,8 @@ import msgspec
 
 from mesh.protocol.commands import SERVICE_OPERATIONS, Failure, FailureKind, Operation, Outcome, Success
 from mesh.protocol.node.services import make_services  # noqa: F401  the modules of all services name their operations
+from wire.errors import UsageError
+from zenmesh.codes import Code, Coded, code_in
 
 PREFIX = "/v1/"
 
@@ -40,7 +42,7 @@ MAX_VALUE_DEPTH = 64  # nested arrays and objects of a memory value
 _BY_GET = ("status", "peers", "members", "proposals", "takeover/request", "task/list", "agents", "leases")
 
 
-class BadRequest(Exception):
+class BadRequest(UsageError):
     """The request cannot be understood; the message is for its sender."""
 
 
@@ -76,7 +78,7 @@ def parse(name: str, body: bytes) -> Operation:
     """
     kind = OPERATIONS.get(name)
     if kind is None:
-        raise BadRequest(f"no operation {name!r}; there are: {', '.join(OPERATIONS)}")
+        raise BadRequest(no_operation(name))
     given = _object(body)
     values: dict[str, object] = {}
     for expected in _FIELDS[kind]:
@@ -87,9 +89,13 @@ def parse(name: str, body: bytes) -> Operation:
             raise BadRequest(f"{name} needs the field {expected.name!r}")
     if given:
         known = ", ".join(repr(expected.name) for expected in _FIELDS[kind]) or "none"
-        raise BadRequest(f"{name} has no field {next(iter(given))!r}; its fields: {known}")
+        raise BadRequest(Coded(Code.UNKNOWN_FIELD, f"{name} has no field {next(iter(given))!r}; its fields: {known}"))
     make: Callable[..., Operation] = kind
     return make(**values)
+
+
+def no_operation(name: str) -> Coded:
+    return Coded(Code.UNKNOWN_OPERATION, f"no operation {name!r}; there are: {', '.join(OPERATIONS)}")
 
 
 def by_get(name: str) -> bool:
@@ -111,7 +117,8 @@ def answer(outcome: Outcome) -> tuple[int, dict[str, object]]:
             error: dict[str, object] = {
                 "kind": kind.name.lower(),
                 "code": int(kind),
-                "message": message,
+                "message": str(message),
+                "error_code": code_in(message) or kind.name.lower(),
                 "retry_after_s": retry_after_s,
             }
             return STATUS_CODES[kind], {"ok": False, "error": error | ({"faults": dict(faults)} if faults else {})}

@@ -227,14 +227,14 @@ class Api:
         if name in files.LOCAL_OPERATIONS and self._chunks is not None:
             return await self._files(self._chunks, method, name, body)
         if name not in routes.OPERATIONS:
-            return refusal(404, f"no operation {name!r}; there are: {', '.join(routes.OPERATIONS)}")
+            return refusal(404, routes.no_operation(name))
         methods = ("GET", "POST") if routes.by_get(name) else ("POST",)
         if method not in methods:
             return _wrong_method(method, name, methods)
         try:
             operation = routes.parse(name, body)
         except routes.BadRequest as error:
-            return refusal(400, str(error))
+            return refusal(400, error.coded_message)
         return _encoded(*routes.answer(await self._execute(operation)))
 
     async def _files(self, chunks: ChunkStore, method: str, name: str, body: bytes) -> Answer:

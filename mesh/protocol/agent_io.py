@@ -560,6 +560,7 @@ class AnswerCall(msgspec.Struct, frozen=True, kw_only=True):
     result: bytes = b"null"
     failure: str = ""
     message: str = ""
+    error_code: str = ""
 
 
 class CheckDependencies(msgspec.Struct, frozen=True, kw_only=True):

@@ -61,7 +61,10 @@ class Success:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Failure:
-    """The outcome of an operation that failed. `message` says what happened, why, and what to do."""
+    """The outcome of an operation that failed. `message` says what happened, why, and what to do.
+
+    If `message` is a `zenmesh.codes.Coded`, the client gets its code too.
+    """
 
     kind: FailureKind
     message: str

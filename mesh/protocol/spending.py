@@ -12,7 +12,6 @@ from msgspec.structs import astuple
 
 MAX_TOKENS = 1 << 53
 USD = 1_000_000
-OUT_OF_DOLLARS = "the task reached its limit in dollars (--max-usd)"  # a borrower recognises this error
 
 Tokens = Annotated[int, Meta(ge=0, le=MAX_TOKENS)]
 MicroUsd = Annotated[int, Meta(ge=0, le=MAX_TOKENS)]

@@ -16,7 +16,8 @@ from typing import Any
 from zenmesh.client.session import Fields, Session, encode
 from zenmesh.client.submission import MAX_JSON, new_key
 from zenmesh.client.task import Task
-from zenmesh.common.batch_names import BATCH_CANCELLED
+from zenmesh.codes import Code, Coded
+from zenmesh.common.coded_rows import field_code, warnings_in
 from zenmesh.common.waiting import Deadline
 from zenmesh.errors import Rejected, UsageError, ZenmeshError
 
@@ -76,7 +77,7 @@ class Batch:
                     self._warn_once(f"the batch waits: {error}")
                     self._deadline.pause(error.retry_after_s)
             except UsageError as error:
-                if "batch" not in str(error) or not self._common.pop("batch", None):  # an older node lacks that field
+                if error.error_code != Code.UNKNOWN_FIELD or not self._common.pop("batch", None):  # of an older node
                     raise
                 continue
             else:
@@ -85,7 +86,7 @@ class Batch:
                 yield self._next()
         for row in rows["tasks"]:
             self._pending.append(row["id"])
-            for warning in row["warnings"]:
+            for warning in warnings_in(row):
                 self._warn_once(warning)
 
     def _next(self) -> Task:
@@ -99,9 +100,9 @@ class Batch:
             rows = next(answers)["tasks"]
             self._ended |= {row["id"]: row for row in rows}
         row = self._ended.pop(self._pending.popleft())
-        if (row["state"], row.get("error")) == ("CANCELLED", BATCH_CANCELLED):
+        if row["state"] == "CANCELLED" and field_code(row, "error") == Code.BATCH_CANCELLED:
             self._cancel()  # those that were submitted since
-            raise Rejected(f"batch {self._key} was cancelled")
+            raise Rejected(Coded(Code.BATCH_CANCELLED, f"batch {self._key} was cancelled"))
         return Task(self._session, row)
 
     def _cancel(self) -> None:

@@ -29,6 +29,8 @@ from zenmesh.client.submission import (
 from zenmesh.client.target import StrPath, open_transport
 from zenmesh.client.task import ENDED, Task, printable
 from zenmesh.client.transport import Transport
+from zenmesh.codes import Coded
+from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.waiting import Deadline
 from zenmesh.conversation.settings import restricted
 from zenmesh.errors import NoQuorum, UsageError
@@ -60,7 +62,8 @@ class Client:
             $ZENMESH_URL, $ZENMESH_HOME or ~/.zenmesh.
         credentials: for a URL, the file from `zenmesh access grant`. The default is $ZENMESH_CREDENTIALS.
         reconnect_s: how long waits, reads and submissions try again after the node has gone.
-        on_warning: gets each warning, such as a file that was left out. The default is the logger "zenmesh".
+        on_warning: gets each warning, such as a file that was left out: a `str` with the attribute `code`. The
+            default is the logger "zenmesh".
         on_transfer: gets the bytes done and the bytes in all while files travel.
         restrictions: follow `to`, `exclude` and the caps in the user's settings file. With "default", an argument
             replaces such a setting. With "strict", it must stay within it.
@@ -72,7 +75,7 @@ class Client:
         *,
         credentials: StrPath | None = None,
         reconnect_s: float = RECONNECT_S,
-        on_warning: Callable[[str], None] | None = None,
+        on_warning: Callable[[Coded], None] | None = None,
         on_transfer: Callable[[int, int], None] | None = None,
         restrictions: Restrictions = None,
     ) -> None:
@@ -161,7 +164,7 @@ class Client:
             from zenmesh.handover import authorship
 
             authorship.remember(task.id, handover[1])
-        for warning in task.info.get("warnings", ()):
+        for warning in warnings_in(task.info, task.id):
             self._session.warn(warning)
         if sent := fields.get("files"):
             from zenmesh.client.new_rules import warn_of_earlier_tasks

@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from zenmesh.client.transport import Transport
+from zenmesh.codes import Code, Coded, coded
+from zenmesh.common.old_sentences import recognise
 from zenmesh.common.version import node_too_old
 from zenmesh.common.waiting import Deadline
 from zenmesh.errors import BY_CODE, Busy, NotRunning, OperationFailed, UsageError, ZenmeshError
@@ -35,25 +37,29 @@ class Session:
         self,
         transport: Transport,
         reconnect_s: float,
-        warn: Callable[[str], None],
+        warn: Callable[[Coded], None],
         on_transfer: Callable[[int, int], None] | None,
         restrictions: Restrictions = None,
     ) -> None:
         self.restrictions = restrictions
         self.transport = transport
-        self.warn = warn
+        self._on_warning = warn
         self._reconnect_s = reconnect_s
         self._on_transfer = on_transfer
         self.features: Sequence[str] = ()  # as the node has last named them
         self._reached = False
         self._long_polls = threading.Semaphore(LONG_POLLS)
 
+    def warn(self, warning: str) -> None:
+        """Pass a warning to the client's callback, always with a code."""
+        self._on_warning(coded(warning))
+
     def call(self, operation: str, fields: Fields | None = None) -> dict[str, Any]:
         """Send an operation once, and return its result."""
         try:
             return result_of(*self._post(operation, encode(fields or {})))
         except UsageError as error:
-            if str(error).startswith("no operation") and _is_operation(operation):
+            if error.error_code == Code.UNKNOWN_OPERATION and _is_operation(operation):
                 raise node_too_old() from None
             raise
 
@@ -94,7 +100,7 @@ class Session:
 
     def _post(self, operation: str, body: bytes) -> tuple[int, bytes]:
         if not re.fullmatch(r"[\w/-]+", operation, re.ASCII):
-            raise UsageError(f"no operation {operation!r}")
+            raise UsageError(Coded(Code.UNKNOWN_OPERATION, f"no operation {operation!r}"))
         answer = self.transport.request("POST", f"/v1/{operation}", body)
         self._reached = True
         return answer
@@ -108,7 +114,7 @@ class Session:
             except (NotRunning, Busy) as error:
                 if outage is None and self._reached and self._reconnect_s:
                     outage = Deadline(self._reconnect_s)
-                    self.warn(f"{error}; trying again for {self._reconnect_s:g} s")
+                    self.warn(Coded(Code.RECONNECTING, f"{error}; trying again for {self._reconnect_s:g} s"))
                 if outage is None or not outage.left_s:
                     raise
                 deadline.pause(_RETRY_S)
@@ -156,7 +162,9 @@ def bytes_of(status: int, body: bytes) -> bytes:
         return body
     try:
         told = json.loads(body)["error"]
-        failure = BY_CODE.get(told["code"], OperationFailed)(str(told["message"]))
+        message = str(told["message"])
+        code = told.get("error_code") or recognise("message", message)
+        failure = BY_CODE.get(told["code"], OperationFailed)(Coded(code, message))
         failure.retry_after_s, failure.faults = told["retry_after_s"], told.get("faults")
     except (ValueError, KeyError, TypeError) as error:
         raise _unreadable(status) from error

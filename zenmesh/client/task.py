@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from zenmesh.client.session import Session, encode, given
 from zenmesh.client.submission import Paths, Patterns, attachments, is_rewind, new_key, several, work_of
 from zenmesh.client.target import StrPath
+from zenmesh.codes import Coded
+from zenmesh.common.coded_rows import field_code, warnings_in
 from zenmesh.common.version import node_too_old
 from zenmesh.common.waiting import Deadline
 from zenmesh.errors import Rejected, TaskCancelled, TaskFailed, UsageError, ZenmeshError
@@ -236,11 +238,12 @@ class Task:
             WaitTimeout: it goes on.
         """
         info = self.wait(timeout)
+        code = field_code(info, "error")
         if info["state"] == "CANCELLED":
-            raise TaskCancelled(f"task {self.id[:8]} was cancelled", self.id)
+            raise TaskCancelled(Coded(code, f"task {self.id[:8]} was cancelled"), self.id)
         if info["state"] == "FAILED":
             message = f"task {self.id[:8]} failed: {printable(info['error'] or '')}"
-            raise TaskFailed(message, self.id, info.get("exit_status"))
+            raise TaskFailed(Coded(code, message), self.id, info.get("exit_status"))
         value = _value_of(self.output()) if info.get("output_files") else info["result"]
         if isinstance(value, str) and "\ufffd" in value and not info.get("output_exact", True):
             self._session.warn(f"task {self.id[:8]} printed bytes that are not UTF-8: only its raw output is exact")
@@ -478,7 +481,7 @@ class Task:
         self.info = cast("TaskInfo", row)
         if further := _lenders(self.info)[max(1, len(lenders)) :]:
             self._warn_of_withdrawn(further)
-        for warning in self.info.get("warnings", []):
+        for warning in warnings_in(row, self.id):
             if warning not in known:
                 self._warn_once(warning)
         return self.info

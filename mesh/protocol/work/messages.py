@@ -68,6 +68,7 @@ ONLY_WORDS = "works on its lender's own project, and takes only words: no files,
 Seconds = Annotated[int, Meta(ge=1, le=366 * 24 * 3600)]
 Value = Annotated[bytes, Meta(max_length=MAX_VALUE)]
 Sentence = Annotated[str, Meta(max_length=512)]
+ErrorCode = Annotated[str, Meta(max_length=32)]  # of `zenmesh.codes`, or of a later version
 Listing = Annotated[tuple[Sentence, ...], Meta(max_length=65)]  # for people; it ends with "..." if it is cut
 Run = Annotated[str, Meta(min_length=1, max_length=64)]
 EffectKey = Annotated[str, Meta(min_length=1, max_length=256)]
@@ -488,6 +489,7 @@ class TaskResult(Struct, frozen=True, array_like=True):
     unfit: bool = False  # with `error`: the pool lacks what the project needs, so nothing has run
     ended_ms: Natural = 0  # by the lender's wall clock; 0: it does not say
     commit: Commit = ""  # of the lender's project, as the agent had it
+    error_code: ErrorCode = ""
 
     EARLIER_FIELDS = 16
 
@@ -626,6 +628,9 @@ class CallAnswer(Struct, frozen=True, array_like=True):
     result: Value = b"null"
     failure: Annotated[str, Meta(max_length=32)] = ""
     message: Sentence = ""
+    error_code: ErrorCode = ""
+
+    EARLIER_FIELDS = 5
 
 
 class TaskMoved(Struct, frozen=True, array_like=True):

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
+from zenmesh.codes import Code
 from zenmesh.common.manifest import ManifestError, shown
 from zenmesh.errors import ZenmeshError
 
@@ -26,6 +27,8 @@ class Unusable(DirectoryError):
 
 class Conflict(DirectoryError):
     """A change does not fit the files as they are now. Nothing was written."""
+
+    _general_code = Code.CONFLICT
 
     def __init__(self, causes: Mapping[bytes, str], verb: str = "applied") -> None:
         self.paths = [os.fsdecode(path) for path in causes]

@@ -25,19 +25,20 @@ from mesh.protocol.spending import NO_USAGE
 from mesh.protocol.work.backups.messages import Parcel
 from mesh.protocol.work.borrower.notices import TasksHandedOver
 from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import MAX_ATTEMPTS, ORPHANED, Effect, Task
+from mesh.protocol.work.borrower.task import MAX_ATTEMPTS, Effect, Task
 from mesh.protocol.work.borrower.tasks import COUNTED_TURNS, Tasks
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.usage import DAY_MS, KEEP_DAYS
 from wire import cbor
 from wire.errors import StoreError
 from wire.time import Instant
+from zenmesh.codes import Code, Coded
 
 PASSED_OVER = "after a takeover, the conversation went on from an earlier turn than this one"
 
 _OUTCOME = (  # the fields of a task that come with its result
     *("value", "value_only", "exit_status", "output", "output_files", "exact", "result_files", "log", "warning"),
-    *("at", "agent", "conversation", "keeper", "checkpoint", "check", "plan", "heard", "commit"),
+    *("at", "agent", "conversation", "keeper", "checkpoint", "check", "plan", "heard", "commit", "noted"),
     *("blocked", "awaits", "comparison", "combination", "works_on", "swarms", "batch", "review", "diff", "builds_on"),
 )
 
@@ -81,8 +82,10 @@ class Extras:
         if (known := self._store.get(extra.id)) is None:
             self._place(extra)
             self._store.keep_copy(extra, now)
-        elif extra.state is TaskState.CANCELLED and extra.error != ORPHANED:  # a subtask follows its parent here
-            self._tasks.terminate(known, TaskState.CANCELLED, extra.error, now, out)
+        elif (
+            extra.state is TaskState.CANCELLED and extra.code != Code.PARENT_ENDED
+        ):  # a subtask follows its parent here
+            self._tasks.terminate(known, TaskState.CANCELLED, Coded(extra.code, extra.error), now, out)
         elif extra.state is TaskState.DONE and (own := self._store.whole(known)) is not None:
             if own.state is not TaskState.DONE:
                 self._finish(own, extra, now, out)
@@ -98,7 +101,7 @@ class Extras:
         own = (one for one in turns if not one.copied and (one.state is TaskState.DONE or not one.ended))
         if (first := min((one.number for one in own if one.number > before.number), default=None)) is None:
             return
-        turn.warning = "; ".join(filter(None, (turn.warning, PASSED_OVER)))
+        turn.warn(Code.LATER_WORK, PASSED_OVER)
         if turn.number >= first:
             last = max(one.number for one in (before, *turns) if one.number < first)
             turn.number = next(filter(self._is_free, count(last + 1)))

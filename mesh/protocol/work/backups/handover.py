@@ -21,11 +21,12 @@ from mesh.protocol.work.backups.messages import MAX_LISTED, Parcel, WorkCopied
 from mesh.protocol.work.backups.stream import ENDED_AT_ONCE, Parts
 from mesh.protocol.work.borrower.notices import TasksRemoved
 from mesh.protocol.work.borrower.store import TaskStore, checksum
-from mesh.protocol.work.borrower.task import REPLACED, Task
+from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.files import Files
 from wire.errors import StoreError
 from wire.ids import PeerId
 from wire.time import Instant
+from zenmesh.codes import Code
 
 
 class Handover(Service):
@@ -108,5 +109,5 @@ class Handover(Service):
         with suppress(StoreError):
             tasks = self._store.search(page, MAX_LISTED)
         self._page = Search(before=tasks[-1].number) if len(tasks) == MAX_LISTED else None
-        own = (task for task in tasks if task.ended and not task.copied and task.error != REPLACED)
+        own = (task for task in tasks if task.ended and not task.copied and task.code != Code.QUEEN_REPLACED)
         self._listed = {task.id: checksum(task) for task in own}

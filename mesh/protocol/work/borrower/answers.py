@@ -23,6 +23,9 @@ from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import PRIORITIES, TaskState
 from wire.errors import StoreError
 from wire.time import Instant
+from zenmesh.codes import Code, Coded, code_in
+from zenmesh.common.coded_rows import warning_fields
+from zenmesh.common.old_sentences import recognise
 
 OUTPUT_TAIL = 8192  # bytes of a failed task's output in its row
 
@@ -106,6 +109,8 @@ class Answers:
         kept = task.roots if self._store.has_files(task, now) else []
         tail = output_of(task)[-OUTPUT_TAIL:] if results and failed else b""
         command = _check_command(task)
+        reason = None if task.ended else self.reason(task)
+        of_check = (Coded(Code.UNCHECKED, text) for text in check_warnings(command, task.check))
 
         def directory(root: bytes | None) -> str | None:
             return root.hex() if root is not None and root in kept else None
@@ -122,7 +127,9 @@ class Answers:
             "want_files": task.want_files,
             "files": directory(task.result_files),
             "error": task.error or None,
-            "reason": None if task.ended else self.reason(task),
+            "error_code": task.code or None,
+            "reason": reason and str(reason),
+            "reason_code": code_in(reason) or None,
             "expected_ms": self._expected_ms(task, now),
             "priority": PRIORITIES[task.priority],
             "key": task.key,
@@ -147,10 +154,7 @@ class Answers:
             "check": check_shown(command, task.check) if command else None,
             "agent_history": _history_row(task, kept),
             "checkpoint_due": self._tasks.awaits_checkpoint(task, now),
-            "warnings": [
-                *filter(None, (*task.warnings, live.warning, warning)),
-                *check_warnings(command, task.check),
-            ],
+            **warning_fields([*task.warnings, Coded(Code.AGENT_BOOKED, live.warning), warning, *of_check]),
             "model": task.model or None,
             "effort": task.effort or None,
             "plan": task.plan,
@@ -189,18 +193,24 @@ class Answers:
     def reason(self, task: Task) -> str | None:
         """Say why the task waits, and what ended its previous attempt."""
         if task.blocked:
-            open_ = (found.label for found in map(self._store.active, task.after) if found is not None)
-            return f"it waits for {next(open_, task.awaits or 'the results of the tasks before it')}"
+            if open_ := next(filter(None, map(self._store.active, task.after)), None):
+                return Coded(Code.WAITS_FOR_TASK, f"it waits for {open_.label}")
+            return f"it waits for {task.awaits or 'the results of the tasks before it'}"
         if task.comparison:
             return task.comparison.progress
         if task.state is TaskState.QUEUED and task.is_all_reserved:
-            return f"the rest of its limit is reserved, until {task.at} reports what its attempt has spent"
+            return Coded(
+                Code.LIMIT_RESERVED,
+                f"the rest of its limit is reserved, until {task.at} reports what its attempt has spent",
+            )
         group, running = self._tasks.queue.group_of(task), task.state is TaskState.RUNNING
         pause = "it pauses before the next attempt" if task.attempts else "the turn before still saves its work"
         waits = pause if task.not_before_ms else "" if group is None else group.reason
         earlier = [attempt for attempt in task.attempts if not (running and attempt.run == task.run)]
         again = [f"again, since {last.agent} of {last.swarm}: {last.cause}" for last in earlier[-1:]]
-        return "; ".join(filter(None, (waits, *again))) or None
+        if not (reason := "; ".join(filter(None, (waits, *again)))):
+            return None
+        return Coded(recognise("reason", reason), reason)  # it quotes lenders, whose offers have only sentences
 
 
 def output_of(task: Task) -> bytes:
@@ -254,8 +264,12 @@ def _attempt_row(attempt: Attempt) -> Row:
         "started_ms": attempt.started_ms,
         "ended_ms": attempt.ended_ms or None,
         "cause": attempt.cause or None,
+        "cause_code": attempt.cause_code or recognise("cause", attempt.cause) or None,
     }
 
 
 def _unknown(id_: str) -> Refused:
-    return Refused(FailureKind.USAGE, f"no task {id_} was submitted here, or it was removed: see `zenmesh task list`")
+    return Refused(
+        FailureKind.USAGE,
+        Coded(Code.UNKNOWN_TASK, f"no task {id_} was submitted here, or it was removed: see `zenmesh task list`"),
+    )

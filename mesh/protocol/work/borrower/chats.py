@@ -13,6 +13,7 @@ from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.messages import MAX_ATTACHED, MAX_VALUE
 from wire import cbor
 from wire.time import Instant
+from zenmesh.codes import Code
 
 CHECK = "/check"  # the prompt of a turn that only runs the check
 _SEARCHED = 100  # turns
@@ -31,7 +32,8 @@ def chat_of(task: Task, checked_tree: str | None, store: TaskStore, now: Instant
     chat = replace(plain, unheard=tuple(unheard), passed=_passed(last, task, checked_tree))
     size = len(task.input) + sum(len(cbor.encode_struct(one)) for one in (chat, *task.remarks))
     if size > MAX_VALUE or len(chat.attachments) + len(task.order(0).attachments) > MAX_ATTACHED:
-        task.warning = "this turn has no room for your earlier prompts that reached no agent" * bool(unheard)
+        if unheard:
+            task.warn(Code.PROMPTS_LOST, "this turn has no room for your earlier prompts that reached no agent")
         return plain
     return chat
 

@@ -35,7 +35,8 @@ from mesh.protocol.work.commands import (
 )
 from wire.time import SECOND, Instant
 from wire.types import MIB
-from zenmesh.common.batch_names import BATCH_CANCELLED
+from zenmesh.codes import Code
+from zenmesh.common.old_sentences import frozen
 
 WAIT_BYTES = 4 * MIB  # of results in one answer
 PAGE_BYTES = 128 * MIB
@@ -210,8 +211,9 @@ class TaskOperations(Service):
         if not (tasks := [task for task in active if name and task.in_batch == name]):
             why = f"no batch with the key or the task {operation.batch} has tasks that wait or run"
             raise Refused(FailureKind.REJECTED, f"{why}: see `zenmesh task list`")
+        error = frozen("error", Code.BATCH_CANCELLED)  # by which an older client stops submitting
         for task in sorted(tasks, key=lambda task: task.state is TaskState.RUNNING):  # none takes a freed agent
-            self._tasks.terminate(task, TaskState.CANCELLED, BATCH_CANCELLED, now, out)
+            self._tasks.terminate(task, TaskState.CANCELLED, error, now, out)
         self._answers.reply(request_id, {"batch": name, "cancelled": len(tasks)}, now, out)
 
 

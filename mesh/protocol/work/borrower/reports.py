@@ -54,6 +54,7 @@ from wire.errors import StoreError
 from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import MessageType
+from zenmesh.codes import Coded
 
 FETCHES = 3  # of the files of a result, from a lender that is reachable
 
@@ -177,7 +178,7 @@ class Reports(Service):
         for one in (task, *self._store.ancestors(task)):
             if one.subtasks and one.used_up and not one.comparison:  # best-of attempts have their own limits
                 why = f"it has used its {one.used_up}, together with its subtasks"
-                self._tasks.terminate(one, TaskState.FAILED, why, now, out)
+                self._tasks.terminate(one, TaskState.FAILED, Coded(one.limit_code, why), now, out)
 
     def _on_output(self, peer: PeerId, output: TaskOutput, now: Instant, out: Outbox) -> None:
         task = self._store.active(task_of(output.run))

@@ -36,6 +36,7 @@ from mesh.protocol.work.priorities import lease_priority
 from wire.ids import PeerId, SwarmId, sha256
 from wire.time import MILLISECOND, SECOND, Instant
 from wire.types import MIB
+from zenmesh.codes import Code, Coded
 from zenmesh.common.keys import is_default_key
 from zenmesh.common.settings import Derived
 
@@ -367,7 +368,10 @@ class Submission(Service):
         """Raise Refused unless these new tasks can run and have room."""
         first = tasks[0]
         if self._context.me.peer in self._context.successors():
-            raise Refused(FailureKind.REJECTED, "NotLeader: another node took over as queen: submit the task there")
+            raise Refused(
+                FailureKind.REJECTED,
+                Coded(Code.NOT_QUEEN, "NotLeader: another node took over as queen: submit the task there"),
+            )
         for name in _names(options):
             _refuse(unknown_swarm(self._context, name))
         if options.lease is not None and first.lease is None:
@@ -375,8 +379,9 @@ class Submission(Service):
         if first.continues:
             self._find_conversation(first, now)
         if (limit := first.conversation_limit) is not None and limit.spent >= limit.micro_usd:
-            message = (
-                f"this conversation has used its {dollars(limit.micro_usd)}: go on with a higher --conversation-usd"
+            message = Coded(
+                Code.CONVERSATION_LIMIT,
+                f"this conversation has used its {dollars(limit.micro_usd)}: go on with a higher --conversation-usd",
             )
             raise Refused(FailureKind.REJECTED, message)
         if isinstance(options, TaskSubmit):
@@ -403,13 +408,16 @@ class Submission(Service):
             first.conversation = first.conversation or first.id  # so that a chat can follow the queued task
         warning = self._offers.warning(first, (peer for peer, _ in matching))
         for task in tasks:
-            task.warning = task.warning or warning
+            task.warn(Code.LENDER_TOO_OLD, warning)
 
     def _find_conversation(self, task: Task, now: Instant) -> None:
         """Check that the task continues the last turn of its conversation. Failed turns may be skipped."""
         last = self._answers.find(task.continues)
         if last.copied and self._context.backup() is not None:
-            raise Refused(FailureKind.REJECTED, "NotLeader: this node is a backup: continue it at the queen")
+            raise Refused(
+                FailureKind.REJECTED,
+                Coded(Code.NOT_QUEEN, "NotLeader: this node is a backup: continue it at the queen"),
+            )
         turns = self._store.search(Search(conversation=task.conversation), _FAILED_TURNS)
         later = [turn for turn in turns if turn.number > last.number]
         newest = next((turn for turn in later if turn.state not in _REPEATABLE), last)
@@ -431,9 +439,12 @@ class Submission(Service):
         ]
         if task.has_history and worked:
             other = worked[0].id[:8]
-            task.warning = f"this turn starts without the work of the later task {other}: --continue {other} has it"
+            task.warn(
+                Code.LATER_WORK,
+                f"this turn starts without the work of the later task {other}: --continue {other} has it",
+            )
         elif not (task.keeper or task.has_history or task.works_on or last.may_be_unheard):
-            task.warning = no_history(last.id)
+            task.warn(Code.NO_HISTORY, no_history(last.id))
 
     def _check_room(self, tasks: Sequence[Task]) -> None:
         batch, (waiting, size) = tasks[0].batch, self._store.load_in_memory()

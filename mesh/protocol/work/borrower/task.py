@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from mesh.protocol.agent_io import After, Chat, Check, Project, changes_of
 from mesh.protocol.agent_options import AgentOptions, pack, unpack
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
-from mesh.protocol.spending import MAX_TOKENS, NO_USAGE, OUT_OF_DOLLARS, Allowance, Limits, Usage, dollars
+from mesh.protocol.spending import MAX_TOKENS, NO_USAGE, Allowance, Limits, Usage, dollars
 from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.comparison import Comparison
@@ -28,14 +28,19 @@ from mesh.protocol.work.messages import (
 from mesh.protocol.work.transitions import Transitions
 from wire import cbor
 from wire.ids import sha256
+from zenmesh.codes import Code, Coded, code_in
+from zenmesh.common.old_sentences import frozen, recognise
 
 MAX_ATTEMPTS = 20  # the most that a task lists
 SUMMARY = 200  # characters
 MAX_PROMPT = 32_000  # bytes of its input that an ended turn keeps
 LAST = 1 << 32  # the checkpoint number of a final result: above all others
 YEAR_S = 366 * 24 * 3600
-REPLACED = "another node took over as queen, and goes on with this task if she has a copy: ask there"
-ORPHANED = "its parent has ended"
+REPLACED = Coded(
+    Code.QUEEN_REPLACED, "another node took over as queen, and goes on with this task if she has a copy: ask there"
+)
+ORPHANED = frozen("error", Code.PARENT_ENDED)  # an older queen reads it in a copy of the task
+OF_LENDERS = (Code.OUT_OF_TOKENS, Code.OUT_OF_DOLLARS)  # the codes that a result may give its task
 
 ENDED = (TaskState.DONE, TaskState.FAILED, TaskState.CANCELLED)
 TASKS = Transitions[TaskState](
@@ -63,6 +68,14 @@ class Attempt(Struct, array_like=True, kw_only=True):
     failed: bool = False  # the agent reported an error, or died
     checkpoint: Natural = 0  # the number of this attempt's last checkpoint; LAST once its result is here
     unfit: bool = False  # its pool lacks what the project needs
+    cause_code: str = ""
+
+
+class TaskWarning(Struct, frozen=True, array_like=True):
+    """A warning of a task, as it is stored."""
+
+    code: str
+    text: str
 
 
 class Line(Struct, frozen=True, array_like=True):
@@ -171,7 +184,7 @@ class Task(Struct, array_like=True, kw_only=True):
     epoch: Natural = 0  # the epoch of the last move that a destination reported
     not_before_ms: Natural = 0
     usage: Usage = NO_USAGE
-    warning: str = ""
+    warning: str = ""  # earlier versions wrote this in place of `noted`
 
     # its outcome
     exit_status: int | None = None
@@ -269,6 +282,9 @@ class Task(Struct, array_like=True, kw_only=True):
     read: bool = False  # somebody was shown its failure, or those questions
     dismissed: bool = False  # the user wants no reminder of it
 
+    error_code: str = ""  # earlier versions wrote none: read `code`
+    noted: tuple[TaskWarning, ...] = ()  # see `warn`
+
     packed_options: bytes = b""  # see `options`
 
     # a question to a project
@@ -286,9 +302,33 @@ class Task(Struct, array_like=True, kw_only=True):
         return self.finished_ms or self.ended_ms
 
     @property
+    def code(self) -> str:
+        """The code of its error, or "" if it has none."""
+        if not self.error:
+            return ""
+        general = Code.CANCELLED if self.state is TaskState.CANCELLED else Code.FAILED
+        return self.error_code or recognise("error", self.error) or general.value
+
+    @property
     def warnings(self) -> list[str]:
         combined = self.combination.warnings if self.combination else ()
-        return list(filter(None, (self.warning, *combined, *self._budget_warnings())))
+        return [*self.own_warnings, *(Coded(Code.MERGE_NOTE, text) for text in combined), *self._budget_warnings()]
+
+    @property
+    def own_warnings(self) -> list[Coded]:
+        """The warnings that `warn` has stored."""
+        old = [Coded(recognise("warning", self.warning) or Code.OTHER, self.warning)] if self.warning else []
+        return [*old, *(Coded(one.code, one.text) for one in self.noted)]
+
+    def warn(self, code: Code, text: str) -> None:
+        """Store a warning in place of an earlier one with this code. An empty text changes nothing."""
+        if text:
+            self.withdraw_warning(code)
+            self.noted += (TaskWarning(code.value, str(text)),)
+
+    def withdraw_warning(self, code: Code) -> None:
+        self.noted = tuple(TaskWarning(one.code, str(one)) for one in self.own_warnings if one.code != code)
+        self.warning = ""
 
     def _budget_warnings(self) -> Iterator[str]:
         for one in self._held:
@@ -298,10 +338,16 @@ class Task(Struct, array_like=True, kw_only=True):
             where = "an attempt" if attempt is None else f"the attempt at {attempt.swarm}"
             amounts = {f"{one.tokens:,} tokens": one.tokens, dollars(one.micro_usd): one.micro_usd}
             more = " and ".join(text for text, amount in amounts.items() if amount)
-            yield f"{where} may have spent {more} more than it has reported, so that stays reserved"
+            yield Coded(
+                Code.LIMIT_RESERVED,
+                f"{where} may have spent {more} more than it has reported, so that stays reserved",
+            )
         if (limit := self.conversation_limit) and self._conversation_left == 0:
             held = f", with {dollars(limit.reserved)} reserved for an earlier turn" if limit.reserved else ""
-            yield f"the conversation has used its {dollars(limit.micro_usd)}{held}: raise --conversation-usd to go on"
+            yield Coded(
+                Code.CONVERSATION_LIMIT,
+                f"the conversation has used its {dollars(limit.micro_usd)}{held}: raise --conversation-usd to go on",
+            )
 
     @property
     def is_open(self) -> bool:
@@ -384,12 +430,30 @@ class Task(Struct, array_like=True, kw_only=True):
             return dollars((self.conversation_micro_usd if self._conversation_left == 0 else self.max_micro_usd) or 0)
         return f"{self.max_tokens} tokens" if self.tokens_left == 0 else ""
 
-    def explained(self, error: str) -> str:
-        """Return a lender's error with the option that has set the limit. She knows only one limit in dollars."""
+    @property
+    def limit_code(self) -> Code:
+        """The code of the limit in `used_up`."""
+        if self.micro_usd_left != 0:
+            return Code.OUT_OF_TOKENS
+        return Code.CONVERSATION_LIMIT if self._conversation_left == 0 else Code.OUT_OF_DOLLARS
+
+    def explained(self, result: TaskResult) -> str:
+        """Return the error of a result with its code. The lender does not know which option has set her limit."""
+        if not result.error:
+            return ""
+        code = result.error_code or recognise("error", result.error)
         binds = self.conversation_limit is not None and self._conversation_left == self.micro_usd_left
-        if binds and error == OUT_OF_DOLLARS:
-            return "the conversation reached its limit in dollars (--conversation-usd)"
-        return error
+        if binds and code == Code.OUT_OF_DOLLARS:
+            return Coded(
+                Code.CONVERSATION_LIMIT, "the conversation reached its limit in dollars (--conversation-usd)"
+            )
+        if code in OF_LENDERS:
+            return Coded(code, result.error)
+        if result.unfit:
+            return Coded(Code.POOL_UNFIT, result.error)
+        if result.check is not None and result.check.exit_status:
+            return Coded(Code.CHECK_FAILED, result.error)
+        return Coded(Code.RUN_FAILED, result.error)
 
     @property
     def _held(self) -> list[Reservation]:
@@ -617,6 +681,7 @@ class Task(Struct, array_like=True, kw_only=True):
         self.set_waiting(False, wall_ms)
         if self.attempts and not self.attempts[-1].ended_ms:
             self.attempts[-1].ended_ms, self.attempts[-1].cause = wall_ms, cause[:SUMMARY]
+            self.attempts[-1].cause_code = code_in(cause)
 
     def describe(self) -> None:
         """Compute the fields that must remain after the input is dropped."""

@@ -62,7 +62,6 @@ from mesh.protocol.work.borrower.task import (
     Effect,
     Review,
     Task,
-    no_history,
     task_of,
 )
 from mesh.protocol.work.borrower.waiters import AttachedClients, Waiters
@@ -76,6 +75,7 @@ from wire.errors import StoreError
 from wire.ids import PeerId
 from wire.time import MILLISECOND, SECOND, Instant, seconds
 from wire.types import MessageType
+from zenmesh.codes import Code, Coded, code_in, coded
 
 __all__ = ["ENDED", "Effect", "Task", "TaskState", "Tasks"]
 
@@ -97,9 +97,13 @@ NODE_LOST = 1  # the node restarted, or was cut off: mostly for reasons of its o
 AGENT_LOST = 4  # the agent ended while it worked
 # The log cannot be erased with a task. So it gets no words of an agent, which may quote the user's text or files.
 REPORTED = "its lender reports an error"
+LEASE_ENDED = Coded(Code.LEASE_ENDED, "the lease that it was for has ended")
 NAMED_COMMANDS = 3  # in one warning
 NO_SETTINGS = "the sandbox has no {}, and this project has no settings: `zenmesh project init` proposes them"
-RESTORED = "it comes from an archive of the home, and may have run since: submit it again if you still need it"
+RESTORED = Coded(
+    Code.RESTORED,
+    "it comes from an archive of the home, and may have run since: submit it again if you still need it",
+)
 
 
 class Tasks(Service):
@@ -205,8 +209,8 @@ class Tasks(Service):
             if turn.continues and not turn.attempts and self.origin(turn).id == task.id:
                 turn.start_from(task)
                 turn.keeper = task.keeper or turn.keeper
-                if turn.warning == no_history(turn.continues) and (turn.keeper or turn.has_history):
-                    turn.warning = ""
+                if turn.keeper or turn.has_history:
+                    turn.withdraw_warning(Code.NO_HISTORY)
                 if not self.awaits_checkpoint(task, now):
                     self._enqueue(turn, now)
                 self._store.save(turn, now)
@@ -265,7 +269,7 @@ class Tasks(Service):
 
         def give_up(then: Instant, out: Outbox) -> None:
             why = "the rest of its limit is reserved for an attempt that has not reported what it spent"
-            self.terminate(task, TaskState.FAILED, why, then, out)
+            self.terminate(task, TaskState.FAILED, Coded(Code.LIMIT_RESERVED, why), then, out)
 
         self.queue.discard(task)
         self._context.timers.cancel(("queue", task.id))
@@ -366,7 +370,7 @@ class Tasks(Service):
                     self._leave_lender(task, why, now, out)
             if group.tasks and (why := self._why_impossible(group)):
                 for task in list(group.tasks):
-                    self.terminate(task, TaskState.FAILED, why, now, out)
+                    self.terminate(task, TaskState.FAILED, coded(why, Code.NO_LENDER), now, out)
         self._check_types(now, out)
         self.borrowing.requests.look_again()
         self.may_begin(now, out)
@@ -385,7 +389,7 @@ class Tasks(Service):
             unchecked, self._unchecked = self._unchecked, []
             for task in filter(None, map(self._store.active, unchecked)):
                 if not task.attempts and (refusal := self._offers.refusal(requirements_of(task), now)):
-                    self.terminate(task, TaskState.FAILED, refusal.message, now, out)
+                    self.terminate(task, TaskState.FAILED, coded(refusal.message, Code.NO_LENDER), now, out)
 
     def _why_elsewhere(self, group: Group) -> str:
         """Say why a conversation must leave the lender that has its workspace, if another lender can take it."""
@@ -409,7 +413,8 @@ class Tasks(Service):
 
     def _leave_lender(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
         name = self._context.name_of_peer(PeerId(task.keeper))
-        task.keeper, task.warning = "", f"{name} {why}, so the conversation goes on from its checkpoint elsewhere"
+        task.keeper = ""
+        task.warn(Code.CONVERSATION_MOVED, f"{name} {why}, so the conversation goes on from its checkpoint elsewhere")
         self._enqueue(task, now)
         self._store.save(task, now)
         self.changed(task, now, out)
@@ -417,7 +422,7 @@ class Tasks(Service):
     def _why_impossible(self, group: Group) -> str:
         context, task = self._context, group.tasks[0]
         if task.lease is not None and self.borrowing.find(task.lease) is None:
-            return "the lease that it was for has ended"
+            return LEASE_ENDED
         expected = (*(member.swarm for member in context.chain.members()), *context.may_follow.values())
         if task.swarms and not any(swarm in task.swarms for swarm in expected):
             return NAMED_HAVE_LEFT
@@ -429,11 +434,17 @@ class Tasks(Service):
         keeper = PeerId(task.keeper)
         swarm, name = context.swarm_of(keeper) or context.may_follow.get(keeper), context.name_of_peer(keeper)
         if swarm is None:
-            return "its conversation is lost, because the node that had it has left: start a new one"
+            return Coded(
+                Code.CONVERSATION_LOST,
+                "its conversation is lost, because the node that had it has left: start a new one",
+            )
         if not task.admits(swarm):
-            return f"its conversation is at {name}, which --to does not name"
+            return Coded(Code.CONVERSATION_AWAY, f"its conversation is at {name}, which --to does not name")
         if gone and not (task.has_history and task.attempts):
-            return f"its conversation is at {name}, which is not reachable: continue it later, or start a new one"
+            return Coded(
+                Code.CONVERSATION_AWAY,
+                f"its conversation is at {name}, which is not reachable: continue it later, or start a new one",
+            )
         return ""
 
     def _plan_deadline(self, task: Task, now: Instant) -> None:
@@ -446,7 +457,9 @@ class Tasks(Service):
                 return
             group = self.queue.group_of(task)
             waited = f": {group.reason}" if group is not None and group.reason else ""
-            self.terminate(task, TaskState.FAILED, f"its deadline has passed{waited}", then, out)
+            self.terminate(
+                task, TaskState.FAILED, Coded(Code.DEADLINE_PASSED, f"its deadline has passed{waited}"), then, out
+            )
 
         if task.deadline_ms is not None:
             left = task.left_ms(self._context.wall_ms(now)) * MILLISECOND
@@ -496,7 +509,10 @@ class Tasks(Service):
                 self._leave_lender(task, "no longer has it", now, out)
             elif refusal.gone:
                 name = self._context.name_of_peer(PeerId(want.keeper))
-                why = f"its conversation has ended at {name}: start a new one, without --continue"
+                why = Coded(
+                    Code.CONVERSATION_LOST,
+                    f"its conversation has ended at {name}: start a new one, without --continue",
+                )
                 self.terminate(task, TaskState.FAILED, why, now, out)
         self.may_begin(now, out)
 
@@ -557,7 +573,7 @@ class Tasks(Service):
         task.attempt, task.on, task.epoch = task.attempt + 1, borrowed.lease.id, 0
         task.run = f"{task.id}.{task.attempt}-{context.rng.bytes(4).hex()}"
         task.arrive(borrowed.lender, swarm, borrowed.lease.agent, wall_ms)
-        task.warning = self._offers.warning(task, [borrowed.lender]) or task.warning
+        task.warn(Code.LENDER_TOO_OLD, self._offers.warning(task, [borrowed.lender]))
         task.began_with, self._store.live(task).question = task.checkpoint, None
         if borrowed.yields and not borrowed.run:
             self._warn_of_booking(task, borrowed, now)
@@ -603,6 +619,7 @@ class Tasks(Service):
         self._step(task, TaskState.RUNNING, out, swarm=task.at, why="its lender is back")
         task.lost = max(0, task.lost - NODE_LOST)
         task.attempts[-1].ended_ms, task.attempts[-1].cause = 0, ""
+        task.attempts[-1].cause_code = ""
         task.set_waiting(self._store.live(task).question is not None, self._context.wall_ms(now))
         self._adopt(task, now, out)
         self._store.save(task, now)
@@ -619,7 +636,7 @@ class Tasks(Service):
             return
         if to != task.lender or task.state is TaskState.QUEUED:
             self._step(task, TaskState.RUNNING, out, swarm=swarm, why=f"moved from {task.at}")
-            task.leave(f"moved to {swarm}", wall_ms)
+            task.leave(Coded(Code.MOVED, f"moved to {swarm}"), wall_ms)
             task.arrive(to, swarm, agent, wall_ms)
             task.keeper = task.keeper and to
             self._adopt(task, now, out)
@@ -631,10 +648,11 @@ class Tasks(Service):
     def _refuse_move(self, task: Task, to: PeerId, now: Instant, out: Outbox) -> None:
         self._direct.send(to, MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)
         rule = "a block" if self._offers.why_blocked(task, self._context.swarm_of(to)) else "--to or --budget"
-        task.warning = f"{task.at} moved it to {self._context.name_of_peer(to)}, against {rule}"
+        why = f"{task.at} moved it to {self._context.name_of_peer(to)}, against {rule}"
+        task.warn(Code.MOVE_REFUSED, why)
         if (borrowed := self._lease_of(task)) is not None:
             self.borrowing.release(borrowed, now, out)
-            self.give_up(task, task.warning, now, out)
+            self.give_up(task, why, now, out)
             self.lost(borrowed, "its lease has moved", now, out)
 
     def _lease_of(self, task: Task) -> BorrowedLease | None:
@@ -692,7 +710,7 @@ class Tasks(Service):
                 _keep_proposal(task, stay, result.proposal)
                 self._store.save_event(task, Reviewed(state=ReviewState.WAITING.value))
             task.value_only = not self._direct.knows(PeerId(stay.lender), Feature.BYTES)
-            self._end(task, TaskState.DONE if good else TaskState.FAILED, task.explained(result.error), now, out)
+            self._end(task, TaskState.DONE if good else TaskState.FAILED, task.explained(result), now, out)
         if borrowed is not None:
             self._free(borrowed, run, result if current else None, now, out)
         if borrowed is None or not borrowed.ahead or not task.ended:  # else no agent is free, and no other task waits
@@ -711,8 +729,7 @@ class Tasks(Service):
         if not result.error:
             task.decided_alone = tuple(text for id_, text in live.asked.items() if task.remark(id_) is None)
         if task.repo and task.project is None and not task.works_on and (names := missing_commands(live.lines())):
-            advice = NO_SETTINGS.format(", ".join(names[:NAMED_COMMANDS]))
-            task.warning = "; ".join(filter(None, (task.warning, advice)))
+            task.warn(Code.NO_PROJECT_SETTINGS, NO_SETTINGS.format(", ".join(names[:NAMED_COMMANDS])))
 
     def _overtake(self, task: Task, winner: Attempt, now: Instant, out: Outbox) -> None:
         """Cancel the current attempt, because an earlier attempt has delivered its result first."""
@@ -720,6 +737,7 @@ class Tasks(Service):
         task.leave("an earlier attempt was done first", self._context.wall_ms(now))
         task.at, task.agent = winner.swarm, winner.agent
         winner.ended_ms, winner.cause = self._context.wall_ms(now), "done"
+        winner.cause_code = ""
 
     def _backoff(self, task: Task, retry_after_s: int) -> int:
         """Return the delay before a retry: exponential with jitter, and at least `retry_after_s`."""
@@ -778,7 +796,8 @@ class Tasks(Service):
         wall_ms = self._context.wall_ms(now)
         task.leave(cause, wall_ms)
         if useless := self._useless(task):
-            self._end(task, TaskState.FAILED, f"{useless}: {task.agent} of {task.at}: {cause}", now, out, useless)
+            error = Coded(code_in(useless), f"{useless}: {task.agent} of {task.at}: {cause}")
+            self._end(task, TaskState.FAILED, error, now, out, useless)
             return
         if task.state is TaskState.RUNNING:
             self._step(task, TaskState.QUEUED, out, why=logged[:SUMMARY])
@@ -795,12 +814,12 @@ class Tasks(Service):
 
     def _useless(self, task: Task) -> str:
         if task.lost >= MAX_LOST:
-            return "several attempts in a row ended without an answer, the last one"
+            return Coded(Code.ATTEMPTS_LOST, "several attempts in a row ended without an answer, the last one")
         if task.lease is not None and self.borrowing.find(task.lease) is None:
-            return "the lease that it was for has ended"
+            return LEASE_ENDED
         if task.micro_usd_left == 0:
-            return "it has no money left for another attempt"
-        return "it has no tokens left for another attempt" if task.tokens_left == 0 else ""
+            return Coded(task.limit_code, "it has no money left for another attempt")
+        return Coded(Code.OUT_OF_TOKENS, "it has no tokens left for another attempt") if task.tokens_left == 0 else ""
 
     # the end of a task
 
@@ -827,7 +846,8 @@ class Tasks(Service):
         self._step(task, state, out, **({"why": logged[:SUMMARY]} if error else {}))
         task.leave(error or state.lower(), task.finished_ms or wall_ms)
         task.prompt = task.whole_prompt if task.conversation_id else ""
-        task.error, task.ended_ms, task.input, task.given, task.chat = error, wall_ms, b"", None, None
+        task.error, task.error_code = str(error), code_in(error)
+        task.ended_ms, task.input, task.given, task.chat = wall_ms, b"", None, None
         task.revision += 1
         self._context.timers.cancel(("deadline", task.id))
         self._context.counters[f"tasks_{state.lower()}"] += 1
@@ -855,6 +875,6 @@ def _keep_result(task: Task, attempt: Attempt, result: TaskResult) -> None:
     task.output, task.output_files = result.output, result.output_files
     task.exact = result.output is None and result.output_files is None
     if result.warning:
-        task.warning = "; ".join(filter(None, (task.warning, f"its lender says: {result.warning}")))
+        task.warn(Code.LENDER_WARNING, f"its lender says: {result.warning}")
     if result.conversation_s:
         task.conversation, task.keeper = task.conversation or task.id, attempt.lender

@@ -28,7 +28,7 @@ from mesh.protocol.trace import TraceKind
 from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
 from mesh.protocol.work.borrower.notices import TasksRemoved
 from mesh.protocol.work.borrower.store import RETRY_AFTER, TaskStore
-from mesh.protocol.work.borrower.task import ENDED, REPLACED, Task
+from mesh.protocol.work.borrower.task import ENDED, Task
 from mesh.protocol.work.commands import MAX_WAIT_S, Id, TaskRemove, TaskState
 from mesh.protocol.work.copies.requests import HERE, DeletionRequests, Request
 from mesh.protocol.work.files import Files
@@ -36,6 +36,7 @@ from mesh.protocol.work.messages import MAX_DELETED, DeleteCopies
 from wire.errors import CorruptLog, StoreError
 from wire.ids import PeerId
 from wire.time import Instant, seconds
+from zenmesh.codes import Code
 
 PATIENCE = seconds(15)  # for the chunks here and for the lenders' answers, after the tasks are removed
 ALL = 1 << 62  # as the limit of a search
@@ -368,7 +369,7 @@ def _is_handed_over(task: Task, removal: _Removal) -> bool:
     Tidying up must not cost the successor a result: of her own task, or of one that has ended otherwise there.
     """
     if removal.withdraws:  # the user has named its conversation
-        return task.error != REPLACED
+        return task.code != Code.QUEEN_REPLACED
     return task.state is TaskState.DONE and not task.copied
 
 

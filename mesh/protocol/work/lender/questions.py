@@ -74,7 +74,12 @@ class Questions:
         if question is not None and question.kind is MessageType.TASK_CALL:
             self._settle(name, answer.number)
             order = AnswerCall(
-                run=name, call=question.call, result=answer.result, failure=answer.failure, message=answer.message
+                run=name,
+                call=question.call,
+                result=answer.result,
+                failure=answer.failure,
+                message=answer.message,
+                error_code=answer.error_code,
             )
             out.add(Instruct(order=order))
 

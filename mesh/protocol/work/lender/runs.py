@@ -48,7 +48,6 @@ from mesh.protocol.effects import Instruct, RecordKind
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
-from mesh.protocol.spending import OUT_OF_DOLLARS
 from mesh.protocol.task_events import FETCHING
 from mesh.protocol.work.lender.audit.history import LentStop
 from mesh.protocol.work.lender.backlog import Backlogs, unstarted
@@ -83,6 +82,8 @@ from mesh.protocol.work.senders import Sender, guarded
 from wire.ids import PeerId
 from wire.time import SECOND, Instant
 from wire.types import MessageType
+from zenmesh.codes import Code, Coded, code_in
+from zenmesh.common.old_sentences import frozen
 
 UPSTREAM_PAUSE_S = 15  # unless the model's server names a time
 MAX_RETRY_AFTER_S = 24 * 3600
@@ -669,7 +670,8 @@ class Runs(Service):
         return replace(
             result,
             value=ended.value,
-            error=error,
+            error=str(error),
+            error_code=code_in(error),
             lost=ended.lost and not ended.out_of_tokens,
             files=ended.files,
             others_wait=self._wanted_back(run.loan, now),
@@ -729,8 +731,8 @@ class Runs(Service):
 
 def _own_limit(run: Run) -> str:
     if run.limits.micro_usd is not None and run.spent.micro_usd >= run.limits.micro_usd:
-        return OUT_OF_DOLLARS
-    return "the task reached its limit of tokens (--max-tokens)"
+        return frozen("error", Code.OUT_OF_DOLLARS)  # an older borrower looks for it
+    return Coded(Code.OUT_OF_TOKENS, "the task reached its limit of tokens (--max-tokens)")
 
 
 def _directories(order: TaskOrder) -> list[bytes]:

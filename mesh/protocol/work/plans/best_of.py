@@ -38,9 +38,11 @@ from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.check_io import CHECKER, MeasureResult, ResultMeasured
 from mesh.protocol.work.commands import MAX_BEST_OF, Id, Key, TaskState
 from mesh.protocol.work.comparison import Candidate, Comparison, Verdict
-from mesh.protocol.work.plans.checks import NO_SANDBOX, Checks
+from mesh.protocol.work.plans.checks import Checks
 from wire.errors import StoreError
 from wire.time import Instant, seconds
+from zenmesh.codes import Code, Coded
+from zenmesh.common.old_sentences import gaps_in
 from zenmesh.common.settings import Derived
 
 MEASURING = 4  # results at once, each of another comparison, so that slow results delay only their own
@@ -146,9 +148,9 @@ class BestOf(Service):
         trial = self._checks.of(task, "the set-up", task, changes_of(task.given), now, out, only_setup=True)
         if not trial.ended:
             self._waiting.setdefault(trial.id, {})[task.id] = task
-        elif trial.state is not TaskState.DONE and not trial.error.startswith(NO_SANDBOX):
+        elif trial.state is not TaskState.DONE and trial.code != Code.NO_SANDBOX:
             why = f"no attempt was started, since your own sandbox could not check it: {trial.error or 'cancelled'}"
-            self._tasks.terminate(task, TaskState.FAILED, why, now, out)
+            self._tasks.terminate(task, TaskState.FAILED, Coded(Code.NO_WINNER, why), now, out)
         return trial.ended and not task.ended
 
     def _make_attempts(self, task: Task, comparison: Comparison, now: Instant, out: Outbox) -> None:
@@ -280,7 +282,7 @@ class BestOf(Service):
                 for name in _RESULT:
                     setattr(task, name, getattr(attempt, name))
                 task.check, task.value = winner.check or attempt.check, task.value or b"null"
-                task.warning = "; ".join(filter(None, (task.warning, _doubt(comparison, winner))))
+                task.warn(Code.UNCHECKED, _doubt(comparison, winner))
                 break
             winner.verdict, winner.why = Verdict.NO_RESULT, "its task was removed"
         if task.subtask_tokens:  # the usage of its attempts counts as its own
@@ -293,7 +295,9 @@ class BestOf(Service):
                 None,
                 None if comparison.candidates[1:] else comparison.candidates[0].check,
             )
-            self._tasks.terminate(task, TaskState.FAILED, _why_none(task, comparison), now, out)
+            self._tasks.terminate(
+                task, TaskState.FAILED, Coded(Code.NO_WINNER, _why_none(task, comparison)), now, out
+            )
 
     def _follow(self, check: Task, winner: Task) -> None:
         """Derive a `task check` anew from its winner, since a next turn gets the winner's files."""
@@ -306,8 +310,8 @@ class BestOf(Service):
 def _judge(comparison: Comparison, one: Candidate, checks: list[Task]) -> None:
     """Set an attempt's verdict from its `checks`: one with all changes, and perhaps one without changed tests."""
     whole, one.check = checks[0], checks[0].check
-    if whole.error.startswith(NO_SANDBOX):
-        comparison.no_sandbox = whole.error.removeprefix(NO_SANDBOX)
+    if whole.code == Code.NO_SANDBOX:
+        comparison.no_sandbox = "".join(gaps_in("error", Code.NO_SANDBOX, whole.error)) or whole.error
         one.verdict = {True: Verdict.PASSED, False: Verdict.FAILED, None: Verdict.NOT_RUN}[one.claimed]
         one.why = "its lender has not run this check" * (one.claimed is None)
     elif whole.state is TaskState.DONE:

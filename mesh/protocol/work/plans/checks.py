@@ -24,9 +24,9 @@ from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.check_io import CHECKER, CheckerStarted, StartChecker
 from mesh.protocol.work.commands import TaskState
 from wire.time import Instant
+from zenmesh.codes import Code
+from zenmesh.common.old_sentences import frozen
 from zenmesh.common.settings import Derived
-
-NO_SANDBOX = "this machine has no closed sandbox: "  # begins the error of a check
 
 
 class Checks(Service):
@@ -101,7 +101,8 @@ class Checks(Service):
     def _on_started(self, started: CheckerStarted, now: Instant, out: Outbox) -> None:
         checks, self._unconfirmed = self._unconfirmed, []
         for check in checks if started.problem else ():
-            self._tasks.terminate(check, TaskState.FAILED, NO_SANDBOX + started.problem, now, out)
+            error = frozen("error", Code.NO_SANDBOX, started.problem)  # an older backup may take over, and read it
+            self._tasks.terminate(check, TaskState.FAILED, error, now, out)
 
     def _on_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:
         if notice.task.type == CHECKER and notice.task.parent:

@@ -31,10 +31,11 @@ from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.messages import MAX_VALUE, ReviewState
 from mesh.protocol.work.plans.budgets import Budgets
-from mesh.protocol.work.plans.checks import NO_SANDBOX, Checks
+from mesh.protocol.work.plans.checks import Checks
 from wire.errors import StoreError
 from wire.ids import PeerId
 from wire.time import Instant, seconds
+from zenmesh.codes import Code, Coded
 
 COMBINING = 4  # tasks at once
 LOOK_AGAIN = seconds(1)  # while memory has no room for what the ready tasks would get
@@ -45,8 +46,9 @@ _ROW = 512  # bytes of an `Earlier` without its texts, at most
 class Stopped(Exception):
     """A task can never start."""
 
-    def __init__(self, why: str, state: TaskState = TaskState.FAILED) -> None:
+    def __init__(self, why: str, state: TaskState = TaskState.FAILED, code: str = Code.DEPENDENCY_FAILED) -> None:
         super().__init__(why)
+        self.error = Coded(code, why)
         self.state = state
 
 
@@ -109,7 +111,7 @@ class Dependencies(Service):
         try:
             open_ = [turn for turn in self._outcomes(task) if _holds_back(turn, task)]
         except Stopped as stopped:
-            self._tasks.terminate(task, stopped.state, str(stopped), now, out)
+            self._tasks.terminate(task, stopped.state, stopped.error, now, out)
             return
         self._open[task.id] = {turn.id for turn in open_}
         if (awaits := next(map(_awaited, open_), "")) != task.awaits:
@@ -155,7 +157,7 @@ class Dependencies(Service):
         if task.state is TaskState.CANCELLED:
             raise Stopped(f"it needs {task.label}, which was cancelled", TaskState.CANCELLED)
         if task.state is TaskState.FAILED:
-            cause = "an earlier task failed" if task.blocked and task.error.startswith("it needs ") else task.error
+            cause = "an earlier task failed" if task.code == Code.DEPENDENCY_FAILED else task.error
             raise Stopped(f"it needs {task.label}, which failed: {cause[:300]}")
         return task
 
@@ -170,7 +172,7 @@ class Dependencies(Service):
                 if not task.ended:
                     self._prepare(task, now, out)
             except Stopped as stopped:
-                self._tasks.terminate(task, stopped.state, str(stopped), now, out)
+                self._tasks.terminate(task, stopped.state, stopped.error, now, out)
         self._tasks.may_begin(now, out)
 
     def _next_ready(self) -> Task | None:
@@ -204,11 +206,14 @@ class Dependencies(Service):
         task, turns = self._combining.pop(combined.task)
         try:
             if combined.error:
-                raise Stopped(f"the changes of the tasks before it cannot be combined: {combined.error}")
+                raise Stopped(
+                    f"the changes of the tasks before it cannot be combined: {combined.error}",
+                    code=Code.CANNOT_COMBINE,
+                )
             if not task.ended:
                 self._unblock(task, turns, combined, now, out)
         except Stopped as stopped:
-            self._tasks.terminate(task, stopped.state, str(stopped), now, out)
+            self._tasks.terminate(task, stopped.state, stopped.error, now, out)
         self._release(now, out)
 
     def _unblock(self, task: Task, turns: list[Task], combined: ResultsCombined, now: Instant, out: Outbox) -> None:
@@ -224,8 +229,8 @@ class Dependencies(Service):
             if not check.ended:  # wait; the task is prepared again when the check ends
                 self._open[task.id], self._waiting[check.id] = {check.id}, {task.id: task}
                 return
-            if check.error.startswith(NO_SANDBOX):
-                task.warning = f"the merge was not checked: {check.error}"
+            if check.code == Code.NO_SANDBOX:
+                task.warn(Code.UNCHECKED, f"the merge was not checked: {check.error}")
             elif needs_agent := check.state is not TaskState.DONE:
                 failure = f"{check.error}\n{check.check.output if check.check else ''}".encode()[-room:]
                 told = Earlier(check.id, "the check of the merge", check.at, _beginning(failure, room))
@@ -248,7 +253,7 @@ class Dependencies(Service):
     def on_release(self, task: Task) -> None:
         """Limit a task that is about to be queued to its part of its plan's budget. Raises Stopped."""
         if why := self.budgets.assign(task):
-            raise Stopped(why)
+            raise Stopped(why, code=Code.OUT_OF_DOLLARS)
 
     def _check_of_merge(self, task: Task, combined: ResultsCombined, now: Instant, out: Outbox) -> Task | None:
         """Return the task that checks a merge, if there is a check. A clean merge may still break the code."""
@@ -257,7 +262,7 @@ class Dependencies(Service):
         try:
             return self._checks.of(task, "the merge", task, combined.changes, now, out)
         except StoreError as error:
-            raise Stopped(f"its check cannot be read: {error}") from error
+            raise Stopped(f"its check cannot be read: {error}", code=Code.CANNOT_COMBINE) from error
 
     def _earlier(self, turn: Task, diff: bytes, room: int) -> Earlier:
         """Return an earlier task's answer and diff, cut to `room` bytes.

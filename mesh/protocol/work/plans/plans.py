@@ -36,6 +36,7 @@ from mesh.protocol.work.plans.records import Plan, Step
 from wire import cbor
 from wire.errors import StoreError
 from wire.time import SECOND, Instant
+from zenmesh.codes import Code, Coded, code_in
 
 KEPT = 100  # the most ended plans that are kept
 MAX_SHARING = 1000  # the most steps under one budget, since the start of each step scans all others
@@ -207,7 +208,7 @@ class Plans(Service):
         """Cancel the tasks of these steps. Queued tasks go first, so that none of them takes a freed agent."""
         tasks = [(task, step) for step in steps if (task := self._store.active(step.task)) is not None]
         for task, step in sorted(tasks, key=lambda pair: pair[0].state is TaskState.RUNNING):
-            self._tasks.terminate(task, TaskState.CANCELLED, why, now, out)
+            self._tasks.terminate(task, TaskState.CANCELLED, Coded(Code.PLAN_CANCELLED, why), now, out)
             self._note_end(step, task)
 
     def _on_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:
@@ -266,7 +267,7 @@ class Plans(Service):
             step.earlier_micro_usd += sum(turn.micro_usd_spent for turn in before)
             step.earlier_reserved_micro_usd += sum(turn.micro_usd_reserved for turn in before)
             if last.ended:
-                doubt = last.warning if last.comparison or last.merges else ""  # a warning about the step's check
+                doubt = "; ".join(last.own_warnings) if last.comparison or last.merges else ""  # about its check
                 step.state, step.swarm, step.error = last.state, last.at, (last.error or doubt)[: 3 * SUMMARY]
                 step.warnings = _warnings(last)
                 step.micro_usd, step.reserved_micro_usd = last.micro_usd_spent, last.micro_usd_reserved
@@ -338,6 +339,7 @@ class Plans(Service):
 
     def _step_row(self, step: Step) -> Row:
         task = self._store.active(step.task)
+        reason = step.error if task is None else self._answers.reason(task)
         return {
             "name": step.name,
             "task": step.task,
@@ -347,7 +349,8 @@ class Plans(Service):
             "origin": step.repository or None,
             "state": self._state_of(step).value,
             "swarm": (step.swarm if task is None else task.at) or None,
-            "reason": (step.error or None) if task is None else self._answers.reason(task),
+            "reason": str(reason) if reason else None,
+            "reason_code": code_in(reason) or None,
             "usd": self._budgets.spent_by(step) / USD,
             "review": step.review and step.review.value,
             "warnings": list(step.warnings if task is None else _warnings(task)),
@@ -355,6 +358,6 @@ class Plans(Service):
 
 
 def _warnings(task: Task) -> tuple[str, ...]:
-    warnings = task.warnings
+    warnings = list(map(str, task.warnings))
     more = [f"{len(warnings) - MAX_WARNINGS:,} more: `zenmesh task show {task.id[:8]}`"]
     return (*warnings[:MAX_WARNINGS], *more * (len(warnings) > MAX_WARNINGS))

@@ -53,6 +53,7 @@ from wire.errors import StoreError
 from wire.ids import PeerId, sha256
 from wire.time import SECOND, Instant, seconds
 from wire.types import MessageType
+from zenmesh.codes import Code
 
 AGAIN = seconds(5)  # while the agent has not heard a remark
 REFRESH = seconds(5)  # the shortest time between two reports of an attached client to a lender
@@ -253,7 +254,8 @@ class Steering(Service):
             why = str(error)
         if late and why:
             lost = f"your words {late[0].text[:60]!r}{f' and {len(late) - 1} more' * (len(late) > 1)}"
-            task.warning = "; ".join(filter(None, (task.warning, f"{lost} did not reach the agent: {why}")))
+            code = Code.PROMPTS_LOST if task.state is TaskState.DONE else Code.WORDS_LOST
+            task.warn(code, f"{lost} did not reach the agent: {why}")
 
 
 def _reply(id_: str, operation: TaskAnswer) -> Reply:

@@ -45,6 +45,7 @@ from mesh.protocol.work.senders import Sender, guarded
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant
 from wire.types import KIB, MIB, MessageType
+from zenmesh.codes import code_in
 
 MAX_CALLS = 64  # concurrent calls, limited to leave room for local requests; lenders resend dropped calls
 MAX_CALLS_OF_A_RUN = 16
@@ -126,8 +127,8 @@ class Calls(Service):
         if len(executed.result) > MAX_VALUE:
             failure = Refused(FailureKind.FAILED, "the answer has more than 1 MiB: ask for less at once").failure
         if failure is not None:
-            kind = failure.kind.name.lower()
-            answer = CallAnswer(run=call.run, number=call.number, failure=kind, message=failure.message[:512])
+            kind, code = failure.kind.name.lower(), code_in(failure.message)
+            answer = CallAnswer(call.run, call.number, failure=kind, message=failure.message[:512], error_code=code)
         id_ = call.peer, call.run, call.number
         del self._executing[id_]
         self._answers[id_] = answer

@@ -17,6 +17,7 @@ from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import TaskState
 from wire.time import Instant, seconds
+from zenmesh.codes import Code, Coded
 
 CHECK_EVERY = seconds(1)
 
@@ -53,7 +54,7 @@ class Deadlocks:
         youngest = max(blocked.values(), key=lambda parent: parent.number, default=None)
         for task in () if youngest is None else awaited[youngest.id]:
             why = f"deadlock: every {task.type} agent that could run it is held by a task that waits for a subtask"
-            self._tasks.terminate(task, TaskState.FAILED, why, now, out)
+            self._tasks.terminate(task, TaskState.FAILED, Coded(Code.DEADLOCK, why), now, out)
 
     def _is_stuck(self, task: Task, blocked: dict[str, Task]) -> bool:
         group = self._tasks.queue.group_of(task)

@@ -1,0 +1,140 @@
+"""Codes of errors and warnings: the manual, the table of old sentences, and how a code reaches a program."""
+
+from __future__ import annotations
+
+import copy
+import json
+import pickle
+import re
+from pathlib import Path
+
+import pytest
+
+import zenmesh
+from frontends.cli.failures import tell
+from frontends.text.complaints import complaint_of
+from mesh.api import routes
+from mesh.protocol.commands import Failure, FailureKind
+from zenmesh.codes import Code, Coded, Serious
+from zenmesh.common.coded_rows import field_code, warning_fields, warnings_in
+from zenmesh.common.old_sentences import SENTENCES, frozen, gaps_in, recognise
+
+ROOT = Path(__file__).parents[2]
+# What version 0.6.0 wrote, word for word. No later wording belongs here.
+OLD = [
+    ("message", "no operation 'task/say'; there are: status, peers", "unknown_operation"),
+    ("message", "review/accept has no field 'inert'; its fields: 'review', 'branch'", "unknown_field"),
+    ("message", "agents[coder].images = ['*']: no such field; did you mean image?", "unknown_setting"),
+    (
+        "error",
+        "another node took over as queen, and goes on with this task if she has a copy: ask there",
+        "queen_replaced",
+    ),
+    ("error", "its parent has ended", "parent_ended"),
+    ("error", "its batch was cancelled", "batch_cancelled"),
+    ("error", "the task reached its limit in dollars (--max-usd)", "out_of_dollars"),
+    ("error", "the task reached its limit of tokens (--max-tokens)", "out_of_tokens"),
+    ("error", "the conversation reached its limit in dollars (--conversation-usd)", "conversation_limit"),
+    ("error", "this machine has no closed sandbox: bubblewrap is not installed", "no_sandbox"),
+    ("error", "it needs 'api', which failed: its parent has ended", "dependency_failed"),
+    ("reason", "it waits for 'api'", "waits_for_task"),
+    ("reason", "again, since coder-1 of alice: the model server refuses the lender's API key (401)", "bad_key"),
+    ("cause", "moved to carol", "moved"),
+    ("cause", "another swarm has booked its agent for this time", "agent_booked"),
+    ("note", "its directory is on the way: 40%", "fetching_files"),
+    ("problem", "it waits for the Ray cluster at auto", "agent_starting"),
+    ("problem", "it starts again with new settings", "agent_restarting"),
+    (
+        "warning",
+        "the agent of task 0123abcd left no history of the conversation: it will not remember that turn",
+        "no_history",
+    ),
+    ("warning", "your words 'stop' and 2 more did not reach the agent: the task ended first", "words_lost"),
+    ("warning", "the check passed on other files than the change has. It ran with a.py", "unchecked"),
+    ("warning", "the check may have passed on other files than the change has: run it again there", "unchecked"),
+    ("warning", "this node admits nobody by a secret, because /etc/secret is empty", "no_secret"),
+    ("warning", "the port is not mapped: no router answers", "port_not_mapped"),
+    ("warning", "agents of type coder: /opt/node is gone", "pool_trouble"),
+    ("warning", "the pool coder names bbo, but no member has that name", "pool_names_nobody"),
+    ("log", "new files that git ignores (dist, a.log and 3 more): left out", "ignored_files"),
+    ("log", "new files of the check (out.txt): left out", "left_out"),
+    ("relay", "it does not accept the token", "relay_token_refused"),
+    ("relay", "it serves as many nodes as it may", "relay_full"),
+    ("relay", "this node's swarm is no longer a member", "relay_member_gone"),
+    ("relay", "it admits only the members of its federation, and nodes with a valid ticket", "relay_members_only"),
+    ("relay", "another node is connected with the same ticket or for the same swarm", "relay_in_use"),
+    ("relay", "it relays only between members that have a direct link to it", "relay_not_linked"),
+    ("relay", "another peer answers there", "other_peer"),
+]
+
+
+class Node:
+    """A transport that answers every request alike."""
+
+    def __init__(self, status: int, body: object) -> None:
+        self.answer = status, json.dumps(body).encode()
+
+    def request(self, method, target, body=b""):
+        return self.answer
+
+    def close(self) -> None:
+        pass
+
+
+def test_the_manual_lists_every_code_once():
+    listed = re.findall(r"(?m)^\| `(\w+)` \| [A-Z`]", (ROOT / "docs/reference/codes.md").read_text())
+    assert sorted(listed) == sorted(Code)
+
+
+def test_a_code_fits_into_a_message():
+    assert max(map(len, Code)) <= 32
+
+
+def test_old_sentences_are_recognised_and_can_be_written_again():
+    for place, sentence, code in OLD:
+        assert recognise(place, sentence) == code, sentence
+    assert {(place, code) for place, _, code in OLD} == {
+        (place, code) for place, rows in SENTENCES.items() for code, _ in rows
+    }
+    assert frozen("error", Code.NO_SANDBOX, "a: b") == "this machine has no closed sandbox: a: b"
+    assert gaps_in("error", Code.NO_SANDBOX, "this machine has no closed sandbox: a: b") == ("a: b",)
+
+
+def test_a_quoted_sentence_or_one_from_another_place_is_not_recognised():
+    assert recognise("error", "exit status 1: its parent has ended") == ""
+    assert recognise("error", "moved to carol") == ""
+    assert recognise("message", " has no field '" * 50_000) == ""  # backtracking would take hours
+
+
+def test_a_code_in_a_row_counts_and_not_its_sentence():
+    assert field_code({"error": "its parent has ended"}, "error") == "parent_ended"
+    assert field_code({"error": "its parent has ended", "error_code": "run_failed"}, "error") == "run_failed"
+    assert field_code({"problem": "it waits for ever", "problem_code": None}, "problem") == ""
+    row = warning_fields([Coded(Code.DRAINING, "the port is not mapped"), "", "plain"])
+    assert row == {"warnings": ["the port is not mapped", "plain"], "warning_codes": ["draining", "other"]}
+    assert [one.code for one in warnings_in(row)] == ["draining", "other"]
+    assert [one.code for one in warnings_in({"warnings": row["warnings"]})] == ["port_not_mapped", "other"]
+
+
+@pytest.mark.parametrize(
+    ("message", "code"), [(Coded("of_a_later_version", "no"), "of_a_later_version"), ("no", "rejected")]
+)
+def test_a_code_travels_from_the_node_to_the_exception_and_to_json(message, code, capsys):
+    client = zenmesh.Client(Node(*routes.answer(Failure(kind=FailureKind.REJECTED, message=message))))
+    with pytest.raises(zenmesh.Rejected, match=r"^no$") as raised:
+        client.call("status")
+    assert pickle.loads(pickle.dumps(raised.value)).error_code == code
+    assert tell(complaint_of(raised.value), as_json=True) == 6
+    assert json.loads(capsys.readouterr().out)["error"]["error_code"] == code
+
+
+def test_an_older_node_without_the_operation_is_too_old():
+    error = {"kind": "usage", "code": 2, "message": OLD[0][1], "retry_after_s": None}
+    with pytest.raises(zenmesh.UsageError) as raised:
+        zenmesh.Client(Node(404, {"ok": False, "error": error})).call("task/say")
+    assert raised.value.error_code == "node_too_old"
+
+
+def test_a_copy_of_a_serious_warning_has_one_label():
+    warning = copy.deepcopy(Serious(Code.UNCHECKED, "it failed"))
+    assert (warning, warning.sentence, warning.code) == ("warning: it failed", "it failed", "unchecked")

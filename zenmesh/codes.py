@@ -1,0 +1,178 @@
+"""The codes of errors and warnings. People read a sentence, and programs decide by its code.
+
+Inside a process, a sentence carries its code as a `Coded`. Records, messages and JSON have the code in a field of its
+own, since no encoder takes a `Coded`. docs/reference/codes.md says what each code means.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum, auto
+
+
+class Code(StrEnum):
+    """A code never changes its meaning. A newer node may send codes that are not here."""
+
+    # errors of requests
+    FAILED = auto()
+    USAGE = auto()
+    NOT_RUNNING = auto()
+    NOT_MEMBER = auto()
+    NO_QUORUM = auto()
+    REJECTED = auto()
+    STORAGE = auto()
+    BUSY = auto()
+    CANCELLED = auto()
+    WAIT_TIMEOUT = auto()
+    UNKNOWN_OPERATION = auto()
+    UNKNOWN_FIELD = auto()
+    UNKNOWN_TASK = auto()
+    BAD_SETTING = auto()
+    UNKNOWN_SETTING = auto()
+    NODE_TOO_OLD = auto()
+    NOT_QUEEN = auto()
+    CONFLICT = auto()
+    BRANCH_TAKEN = auto()
+
+    # why a task has ended
+    RUN_FAILED = auto()
+    CHECK_FAILED = auto()
+    POOL_UNFIT = auto()
+    OUT_OF_TOKENS = auto()
+    OUT_OF_DOLLARS = auto()
+    CONVERSATION_LIMIT = auto()
+    LIMIT_RESERVED = auto()
+    DEADLINE_PASSED = auto()
+    ATTEMPTS_LOST = auto()
+    LEASE_ENDED = auto()
+    NO_LENDER = auto()
+    CONVERSATION_LOST = auto()
+    CONVERSATION_AWAY = auto()
+    DEPENDENCY_FAILED = auto()
+    CANNOT_COMBINE = auto()
+    NO_WINNER = auto()
+    DEADLOCK = auto()
+    PARENT_ENDED = auto()
+    BATCH_CANCELLED = auto()
+    PLAN_CANCELLED = auto()
+    QUEEN_REPLACED = auto()
+    RESTORED = auto()
+    NO_SANDBOX = auto()
+
+    # warnings of a task
+    LENDER_WARNING = auto()
+    LENDER_TOO_OLD = auto()
+    AGENT_BOOKED = auto()
+    CONVERSATION_MOVED = auto()
+    MOVE_REFUSED = auto()
+    NO_HISTORY = auto()
+    LATER_WORK = auto()
+    WORDS_LOST = auto()
+    PROMPTS_LOST = auto()
+    NO_PROJECT_SETTINGS = auto()
+    MERGE_NOTE = auto()
+    UNCHECKED = auto()
+
+    # warnings of the client
+    LEFT_OUT = auto()
+    IGNORED_FILES = auto()
+    UNFINISHED = auto()
+    UNREADABLE = auto()
+    REVIEW_NOTE = auto()
+    NEWER_RULES = auto()
+    SETTINGS_NOTE = auto()
+    OTHER_FILES = auto()
+    WORK_AT_RISK = auto()
+    POSSIBLE_SECRET = auto()
+    INEXACT_OUTPUT = auto()
+    RECONNECTING = auto()
+    OTHER = auto()
+
+    # warnings of a node
+    CHAIN_FORKED = auto()
+    HOME_CLONED = auto()
+    CLOCK_DIFFERS = auto()
+    CERTIFICATE_EXPIRES = auto()
+    NO_MARGIN = auto()
+    VOTES_FORGOTTEN = auto()
+    OLD_RULES = auto()
+    MEMBER_ABSENT = auto()
+    VOTERS_MISSING = auto()
+    JOINS_WAIT = auto()
+    OTHER_FEDERATION = auto()
+    REVOKED_TICKET_USED = auto()
+    NO_SECRET = auto()
+    PORT_NOT_MAPPED = auto()
+    RELAY_DOWN = auto()
+    MEMORY_CLOSED = auto()
+    BACKUP_NOT_READY = auto()
+    ARCHIVE_TROUBLE = auto()
+    COPIES_REMAIN = auto()
+    POOL_TROUBLE = auto()
+    POOL_NAMES_NOBODY = auto()
+    GUEST_DISTRUSTED = auto()
+    DRAINING = auto()
+    HOOK_FAILED = auto()
+    SLOW_DISK = auto()
+    RESTART_NEEDED = auto()
+
+    # why something waits or has stopped
+    WAITS_FOR_TASK = auto()
+    FETCHING_FILES = auto()
+    BAD_KEY = auto()
+    MOVED = auto()
+    AGENT_STARTING = auto()
+    AGENT_RESTARTING = auto()
+    RELAY_TOKEN_REFUSED = auto()
+    RELAY_FULL = auto()
+    RELAY_MEMBER_GONE = auto()
+    RELAY_MEMBERS_ONLY = auto()
+    RELAY_IN_USE = auto()
+    RELAY_NOT_LINKED = auto()
+    OTHER_PEER = auto()
+
+
+class Coded(str):
+    """A sentence with its `code`. Any text that is made from it is a plain `str` again.
+
+    `task` is the id of the task whose row has this warning, if there is one.
+    """
+
+    code: str
+    task: str
+
+    def __new__(cls, code: str, text: str, task: str = "") -> Coded:
+        self = super().__new__(cls, text)
+        self.code = str(code)
+        self.task = task
+        return self
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.code, self.sentence, self.task)
+
+    @property
+    def sentence(self) -> str:
+        """The plain text, without a label."""
+        return str(self)
+
+
+class Serious(Coded):
+    """A warning that the user must not miss among the notes on single files. Its text begins with a label."""
+
+    _LABEL = "warning: "
+
+    def __new__(cls, code: str, text: str, task: str = "") -> Coded:  # type: ignore[misc]
+        return super().__new__(cls, code, cls._LABEL + text, task)
+
+    @property
+    def sentence(self) -> str:
+        return self[len(self._LABEL) :]
+
+
+def code_in(text: object) -> str:
+    """Return the code that a sentence carries, or "" if it has none."""
+    return text.code if isinstance(text, Coded) else ""
+
+
+def coded(text: str, default: str = Code.OTHER) -> Coded:
+    """Return the sentence with its own code, or else with `default`."""
+    return text if isinstance(text, Coded) else Coded(default, text)

@@ -1,0 +1,35 @@
+"""Writes codes into the rows of the API, and reads them back. The rows of older nodes have only the sentences."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any, TypedDict
+
+from zenmesh.codes import Code, Coded, coded
+from zenmesh.common.old_sentences import recognise
+
+
+class WarningFields(TypedDict):
+    """The warnings of a row, and their codes in the same order."""
+
+    warnings: list[str]
+    warning_codes: list[str]
+
+
+def warning_fields(warnings: Iterable[str]) -> WarningFields:
+    found = [coded(warning) for warning in warnings if warning]
+    return {"warnings": list(map(str, found)), "warning_codes": [warning.code for warning in found]}
+
+
+def warnings_in(row: Mapping[str, Any], task: str = "") -> list[Coded]:
+    """Return the warnings of a row with their codes."""
+    texts = row.get("warnings", ())
+    codes = row.get("warning_codes") or [recognise("warning", text) or Code.OTHER for text in texts]
+    return [Coded(code, text, task) for code, text in zip(codes, texts, strict=False)]
+
+
+def field_code(row: Mapping[str, Any], field: str, place: str = "") -> str:
+    """Return the code beside a sentence of a row, or "". `place` names another part of the table."""
+    if f"{field}_code" in row:
+        return row[f"{field}_code"] or ""
+    return recognise(place or field, row.get(field) or "")

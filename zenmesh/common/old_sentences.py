@@ -1,0 +1,103 @@
+"""The only place that reads our own sentences: those of versions before 0.7, which had no codes.
+
+Old homes hold these sentences, and old nodes send them. Old nodes and clients also look for some of them in what they
+get from us, so `frozen` still writes those. Never change or remove a row. A new error or warning needs none.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from functools import cache
+
+from zenmesh.codes import Code, Coded
+
+# By the place in which a sentence appears. `{}` stands for any text. The first row that fits decides.
+SENTENCES: Mapping[str, tuple[tuple[Code, str], ...]] = {
+    "message": (  # of a failed request
+        (Code.UNKNOWN_OPERATION, "no operation {}"),
+        (Code.UNKNOWN_FIELD, "{} has no field '{}'; its fields: {}"),
+        (Code.UNKNOWN_SETTING, "{}: no such field; {}"),
+    ),
+    "error": (  # of a task
+        (
+            Code.QUEEN_REPLACED,
+            "another node took over as queen, and goes on with this task if she has a copy: ask there",
+        ),
+        (Code.PARENT_ENDED, "its parent has ended"),
+        (Code.BATCH_CANCELLED, "its batch was cancelled"),
+        (Code.OUT_OF_DOLLARS, "the task reached its limit in dollars (--max-usd)"),
+        (Code.OUT_OF_TOKENS, "the task reached its limit of tokens (--max-tokens)"),
+        (Code.CONVERSATION_LIMIT, "the conversation reached its limit in dollars (--conversation-usd)"),
+        (Code.NO_SANDBOX, "this machine has no closed sandbox: {}"),
+        (Code.DEPENDENCY_FAILED, "it needs {}"),
+    ),
+    "reason": (  # why a task waits
+        (Code.WAITS_FOR_TASK, "it waits for '{}"),
+        (Code.BAD_KEY, "the model server refuses the lender's API key"),
+        (Code.BAD_KEY, "{}the model server refuses the lender's API key{}"),
+    ),
+    "cause": (  # why an attempt has ended
+        (Code.MOVED, "moved to {}"),
+        (Code.AGENT_BOOKED, "another swarm has booked its agent for this time"),
+    ),
+    "note": (  # of a run
+        (Code.FETCHING_FILES, "its directory is on the way{}"),
+    ),
+    "problem": (  # of an agent
+        (Code.AGENT_STARTING, "it waits for {}"),
+        (Code.AGENT_RESTARTING, "it starts again with new settings"),
+    ),
+    "warning": (  # of a task, or in `status`
+        (Code.NO_HISTORY, "the agent of task {} left no history of the conversation: it will not remember that turn"),
+        (Code.WORDS_LOST, "your words {} did not reach the agent: the task ended first"),
+        (Code.UNCHECKED, "the check passe{}"),
+        (Code.UNCHECKED, "the check may have passed {}"),
+        (Code.NO_SECRET, "this node admits nobody by a secret{}"),
+        (Code.PORT_NOT_MAPPED, "the port is not mapped{}"),
+        (Code.POOL_TROUBLE, "agents of type {}"),
+        (Code.POOL_NAMES_NOBODY, "the pool {} names {}"),
+    ),
+    "log": (  # a note of the lender in a run's log and live output
+        (Code.IGNORED_FILES, "new files that git ignores ({}): left out"),
+        (Code.LEFT_OUT, "{}: left out"),
+    ),
+    "relay": (  # the relay's protocol has nothing but these sentences
+        (Code.RELAY_TOKEN_REFUSED, "it does not accept the token"),
+        (Code.RELAY_FULL, "it serves as many nodes as it may"),
+        (Code.RELAY_MEMBER_GONE, "this node's swarm is no longer a member"),
+        (Code.RELAY_MEMBERS_ONLY, "it admits only the members of its federation, and nodes with a valid ticket"),
+        (Code.RELAY_IN_USE, "another node is connected with the same ticket or for the same swarm"),
+        (Code.RELAY_NOT_LINKED, "it relays only between members that have a direct link to it"),
+        (Code.OTHER_PEER, "another peer answers there"),
+    ),
+}
+
+
+def recognise(place: str, text: str) -> str:
+    """Return the code of an old sentence, or "" if it is not in the table."""
+    return next((code.value for code, form in SENTENCES[place] if _pattern(form).fullmatch(text)), "")
+
+
+def frozen(place: str, code: Code, *gaps: str) -> Coded:
+    """Return the sentence by which older nodes and clients recognise this code."""
+    return Coded(code, _form(place, code).format(*gaps))
+
+
+def gaps_in(place: str, code: Code, text: str) -> tuple[str, ...]:
+    """Return what `frozen` has put into this sentence. Return () for another sentence."""
+    found = _pattern(_form(place, code)).fullmatch(text)
+    return found.groups() if found else ()
+
+
+def _form(place: str, code: Code) -> str:
+    return next(form for one, form in SENTENCES[place] if one is code)
+
+
+@cache
+def _pattern(form: str) -> re.Pattern[str]:
+    """Others chose the text, so each gap but the last ends where it first can. That takes linear time."""
+    first, *rest = map(re.escape, form.split("{}"))
+    inner = "".join(f"(?>(.*?){part})" for part in rest[:-1])
+    last = f"(.*){rest[-1]}" if rest else ""
+    return re.compile(first + inner + last, re.DOTALL)
