@@ -909,6 +909,8 @@ class LentRun(TypedDict):
     progress: NotRequired[Annotated[LentProgress, _doc("while it runs")]]
     commands: NotRequired[Annotated[list[str], _doc("in `lent/show`: the first 500")]]
     files: NotRequired[Annotated[list[str], _doc("in `lent/show`: the first 500 that it has changed")]]
+    read_only: NotRequired[Annotated[bool, _doc("it is a question")]]
+    question: NotRequired[Annotated[str, _doc("in `lent/show`: all words of a question, up to 16,000 bytes")]]
 
 
 class LentRuns(TypedDict):

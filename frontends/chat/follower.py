@@ -19,7 +19,7 @@ from frontends.chat.questions import ask
 from frontends.chat.slash import as_words
 from frontends.chat.transcript import Transcript
 from frontends.chat.view import View
-from frontends.text.turns import review_lines
+from frontends.text.turns import answered_text, review_lines
 from zenmesh import Busy, Client, Conversation, NotRunning, Task, ZenmeshError
 from zenmesh.client.async_client import in_thread
 from zenmesh.client.submission import is_rewind
@@ -257,6 +257,8 @@ class Follower:
             view.tell("\n".join(check["output"].strip("\n").split("\n")[-CHECK_LINES:]), "")
         elif ran and check and check["status"] == "passed":
             view.print(BLANK, Marked("✔ ", plain(f"{check['command']} passed"), "green"))
+        elif turn.get("read_only") and turn["state"] == "DONE":
+            view.tell(answered_text(turn))
         self._show_review(turn)
         if turn["state"] == "FAILED":
             view.print(BLANK, Marked("✘ ", plain(f"The turn failed: {turn['error']}", "red"), "red"))

@@ -76,6 +76,7 @@ def _show_list(result: Result) -> None:
 
 
 def _row(run: Result) -> list[object]:
+    words = shortened(" ".join(run["summary"].split()), BRIEF)
     return [
         run["task"][:8],
         _time(run["started_ms"])[5:-3],
@@ -85,7 +86,7 @@ def _row(run: Result) -> list[object]:
         ", ".join(run["models"]) or None,
         usd_cell(run["cost"]),
         run.get("counts", {}).get("hosts", len(run["hosts"])) or None,
-        shortened(" ".join(run["summary"].split()), BRIEF) or ("(deleted)" if run.get("deleted") else ""),
+        "asks: " * run.get("read_only", False) + (words or "(deleted)" * run.get("deleted", False)),
     ]
 
 
@@ -100,7 +101,8 @@ def _show_runs(result: Result) -> None:
                 "task": run["task"],
                 "borrower": run["borrower"],
                 "agent": run["agent"],
-                "input": " ".join(run["summary"].split()) or None,
+                "input": None if run.get("question") else " ".join(run["summary"].split()) or None,
+                "question": run.get("question", "").expandtabs(4).splitlines() or None,
                 "began": _time(run["started_ms"]),
                 "ended": run["ended_ms"] and _time(run["ended_ms"]),
                 "state": run["state"],

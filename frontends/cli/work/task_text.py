@@ -88,6 +88,7 @@ def show_task(task: Result) -> None:
             "model": task.get("model"),
             "effort": task.get("effort"),
             "image": task.get("image"),
+            "commit": task.get("commit"),
             "progress": f"{task['progress']:.0%} {task['note']}".strip() if has_progress else None,
             "waits": task["reason"] if state == "QUEUED" else None,
             "expected": expected_text(task.get("expected_ms")) or None,

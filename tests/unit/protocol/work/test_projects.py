@@ -8,6 +8,7 @@ from chaos.coding import MAINTAINER
 from mesh.protocol.agent_io import ProjectSeen
 from mesh.protocol.events import Notice
 from mesh.protocol.work.commands import GetAgents, TaskSubmit
+from mesh.protocol.work.lender.audit.history import LentShow
 from mesh.protocol.work.lender.project import reviews
 from mesh.protocol.work.review_commands import ListReviews
 from tests.support.borrower import ask, pool, refused, restart, sim_of, submit
@@ -65,3 +66,12 @@ def test_a_question_opens_no_review_and_waits_for_none(sim, monkeypatch):
 def test_a_question_takes_no_files(sim):
     with_files = TaskSubmit(type=pool().type, files="ab" * 32, read_only=True)
     assert "only words" in refused(sim, "alpha", with_files).message
+
+
+def test_the_owner_reads_the_whole_question_also_after_a_restart():
+    sim, _ = sim_of({"beta": (replace(API, model_api="anthropic"),)}, "alpha", "beta")
+    words = "Why?\n" + "It is long. " * 300
+    task = submit(sim, "alpha", type=API.type, data=words.encode(), read_only=True, wait_s=30)
+    restart(sim, "beta")
+    (run,) = ask(sim, "beta", LentShow(task=task["id"]))["runs"]
+    assert (run["borrower"], run["read_only"], run["question"]) == ("alpha", True, words)

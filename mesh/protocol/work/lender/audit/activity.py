@@ -1,4 +1,4 @@
-"""The commands and the changed files of the runs in the lender's history.
+"""The commands, the changed files and the questions of the runs in the lender's history.
 
 They are appended in records of their own, because a run's entry is written anew after each request to its model.
 """
@@ -18,7 +18,7 @@ from mesh.protocol.task_events import escaped
 from wire import cbor
 from wire.types import MIB
 
-COMMANDS, FILES = "commands", "files"
+COMMANDS, FILES, QUESTION = "commands", "files", "question"
 MAX_TEXT = 1000  # characters of a command or a path
 MAX_KEPT = 4 * MIB  # for each borrower; beyond it, the oldest runs keep only their counts
 _OVERHEAD = 64  # the memory of a text beside its characters
@@ -69,6 +69,12 @@ class Activity:
 
     def forget(self, swarm: bytes, entry: int) -> None:
         self._sizes[swarm] -= sum(map(_size, self._lists[swarm].pop(entry, {}).values()))
+
+
+def in_parts(text: str) -> list[str]:
+    """Split a text into parts that are kept whole."""
+    text = escaped(text)
+    return [text[start : start + MAX_TEXT] for start in range(0, len(text), MAX_TEXT)]
 
 
 def _size(texts: Sequence[str]) -> int:

@@ -28,7 +28,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import NO_USAGE, Usage
 from mesh.protocol.task_events import Diff, Pair, ToolStart, Wait, decode
 from mesh.protocol.work.commands import Cursor, Key, Type
-from mesh.protocol.work.lender.audit.activity import COMMANDS, FILES, Activity, Texts
+from mesh.protocol.work.lender.audit.activity import COMMANDS, FILES, QUESTION, Activity, Texts, in_parts
 from mesh.protocol.work.lender.roster import Roster, Run
 from mesh.protocol.work.messages import TaskOrder
 from mesh.protocol.work.usage import DAY_MS, KEEP_DAYS
@@ -38,6 +38,7 @@ from zenmesh.common.draft_jobs import job_of
 
 MAX_ENTRIES = 10_000  # per borrower, so that one borrower cannot push out the entries of others
 MAX_NAMES = 32  # the most models, and the most hosts, in one entry
+MAX_QUESTION = 16_000  # bytes of a question to a project that are kept
 SUMMARY = 200  # characters of an input, and of an error
 
 
@@ -100,6 +101,7 @@ class Entry(Struct, frozen=True, array_like=True, kw_only=True):
     refused_hosts: tuple[str, ...] = ()
     counts: Counts = Counts()
     deleted: bool = False  # its borrower has removed the task, so it keeps none of his texts
+    read_only: bool = False  # it is a question
 
 
 class History(Service):
@@ -127,8 +129,9 @@ class History(Service):
             part = cbor.decode_as(body, Texts)
             if (owner := self._entries.get(part.entry)) is not None and not owner.deleted:
                 self._activity.keep(part)
-                count = max(getattr(owner.counts, part.kind, 0), part.first + len(part.texts))
-                self._keep(replace(owner, counts=replace(owner.counts, **{part.kind: count})))
+                if part.kind != QUESTION:
+                    count = max(getattr(owner.counts, part.kind, 0), part.first + len(part.texts))
+                    self._keep(replace(owner, counts=replace(owner.counts, **{part.kind: count})))
         return kind in (RecordKind.LENT_RUN, RecordKind.LENT_ACTIVITY)
 
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:
@@ -143,7 +146,10 @@ class History(Service):
         if run.pool.model_api or run.pool.allow_hosts:
             self._forget_old(now)
             run.entry = self._next
-            self._write(self._entry_of(run, now), out)
+            self._write(entry := self._entry_of(run, now), out)
+            if entry.read_only:
+                words = in_parts(run.order.input[:MAX_QUESTION].decode(errors="replace"))
+                self._activity.add(entry.swarm, entry.number, QUESTION, words, out)
             services = run.order.project.services if run.order.project else ()
             self._add(run, COMMANDS, [command for one in services for command in (one.command, one.ready)], out)
 
@@ -221,6 +227,7 @@ class History(Service):
             summary=_summary(run.order),
             started_ms=self._context.wall_ms(run.admitted),
             changed_ms=self._context.wall_ms(now),
+            read_only=run.order.read_only,
         )
 
     def _change(self, entry: Entry, now: Instant, out: Outbox, **fields: Any) -> None:
@@ -251,7 +258,7 @@ class History(Service):
         self._activity.forget(entry.swarm, entry.number)
 
     def _show(self, request_id: int, asked: LentShow, now: Instant, out: Outbox) -> None:
-        self._list(request_id, LentList(task=asked.task), now, out, (COMMANDS, FILES))
+        self._list(request_id, LentList(task=asked.task), now, out, (COMMANDS, FILES, QUESTION))
 
     def _list(self, request_id: int, asked: LentList, now: Instant, out: Outbox, kinds: Sequence[str] = ()) -> None:
         if asked.swarm is not None and (unclear := ambiguity(self._context.chain, asked.swarm)):
@@ -264,7 +271,8 @@ class History(Service):
             return named and entry.task.startswith(asked.task or "")
 
         def activity(entry: Entry) -> dict[str, object]:
-            return {kind: list(self._activity.of(entry.swarm, entry.number, kind)) for kind in kinds}
+            texts = {kind: list(self._activity.of(entry.swarm, entry.number, kind)) for kind in kinds}
+            return {kind: "".join(parts) if kind == QUESTION else parts for kind, parts in texts.items()}
 
         self._forget_old(now)
         runs, before = self._roster.runs.values(), self._next if asked.before is None else asked.before
@@ -314,6 +322,7 @@ def _shown(entry: Entry, *, running: bool) -> dict[str, object]:
         "refused_hosts": list(entry.refused_hosts),
         "counts": asdict(_counts(entry)),
         "deleted": entry.deleted,
+        "read_only": entry.read_only,
         "usage": entry.usage.tokens_shown() if entry.usage.total else None,
         "cost": entry.usage.cost_shown() if entry.usage.total else None,
     }
