@@ -17,9 +17,10 @@ from itertools import islice
 from chaos.host import Host
 from chaos.links import MAX_WAITING, Links
 from chaos.simulation import Simulation
-from chaos.trace import Kind, type_name
+from chaos.trace import Kind
 from mesh.protocol.events import GossipReceived, StreamOffence
 from wire.errors import RemoteError
+from wire.frame import type_name
 from wire.ids import PeerId
 
 DEGREE, DEGREE_LOW, DEGREE_HIGH, LAZY = 6, 4, 12, 2

@@ -18,10 +18,10 @@ from functools import partial
 
 from chaos.host import Host
 from chaos.simulation import Simulation
-from chaos.trace import Kind, type_name
+from chaos.trace import Kind
 from mesh.protocol.events import AddressesChanged, DialFailed, MessageReceived, PeerDown, PeerUp
 from mesh.protocol.peers.relaying import carrier_of
-from wire.frame import code_of
+from wire.frame import code_of, type_name
 from wire.ids import PeerId
 from wire.rng import Rng
 from wire.types import Channel, MessageType

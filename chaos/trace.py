@@ -14,11 +14,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from wire.frame import code_of
-from wire.types import MessageType
-
 RING = 4096  # the number of latest records that are kept without `keep`
-_TYPE_NAMES: dict[int, str] = {kind.value: kind.name for kind in MessageType}
 _BLOCK, _TOGETHER = 1 << 16, 1 << 10  # bytes, and records, that are hashed together
 _ENCODER = msgspec.json.Encoder()
 
@@ -110,7 +106,3 @@ class Trace:
         self._digests[1].update(contents)
         records.clear()
         contents.clear()
-
-
-def type_name(message: bytes) -> str:
-    return _TYPE_NAMES.get(code_of(message), "unknown")

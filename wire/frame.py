@@ -19,6 +19,7 @@ import zstandard
 
 from wire import cbor
 from wire.errors import DecodeError, Offence
+from wire.types import MessageType
 
 LENGTH_SIZE = 4
 MAX_BODY = 4 * 1024 * 1024  # bytes
@@ -28,6 +29,7 @@ SAMPLE_ABOVE = 64 * 1024  # bytes: larger content is tested on a sample first
 SAMPLE_SLICES, SLICE = 8, 2048  # the sample: the number of slices, and the bytes of each
 
 MAX_CODE = 1 << 16
+_TYPE_NAMES: dict[int, str] = {kind.value: kind.name for kind in MessageType}
 
 _PLAIN, _ZSTD = b"\0", b"\1"
 _PAIR = b"\x82"  # the head of a CBOR array of two
@@ -64,6 +66,11 @@ def code_of(message: bytes) -> int:
     """Return a message's type code without validation. A malformed message yields any byte, or -1 if too short."""
     at = 2 if message[1:2] == b"\x18" else 1
     return message[at] if len(message) > at else -1
+
+
+def type_name(message: bytes) -> str:
+    """Return the name of a message's type, for a trace."""
+    return _TYPE_NAMES.get(code_of(message), "unknown")
 
 
 def _value(message: bytes | memoryview, at: int) -> tuple[int, int]:

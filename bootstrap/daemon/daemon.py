@@ -85,6 +85,7 @@ from mesh.runtime.loop import Halted, Network, NodeLoop
 from mesh.runtime.mdns.codec import Advertisement
 from mesh.runtime.mdns.service import Mdns, open_mdns
 from mesh.runtime.reporting import LOGGER, Reporting, Show, configure_logging
+from mesh.runtime.traced import TracedNetwork, note_alive
 from mesh.storage.chunks import ChunkStore
 from mesh.storage.files import POSIX
 from mesh.storage.slow_syncs import slow_disk_warning
@@ -213,7 +214,9 @@ class Daemon:
         async with AsyncExitStack() as stack:
             stack.callback(self._archive.close)
             network = self._network = await stack.enter_async_context(self._open_network())
-            outside = network if self._between is None else self._between(network)
+            outside: Network = TracedNetwork(network, self._reporting) if self._reporting.has_file else network
+            if self._between is not None:
+                outside = self._between(outside)
             loop = self._loop = NodeLoop(
                 birth.machine,
                 outside,
@@ -239,6 +242,8 @@ class Daemon:
             async with trio.open_nursery() as nursery:
                 self._life = nursery.cancel_scope
                 nursery.start_soon(self._stop_on_signal, signals)
+                if self._reporting.has_file:
+                    await nursery.start(note_alive, self._reporting, self._config.swarm, network.peer_id)
                 if self._config.map_port:
                     await self._map_port(network, nursery)
                 metrics = None if self._config.metrics is None else "{}:{}".format(*self._config.metrics)

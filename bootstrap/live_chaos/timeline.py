@@ -1,28 +1,18 @@
-"""The timeline page of a live run. It merges the story's steps and the nodes' traces by wall time.
-
-All nodes share one machine's wall clock, with a resolution of a millisecond. Traces record when a batch was written
-and applied, not individual messages. So an arrow shows a batch from its writer to a reader, over any number of hops.
-Peers are shown by swarm name.
-"""
+"""The timeline page of a live run. It merges the story's steps and the nodes' traces by wall time."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
 
 from bootstrap.live_chaos.conditions import CLEAR, LinkConditions
 from bootstrap.live_chaos.liar import RATE
 from chaos.actions import Cut, Lie, Link
 from chaos.checkers import Violation
 from chaos.scenario import Scenario
-from chaos.timeline import page
+from chaos.timeline import node_traces, page
+from chaos.timeline.node_traces import MILLISECOND, Line
 from chaos.trace import Kind, Record, Trace
-
-MILLISECOND = 1_000  # microseconds
-_STAMPS = ("at_us", "wall_ms", "kind")
-
-Line = Mapping[str, Any]  # of a node's trace file
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,7 +50,9 @@ def live_page(
     """Return the HTML page. `peers` maps peer ids to swarms. A violation is (check, swarm, message)."""
     begin = min([deed.wall_ms for deed in deeds] + [line["wall_ms"] for lines in traced.values() for line in lines])
     trace = Trace(keep=True)
-    for record in sorted([*_deeds(deeds, begin), *_lines(traced, peers, begin)], key=lambda record: record.at):
+    for record in sorted(
+        [*_deeds(deeds, begin), *node_traces.records(traced, begin, peers)], key=lambda record: record.at
+    ):
         trace.note(record.at, record.host, record.kind, *record.values)
     end = trace.records[-1].at if trace.records else 0
     scenario = Scenario(name=name, seed=seed, swarms=swarms, actions=tuple(_faults(deeds, tuple(traced), begin, end)))
@@ -102,36 +94,3 @@ def _faults(deeds: Sequence[StoryStep], swarms: tuple[str, ...], begin: int, end
             )
         elif deed.lies:
             yield Lie(at_ms=at, host=deed.lies, rate=RATE, for_ms=max(0, end // MILLISECOND - at))
-
-
-def _lines(traced: Mapping[str, Sequence[Line]], peers: Mapping[str, str], begin: int) -> Iterator[Record]:
-    for swarm, lines in traced.items():
-        for line in lines:
-            at = (line["wall_ms"] - begin) * MILLISECOND
-            yield from _record(at, swarm, line, peers)
-
-
-def _record(at: int, swarm: str, line: Line, peers: Mapping[str, str]) -> Iterable[Record]:
-    match line["kind"]:
-        case "batch_written":
-            message = f"{swarm}/{line['term']}/{line['seq']}"
-            return [Record(at, swarm, Kind.PUBLISHED, (message, "memory", "BATCH", None))]
-        case "batch_applied":
-            message = f"{line['swarm']}/{line['term']}/{line['seq']}"
-            return [Record(at, swarm, Kind.ARRIVED, (message, line["swarm"]))]
-        case ("banned" | "fork_found" | "damage") as kind:
-            return [
-                Record(at, "", Kind.FAULT, (kind, f"{swarm}: {_told(line, peers)}")),
-                _plain(at, swarm, line, peers),
-            ]
-        case _:
-            return [_plain(at, swarm, line, peers)]
-
-
-def _plain(at: int, swarm: str, line: Line, peers: Mapping[str, str]) -> Record:
-    return Record(at, swarm, Kind.NODE, (line["kind"], _told(line, peers)))
-
-
-def _told(line: Line, peers: Mapping[str, str]) -> str:
-    fields = {key: peers.get(value, value) for key, value in line.items() if key not in _STAMPS}
-    return " ".join(f"{key}={value}" for key, value in fields.items())

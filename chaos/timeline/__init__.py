@@ -1,7 +1,7 @@
 """Renders the timeline of a run as one self-contained HTML page.
 
 Each host has a lane, time runs to the right, and each message is an arrow from sender to receiver. This package
-computes the arrows, the process states and the spans of faults; `page.js` only draws them.
+computes the arrows, the process states, the spans of faults and the milestones; `page.js` only draws them.
 The page loads nothing, and its content security policy allows only its own script. Texts in a trace may come from
 hostile peers, so the data block is escaped and the script shows them only as text.
 """
@@ -13,6 +13,7 @@ import html
 import json
 from base64 import b64encode
 from collections.abc import Iterable, Sequence
+from datetime import UTC, datetime
 from importlib import resources
 from typing import Any
 
@@ -20,6 +21,7 @@ from chaos.checkers.base import Violation
 from chaos.named import again
 from chaos.scenario import Scenario
 from chaos.timeline.arrows import arrows
+from chaos.timeline.milestones import milestones
 from chaos.timeline.spans import lanes, lasting
 from chaos.trace import VALUES, Kind, Record, Trace, Value
 
@@ -42,7 +44,6 @@ def page(
     `ground` names the network of a live run. It is empty for a simulated run.
     """
     records = with_violations(trace.records, violations)
-    parts = {name: resources.files("chaos.timeline").joinpath(f"page.{name}").read_text("utf-8") for name in _PARTS}
     facts: dict[str, Any] = {
         "title": title,
         "scenario": scenario.name,
@@ -54,13 +55,26 @@ def page(
         "left_out": trace.count - len(trace.records),
         "command": command or again(scenario),
     }
+    return _html(facts | model(records, scenario))
+
+
+def traces_page(records: Sequence[Record], hosts: Sequence[str], begin_ms: int) -> str:
+    """Return the page for the traces of real nodes. They have no scenario, and nothing has checked them."""
+    began = datetime.fromtimestamp(begin_ms / 1_000, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
+    return _html(
+        {"title": f"{len(hosts)} nodes" if len(hosts) > 1 else hosts[0], "began": began} | _drawn(records, hosts)
+    )
+
+
+def _html(data: dict[str, Any]) -> str:
+    parts = {name: resources.files("chaos.timeline").joinpath(f"page.{name}").read_text("utf-8") for name in _PARTS}
     filled = {
-        "TITLE": html.escape(title),
+        "TITLE": html.escape(data["title"]),
         "STYLE": parts["css"],
         "SCRIPT": parts["js"],
         "STYLE_HASH": _hash(parts["css"]),
         "SCRIPT_HASH": _hash(parts["js"]),
-        "DATA": inert(facts | model(records, scenario)),
+        "DATA": inert(data),
     }
     pieces = parts["html"].split("@@")  # text and placeholders alternate, so no value is substituted twice
     return "".join(filled[piece] if place % 2 else piece for place, piece in enumerate(pieces))
@@ -82,7 +96,15 @@ def model(records: Sequence[Record], scenario: Scenario) -> dict[str, Any]:
     """Return the data that the script draws. Each distinct text is stored once, in `texts`."""
     names = dict.fromkeys(f"s{number}" for number in range(1, scenario.swarms + 1))
     hosts = list(names | dict.fromkeys(record.host for record in records if record.host))
-    places = {name: place for place, name in enumerate(hosts)} | {"": -1}
+    return _drawn(records, hosts) | {"spans": lasting(records, scenario, _places(hosts))}
+
+
+def _places(hosts: Sequence[str]) -> dict[str, int]:
+    return {name: place for place, name in enumerate(hosts)} | {"": -1}
+
+
+def _drawn(records: Sequence[Record], hosts: Sequence[str]) -> dict[str, Any]:
+    places = _places(hosts)
     texts: dict[str, int] = {}
     rows = [
         [
@@ -101,7 +123,8 @@ def model(records: Sequence[Record], scenario: Scenario) -> dict[str, Any]:
         "records": rows,
         "arrows": arrows(records, places),
         "lanes": lanes(records, hosts),
-        "spans": lasting(records, scenario, places),
+        "spans": [],
+        "milestones": milestones(records),
         "texts": list(texts),
     }
 

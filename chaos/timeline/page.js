@@ -64,12 +64,23 @@
     for (const value of values) counts.set(value, (counts.get(value) || 0) + 1);
     return [...counts].sort((a, b) => b[1] - a[1]);
   }
-  const PALETTE = ["#3b7ddd", "#2a9d6f", "#a566d6", "#e08a1e", "#1ba3b8", "#d8569b", "#7c8f1f", "#8467ff", "#b0713f", "#5b8aa6"];
+  // Each job of the protocol has one colour, and so has each phase of PBFT. The first row that matches counts.
+  const JOBS = [
+    ["pre-prepare", /^PRE_PREPARE$/, "#8467ff"],
+    ["prepare", /^PREPARE$/, "#3b7ddd"],
+    ["commit", /^(COMMIT|CERTIFICATE)$/, "#2a9d6f"],
+    ["view change", /^(VIEW_CHANGE|NEW_VIEW)$/, "#d8569b"],
+    ["transactions, blocks", /^(TX_SUBMIT|CHAIN_)/, "#b0713f"],
+    ["gossip", /^(BATCH|HEARTBEAT|DISCOVERY)$/, "#7c8f1f"],
+    ["sync", /^SYNC_/, "#1ba3b8"],
+    ["moves, files", /^(MOVE_|TASK_MOVED|CHUNK|DELTA)/, "#e08a1e"],
+    ["leases, tasks", /^(LEASE_|TASK|AGENT_OFFERS|OUTPUT_ACK)/, "#5b8aa6"],
+    ["other", /^/, "#a3a9b5"],
+  ];
   const typeCounts = counted(arrows.map((arrow) => arrow.type));
   const kindCounts = counted(marks.map((mark) => mark.kind));
-  const colourOf = new Map();
-  [...typeCounts].sort((a, b) => HIDDEN_TYPES.has(a[0]) - HIDDEN_TYPES.has(b[0]))
-    .forEach(([type], place) => colourOf.set(type, PALETTE[place % PALETTE.length]));
+  const colourOf = new Map(typeCounts.map(([type]) => [type, JOBS.find(([, types]) => types.test(type))[2]]));
+  const milestones = data.milestones.map(([index, kind, words, from, until]) => ({ index, kind, words, from, until }));
   const off = { types: new Set(HIDDEN_TYPES), kinds: new Set(HIDDEN_KINDS) };
 
   // Faults with a duration are drawn in rows above the lanes, each in the first row that is free at its start.
@@ -152,6 +163,7 @@
     drawAxis();
     drawSpans();
     const marked = drawMarks();
+    drawMilestones();
     drawChosen();
     pen.restore();
     placeLabels();
@@ -423,6 +435,31 @@
     pen.fillStyle = colours.bad;
   }
 
+  const TONES = { leader: "focus", decision: "good", move: "warm", alarm: "bad" };
+
+  /* Draw a dot for each milestone, and its text where that covers no other on its lane. */
+  function drawMilestones() {
+    const taken = new Map();
+    pen.textAlign = "left";
+    pen.textBaseline = "middle";
+    for (const { index, kind, words } of milestones) {
+      const [at, lane] = records[index], x = xOf(at), y = yOf(lane);
+      if (at < view.from || at > view.until || y < TOP - 8) continue;
+      pen.fillStyle = colours[TONES[kind]];
+      pen.beginPath();
+      pen.arc(x, y, 5, 0, 7);
+      pen.fill();
+      hits.push({ kind: "mark", x, y, records: [index] });
+      const label = fitting(words, 320), width = pen.measureText(label).width + 12;
+      const left = Math.max(GUTTER, Math.min(x - 10, view.width - width - 2)), top = kind === "leader" ? y - 26 : y + 9;
+      if (left < taken.get(top)) continue;
+      taken.set(top, left + width + 2);
+      pen.fillRect(left, top, width, 17);
+      pen.fillStyle = colours.back;
+      pen.fillText(label, left + 6, top + 9);
+    }
+  }
+
   function drawChosen() {
     for (const hit of [pinned, pointed]) {
       if (!hit) continue;
@@ -561,12 +598,22 @@
 
   function story() {
     const MOST = 2000, told = new Set(["fault", "state", "violation"]);
-    const items = records.map((record, index) => ({ record, index })).filter(({ record }) => told.has(kindOf(record)));
-    for (const { record, index } of items.slice(0, MOST)) {
+    const items = [...milestones];
+    records.forEach((record, index) => {
+      if (!told.has(kindOf(record))) return;
       const words = [hosts[record[1]], ...record.slice(3).map(text)].filter((word) => word).join(" · ");
-      const button = element("button", { type: "button", className: kindOf(record) },
-        element("time", { textContent: `${seconds(record[0], 2)} s` }), element("span", { textContent: words }));
-      button.addEventListener("click", () => { jump(record[0]); pin([index]); });
+      items.push({ index, kind: kindOf(record), words });
+    });
+    items.sort((a, b) => a.index - b.index);
+    for (const { index, kind, words, from, until } of items.slice(0, MOST)) {
+      const at = records[index][0];
+      const button = element("button", { type: "button", className: kind },
+        element("time", { textContent: `${seconds(at, 2)} s` }), element("span", { textContent: words }));
+      button.addEventListener("click", () => {
+        const margin = Math.max((until - from) / 5, 5000);
+        if (until > from) show(from - margin, until + margin); else jump(at);
+        pin([index]);
+      });
       by("story").append(element("li", {}, button));
     }
     if (items.length > MOST) by("story").append(element("li", { textContent: `and ${items.length - MOST} more` }));
@@ -598,12 +645,22 @@
       [[shape("17,0 23,6 17,12 11,6", "currentColor")], "a user's command answered"],
       [[shape("17,0 19,4 24,4 20,7 22,12 17,9 12,12 14,7 10,4 15,4", "var(--bad)")], "violation"],
     ];
+    const used = new Set(colourOf.values());
+    for (const [job, , colour] of JOBS.filter((row) => used.has(row[2])))
+      by("jobs").append(element("span", {}, svg([["rect", { x: 8, y: 4, width: 26, height: 4, fill: colour }]]), job));
     for (const [drawing, words] of rows) by("legend").append(element("span", {}, svg(drawing), words));
   }
 
   function header() {
     const broken = violations.length > 0;
     by("title").textContent = data.title;
+    if (data.began) { // the traces of a user's own nodes have no scenario, and no verdict
+      const facts = { began: data.began, "real time": `${seconds(data.end, 2)} s`, records: records.length };
+      for (const [name, value] of Object.entries(facts)) by("facts").append(fact(name, value));
+      by("verdict").remove();
+      by("command").parentElement.remove();
+      return;
+    }
     by("verdict").textContent = broken ? "an invariant broke" : "every invariant held";
     by("verdict").className = broken ? "broken" : "held";
     for (const mark of violations.slice(0, 20)) {

@@ -170,6 +170,7 @@ COMMANDS = _Commands(
         "chaos canaries": "chaos.hunts.canaries",
         "chaos twins": "chaos.twins.twins",
         "chaos live": "chaos.live.live",
+        "chaos timeline": "chaos.timeline.timeline",
         "hive attach": "programs.hive.attach",
         "mcp": "programs.mcp_server.mcp",
         "acp": "programs.acp_server.acp",

@@ -13,7 +13,7 @@ import shutil
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from typing import IO
@@ -187,11 +187,20 @@ class Reporting:
             entry = logging.LogRecord(LOGGER.name, level, "", 0, f"{record.kind.value} {text}", None, None)
             entry.trace = record
             LOGGER.handle(entry)  # `log` would search the stack for its caller
-        if self._trace_file is not None:
-            line = {"at_us": now, "wall_ms": clock.wall_ms(), "kind": record.kind.value, **record.fields}
-            self._trace_file.write(dump_json(line, ascii_only=True) + "\n")
+        self.write_line(now, record.kind.value, record.fields)
         if self._show is not None:
             self._show(record)
+
+    @property
+    def has_file(self) -> bool:
+        return self._trace_file is not None
+
+    def write_line(self, now: int, kind: str, fields: Mapping[str, object]) -> None:
+        """Write a line to the trace file, if there is one. It has the wall time of `now`, which may be a little ago."""
+        if self._trace_file is not None:
+            wall_ms = clock.wall_ms() - (clock.now() - now) // 1_000
+            line = {"at_us": now, "wall_ms": wall_ms, "kind": kind, **fields}
+            self._trace_file.write(dump_json(line, ascii_only=True) + "\n")
 
     def offence(self, peer: PeerId, offence: Offence, detail: str) -> None:
         """Count an offence; the trace record that goes with it is the log line."""

@@ -339,5 +339,12 @@ LOCAL_RESULTS: dict[str, Any] = {
     "chaos minimize": _Minimized,
     "chaos canaries": _object("Canaries", canaries=list[_Canary]),
     "chaos twins": _Twins,
+    "chaos timeline": _object(
+        "Timeline",
+        nodes=list[
+            _object("Lane", name=str, records=int, clock_ahead_ms=(int, "the page shows its times this much earlier"))
+        ],
+        page=str,
+    ),
     "chaos live": _Live,
 }

@@ -6,8 +6,6 @@ import json
 import re
 from typing import Any
 
-import pytest
-
 from bootstrap.live_chaos.conditions import LinkConditions
 from bootstrap.live_chaos.timeline import StoryStep, live_page
 from chaos.timeline import KINDS
@@ -60,13 +58,35 @@ def test_traces_are_merged_by_wall_time() -> None:
     assert [(at, host) for at, host, _ in records(data, Kind.NODE)] == [(5_000, "s2"), (7_000, "s1"), (9_000, "s2")]
 
 
-@pytest.mark.parametrize("late", [3, 40])
-def test_a_batch_is_an_arrow_from_writer_to_reader(late: int) -> None:
+def alive(swarm: str) -> dict[str, Any]:
+    return line(0, "alive", swarm=swarm, peer=f"12D3{swarm}", started_ms=BEGIN)
+
+
+def sent(at_ms: int, to: str, crc: int) -> dict[str, Any]:
+    return line(at_ms, "sent", peer=f"12D3{to}", channel="priority", type="PREPARE", bytes=90, crc=crc)
+
+
+def test_a_message_is_an_arrow_and_an_equal_one_before_it_may_be_lost() -> None:
     data = data_of(
-        s1=[line(2, "batch_written", seq=4, term=1, ops=1)],
-        s2=[line(late, "batch_applied", swarm="s1", term=1, seq=4)],
+        s2=[alive("s2"), line(9, "received", peer="12D3s1", crc=7)],
+        s1=[alive("s1"), sent(2, "s2", 7), sent(9, "s2", 7), sent(9, "stranger", 7)],
     )
-    assert [arrow[:5] for arrow in data["arrows"]] == [[2_000, late * 1_000, 0, 1, Fate.GOSSIP]]
+    assert [arrow[:5] for arrow in data["arrows"]] == [
+        [2_000, 2_000, 0, 1, Fate.NEVER],
+        [9_000, 9_000, 0, 1, Fate.ARRIVED],
+    ]
+
+
+def test_gossip_is_an_arrow_for_each_hop() -> None:
+    data = data_of(
+        s1=[alive("s1"), line(2, "published", topic="t", type="BATCH", bytes=9, crc=7)],
+        s2=[alive("s2"), line(5, "gossip_received", peer="12D3s1", crc=7)],
+        s3=[alive("s3"), line(8, "gossip_received", peer="12D3s2", crc=7)],
+    )
+    assert [arrow[:5] for arrow in data["arrows"]] == [
+        [2_000, 5_000, 0, 1, Fate.GOSSIP],
+        [5_000, 8_000, 1, 2, Fate.GOSSIP],
+    ]
 
 
 def test_a_partition_lasts_until_it_is_healed_and_has_two_sides() -> None:
@@ -132,10 +152,30 @@ def test_a_liar_lies_to_the_end() -> None:
     assert [(span["from"], span["until"], span["sides"]) for span in data["spans"]] == [(10_000, 70_000, [[0], []])]
 
 
-def test_a_ban_is_told_above_the_lanes_too() -> None:
+def test_a_ban_is_in_the_list_of_events() -> None:
     data = data_of(s1=[line(3, "banned", peer="12D3s2")])
-    assert (3_000, None, ["banned", "s1: peer=s2"]) in records(data, Kind.FAULT)
+    assert [milestone[1:3] for milestone in data["milestones"]] == [["alarm", "s1 bans a peer"]]
     assert (3_000, "s1", ["banned", "peer=s2"]) in records(data, Kind.NODE)
+
+
+def test_a_leader_that_is_cut_off_does_not_count_and_its_successor_does() -> None:
+    def step(at_ms: int, name: str, view: int, height: int, block: str = "") -> dict[str, Any]:
+        return line(at_ms, "consensus", step=name, view=view, height=height, detail=block)
+
+    data = data_of(
+        s1=[step(1, "proposed", 0, 5, "aa"), step(2, "decided", 0, 5, "aa"), step(50, "proposed", 0, 6, "bb")],
+        s2=[
+            step(20, "view_left", 0, 6),
+            step(30, "proposed", 1, 6, "cc"),
+            step(33, "decided", 1, 6, "cc"),
+            line(33, "proposal", proposal="0a", action="deploy", step="APPROVED", height=6),
+        ],
+    )
+    assert [milestone[1:] for milestone in data["milestones"]] == [
+        ["leader", "s1 leads", 1_000, 2_000],
+        ["leader", "s2 leads after a view change (view 1)", 20_000, 33_000],
+        ["decision", "deploy is approved at height 6", 30_000, 33_000],
+    ]
 
 
 def test_the_page_knows_where_it_happened() -> None:

@@ -22,6 +22,7 @@ from wire.frame import (
     decode_frame,
     encode_frame,
     pack_message,
+    type_name,
     unpack_message,
     unpacked_size,
 )
@@ -52,6 +53,11 @@ def test_a_message_is_its_code_and_payload(code: int, payload: bytes, spelling: 
 @pytest.mark.parametrize("code", [0, 1, 23, 24, 35, 255])
 def test_the_code_of_a_message_is_seen_without_reading_it(code: int) -> None:
     assert code_of(pack_message(code, b"payload")) == code
+
+
+@pytest.mark.parametrize(("code", "name"), [(65, "PREPARE"), (255, "unknown")])
+def test_a_trace_names_the_type_of_a_message(code: int, name: str) -> None:
+    assert type_name(pack_message(code, b"payload")) == name
 
 
 @pytest.mark.parametrize("message", [b"", b"\x82", b"\x82\x18"])

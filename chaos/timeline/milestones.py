@@ -1,0 +1,122 @@
+"""Finds the events that a reader looks for first: leaders, decisions, moves and failures.
+
+They come from the nodes' own records, so simulated and real runs have the same ones. Each has the time in which its
+messages were sent, which the page shows on a click.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from chaos.trace import Kind, Record
+from mesh.protocol.trace import TraceKind
+
+_FIELD = re.compile(r"(\w+)=(.*?)(?= \w+=|\Z)", re.DOTALL)
+_OUTCOMES = ("APPROVED", "REJECTED", "EXPIRED")
+_ALARMS = {
+    TraceKind.BANNED: "bans a peer",
+    TraceKind.FORK_FOUND: "finds a forked log",
+    TraceKind.DAMAGE: "finds damage on its disk",
+    TraceKind.TAKING_OVER: "takes over as queen",
+}
+_READ = {TraceKind.CONSENSUS, TraceKind.PROPOSAL, TraceKind.MOVE, *_ALARMS}
+
+
+class Milestone(NamedTuple):
+    """`record` is the index of the record that marks it on a lane. `kind` is leader, decision, move or alarm."""
+
+    record: int
+    kind: str
+    text: str
+    begin: int
+    end: int
+
+
+class _Event(NamedTuple):
+    record: int
+    at: int
+    host: str
+    kind: str
+    fields: dict[str, str]
+
+
+def milestones(records: Sequence[Record]) -> list[Milestone]:
+    """Return the milestones in the order of their records."""
+    events = [
+        _Event(index, at, host, str(values[0]), dict(reversed(_FIELD.findall(str(values[1])))))
+        for index, (at, host, kind, values) in enumerate(records)
+        if kind is Kind.NODE and values[0] in _READ
+    ]
+    steps = [event for event in events if event.kind == TraceKind.CONSENSUS]
+    found = [*_leaders(steps), *_decisions(events, steps), *_moves(events)]
+    found += [
+        Milestone(event.record, "alarm", f"{event.host} {_ALARMS[TraceKind(event.kind)]}", event.at, event.at)
+        for event in events
+        if event.kind in _ALARMS
+    ]
+    return sorted(found)
+
+
+def _leaders(steps: Sequence[_Event]) -> Iterator[Milestone]:
+    """Yield each change of the node whose blocks are decided. A leader that is cut off proposes in vain."""
+    decided = _decided(steps)
+    leader, view, left = "", None, None
+    for step in steps:
+        if step.fields.get("step") == "view_left" and view in (None, step.fields.get("view")):
+            left = step.at if left is None else left
+        elif step.fields.get("step") == "proposed" and _block(step) in decided:
+            text, begin = f"{step.host} leads", step.at
+            if left is not None and step.fields.get("view") != view:
+                text, begin = f"{text} after a view change (view {step.fields.get('view')})", left
+            if step.host != leader:
+                yield Milestone(step.record, "leader", text, begin, decided[_block(step)])
+            leader, view, left = step.host, step.fields.get("view"), None
+
+
+def _decided(steps: Sequence[_Event]) -> dict[tuple[str | None, ...], int]:
+    """Return when the last node decided each block."""
+    return {_block(step): step.at for step in steps if step.fields.get("step") == "decided"}
+
+
+def _block(step: _Event) -> tuple[str | None, ...]:
+    return step.fields.get("view"), step.fields.get("height"), step.fields.get("detail")
+
+
+def _decisions(events: Sequence[_Event], steps: Sequence[_Event]) -> Iterator[Milestone]:
+    """Yield each decision once, with the round of PBFT for the block that has made it."""
+    decided = _decided(steps)
+    rounds: dict[str | None, list[int]] = {}
+    for step in steps:
+        if step.fields.get("step") in ("proposed", "decided") and _block(step) in decided:
+            rounds.setdefault(step.fields.get("height"), []).append(step.at)
+    seen = set()
+    for event in events:
+        fields = event.fields
+        if (
+            event.kind == TraceKind.PROPOSAL
+            and fields.get("step") in _OUTCOMES
+            and fields.get("proposal") not in seen
+        ):
+            seen.add(fields.get("proposal"))
+            times = rounds.get(fields.get("height"), [event.at])
+            text = f"{fields.get('action')} is {fields['step'].lower()} at height {fields.get('height')}"
+            yield Milestone(event.record, "decision", text, times[0], times[-1])
+
+
+def _moves(events: Sequence[_Event]) -> Iterator[Milestone]:
+    requests: dict[str | None, _Event] = {}
+    for event in events:
+        if event.kind != TraceKind.MOVE:
+            continue
+        move, state = event.fields.get("id"), event.fields.get("state")
+        if state == "REQUEST":
+            requests[move] = event
+        elif state in ("DONE", "ABORTED"):
+            request = requests.get(move, event)
+            agent = request.fields.get("agent") or "an agent"
+            text = f"{agent} moves from {event.host} to {event.fields.get('to')}"
+            if state == "ABORTED":
+                text = f"{agent} stays at {event.host}: {event.fields.get('why')}"
+            yield Milestone(event.record, "move", text, request.at, event.at)

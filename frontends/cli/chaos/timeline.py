@@ -1,0 +1,47 @@
+"""`zenmesh chaos timeline`: draws the trace files of a user's own nodes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from frontends.cli.asking import Result, hand_over
+from frontends.cli.console import facts
+from frontends.cli.options import JsonOption, between
+from wire.errors import UsageError
+
+
+def timeline(
+    files: Annotated[list[Path], typer.Argument(metavar="TRACE…", help="Files of `zenmesh run --trace FILE`.")],
+    out: Annotated[Path, typer.Option("--out", metavar="FILE", help="The HTML file to write.")] = Path(
+        "timeline.html"
+    ),
+    last: Annotated[
+        str, typer.Option("--last", metavar="DURATION", help="Draw only this much of the end of the traces.")
+    ] = "10m",
+    as_json: JsonOption = False,
+) -> None:
+    """Draw the traces of your own nodes as a page."""
+    from bootstrap.live_chaos.own_traces import own_page, read_traces
+
+    if any(out.resolve() == file.resolve() for file in files):
+        raise UsageError(f"--out {out} is one of the traces: name another file")
+    if not out.parent.is_dir():
+        raise UsageError(f"--out {out}: there is no directory {out.parent}")
+    traced, offsets = read_traces(files, round(1000 * between("--last", last, "1s", "24h")))
+    out.write_text(own_page(traced), "utf-8")
+    nodes = [{"name": name, "records": len(lines), "clock_ahead_ms": offsets[name]} for name, lines in traced.items()]
+    hand_over({"nodes": nodes, "page": str(out)}, as_json, _show)
+
+
+def _show(result: Result) -> None:
+    shifted = [f"{one['name']} by {-one['clock_ahead_ms']:+} ms" for one in result["nodes"] if one["clock_ahead_ms"]]
+    facts(
+        {
+            "nodes": ", ".join(f"{one['name']} ({one['records']:,} records)" for one in result["nodes"]),
+            "shifted clocks": ", ".join(shifted) or None,
+            "page": result["page"],
+        }
+    )

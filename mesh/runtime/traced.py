@@ -1,0 +1,61 @@
+"""Adds a node's messages to its trace file, so that `zenmesh chaos timeline` can draw them.
+
+A line has a message's type, size and checksum, and none of its content. The sender's and the receiver's line of one
+message have the same checksum.
+"""
+
+from __future__ import annotations
+
+import zlib
+
+import trio
+
+from mesh.protocol.events import GossipReceived, MessageReceived, NetworkEvent
+from mesh.runtime import clock
+from mesh.runtime.loop import Network
+from mesh.runtime.reporting import Reporting
+from wire.frame import type_name
+from wire.ids import PeerId
+from wire.types import Channel
+
+
+class TracedNetwork:
+    """Wraps a network, and writes a line for each message that passes."""
+
+    def __init__(self, network: Network, reporting: Reporting) -> None:
+        self._network = network
+        self._reporting = reporting
+        self.subscribe, self.set_trusted = network.subscribe, network.set_trusted
+        self.dial, self.disconnect = network.dial, network.disconnect
+
+    def send(self, peer: PeerId, channel: Channel, message: bytes) -> None:
+        self._note("sent", message, peer=peer, channel=channel.name.lower())
+        self._network.send(peer, channel, message)
+
+    def publish(self, topic: str, message: bytes) -> None:
+        self._note("published", message, topic=topic)
+        self._network.publish(topic, message)
+
+    async def receive(self) -> NetworkEvent:
+        event = await self._network.receive()
+        if isinstance(event, MessageReceived):
+            self._note("received", event.message, peer=event.peer)
+        elif isinstance(event, GossipReceived):
+            self._note("gossip_received", event.message, peer=event.forwarder)
+        return event
+
+    def _note(self, kind: str, message: bytes, **fields: str) -> None:
+        about = {"type": type_name(message), "bytes": len(message), "crc": zlib.crc32(message)}
+        self._reporting.write_line(clock.now(), kind, fields | about)
+
+
+async def note_alive(
+    reporting: Reporting, swarm: str, peer: PeerId, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+) -> None:
+    """Write whose trace this is, each second. A reader of any part of the file sees when the process did not run."""
+    fields = {"swarm": swarm, "peer": peer, "started_ms": clock.wall_ms()}
+    reporting.write_line(clock.now(), "alive", fields)
+    task_status.started()  # it is the first line of a process
+    while True:
+        await trio.sleep(clock.until_next_second())
+        reporting.write_line(clock.now(), "alive", fields)
