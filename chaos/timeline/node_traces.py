@@ -1,7 +1,7 @@
 """Turns the trace files of real nodes into the records of a timeline. This module is pure.
 
-A message is matched by its sender, its receiver and its checksum. Messages to and from nodes without a trace are left
-out. Times are the nodes' wall clocks, to a millisecond. A clock is shifted only if messages would otherwise arrive
+A message is matched by its sender, its receiver and its checksum. A message is left out if no trace covers one of its
+ends. Times are the nodes' wall clocks, to a millisecond. A clock is shifted only if messages would otherwise arrive
 before they were sent.
 """
 
@@ -15,7 +15,8 @@ from typing import Any
 from chaos.trace import Kind, Record
 
 MILLISECOND = 1_000  # microseconds
-SILENCE_MS = 3_000  # a node that runs writes a line each second
+LAST_LINE_MS = 1_100  # a node that runs writes a line each second
+PAUSE_MS = 3_000
 _STAMPS = ("at_us", "wall_ms", "kind")
 _ARRIVALS = ("received", "gossip_received")
 
@@ -38,7 +39,7 @@ def records(traced: Traces, begin: int, names: Mapping[str, str]) -> Iterator[Re
     under_way: dict[_Key, list[int]] = defaultdict(list)
     for number, (lane, line) in enumerate(merged):
         at, kind, other = (line["wall_ms"] - begin) * MILLISECOND, line["kind"], lanes.get(line.get("peer", ""))
-        if kind == "sent" and other:
+        if kind == "sent" and other and line["wall_ms"] >= traced[other][0]["wall_ms"]:
             under_way[lane, other, line["crc"]].append(number)
             yield Record(at, lane, Kind.SENT, (number, other, line["channel"], line["type"], line["bytes"]))
         elif kind == "received" and other and (sent := under_way[other, lane, line["crc"]]):
@@ -71,10 +72,10 @@ def _states(lines: Sequence[Line], end: int) -> Iterator[tuple[int, str, str | N
         if process is not None and line.get("started_ms", process) != process:
             yield before["wall_ms"], "down", "its trace ends"
             yield line["wall_ms"], "started", None
-        elif process is not None and line["wall_ms"] - before["wall_ms"] > SILENCE_MS:
+        elif process is not None and line["wall_ms"] - before["wall_ms"] > PAUSE_MS:
             yield before["wall_ms"], "paused", "its trace has a gap"
             yield line["wall_ms"], "resumed", None
-    if process is not None and end - lines[-1]["wall_ms"] > SILENCE_MS:
+    if process is not None and end - lines[-1]["wall_ms"] > LAST_LINE_MS:
         yield lines[-1]["wall_ms"], "down", "its trace ends"
 
 

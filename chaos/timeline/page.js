@@ -46,6 +46,12 @@
     if (!ways.has(way)) ways.set(way, ways.size);
     arrow.way = ways.get(way);
   }
+  const together = new Map(); // messages that leave together are drawn side by side
+  for (const arrow of arrows) {
+    const frame = `${arrow.source}/${arrow.target}/${Math.round(arrow.from / 1000)}`;
+    arrow.shift = together.get(frame) ?? 0;
+    together.set(frame, Math.min(arrow.shift + 4, 16));
+  }
   const columns = new Float64Array(ways.size);
   const latestEnd = new Float64Array(arrows.length); // the latest end up to each arrow, for binary search
   arrows.forEach((arrow, place) => { latestEnd[place] = Math.max(arrow.to, place ? latestEnd[place - 1] : 0); });
@@ -327,9 +333,9 @@
   }
 
   /* Return an arrow's end points as [x1, y1, x2, y2]. The arrow of a lost message stops before its target. */
-  function lineOf({ from, to, source, target, fate }) {
-    const x1 = xOf(from), y1 = yOf(source), y2 = target < 0 ? y1 + view.lane / 2 : yOf(target);
-    if (fate < FATE.lost) return [x1, y1, xOf(to), y2];
+  function lineOf({ from, to, source, target, fate, shift }) {
+    const x1 = xOf(from) + shift, y1 = yOf(source), y2 = target < 0 ? y1 + view.lane / 2 : yOf(target);
+    if (fate < FATE.lost) return [x1, y1, xOf(to) + shift, y2];
     return [x1, y1, x1 + 8, y1 + Math.sign(y2 - y1) * Math.min(Math.abs(y2 - y1), view.lane) * 0.4];
   }
 

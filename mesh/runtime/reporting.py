@@ -196,7 +196,7 @@ class Reporting:
         return self._trace_file is not None
 
     def write_line(self, now: int, kind: str, fields: Mapping[str, object]) -> None:
-        """Write a line to the trace file, if there is one. It has the wall time of `now`, which may be a little ago."""
+        """Write a line to the trace file, if there is one. `now` may be a little ago, and gives the wall time."""
         if self._trace_file is not None:
             wall_ms = clock.wall_ms() - (clock.now() - now) // 1_000
             line = {"at_us": now, "wall_ms": wall_ms, "kind": kind, **fields}

@@ -14,8 +14,11 @@ def test_the_list_of_events_leads_to_the_new_leader_and_its_decision(tmp_path):
         homes = federation.govern("ana", "ben", "cleo")
         traces = [str(tmp_path / f"{number}.trace") for number in range(len(homes))]
         for home, trace in zip(homes, traces, strict=True):
+            listen = [address.partition("/p2p/")[0] for address in home.addresses()]
             home.stop()
-            home.run("--trace", trace).wait_ready()
+            home.run("--trace", trace, listen=listen).wait_ready()
+        for home in homes:
+            home.wait_until(lambda status: len(status["peers"]) == 2, "both links")
         homes[0].put("plan", "v2", replicated=True)
         homes[0].propose("--wait", target="before")
         agree(homes)
