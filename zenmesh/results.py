@@ -23,6 +23,14 @@ ReviewState = Literal["waiting", "accepting", "accepted", "rejected", "sent_back
 Priority = Literal["low", "normal", "high", "critical"]
 Subject = Literal["RESOURCE_ALLOCATION", "PRIORITY_CHANGE", "FEDERATION_POLICY", "CUSTOM"]
 Choice = Literal["APPROVE", "REJECT", "ABSTAIN"]
+AgentState = Literal["starting", "free", "leased", "busy", "booked"]
+ReportAnswer = Literal["ok", "asking", "refused", "unreachable", "unsupported"]
+RunState = Literal["running", "done", "failed", "lost", "stopped", "moved"]
+CopyState = Literal["linked", "copying", "unreachable", "too_old", "expired"]
+JoinState = Literal["asking", "pending", "rejected"]
+LogState = Literal["LIVE", "CLOSED", "FORKED"]
+MemberState = Literal["LEARNER", "ACTIVE", "LEFT", "SUSPENDED", "QUARANTINED", "EXPELLED", "TAKING_OVER", "EXPIRED"]
+PresentState = Literal["LEARNER", "ACTIVE", "SUSPENDED", "QUARANTINED", "TAKING_OVER", "EXPIRED"]
 
 # tasks
 
@@ -473,7 +481,7 @@ class Agent(_For, _Abilities):
     swarm: str
     agent: str
     type: str
-    state: Literal["starting", "free", "leased", "busy", "booked"]
+    state: AgentState
     task: str | None
     cost: Cost
     problem: NotRequired[Annotated[str | None, _doc("why it cannot work; the node tries again")]]
@@ -640,9 +648,7 @@ class MemberAgents(TypedDict):
     swarm: str
     swarm_id: Id
     connected: Annotated[bool, _doc("false: `pools` has what it last offered")]
-    answer: Annotated[
-        Literal["ok", "asking", "refused", "unreachable", "unsupported"], _doc("to the request for its `agents`")
-    ]
+    answer: Annotated[ReportAnswer, _doc("to the request for its `agents`")]
     load: Annotated[float | None, _doc("from 0 to 1: of its agents or its cores; null if unknown")]
     memory_available: Annotated[int | None, _doc("bytes")]
     pools: list[KnownPool]
@@ -690,7 +696,7 @@ class ProjectAnswer(TypedDict):
     text: Annotated[str, _doc("the answer, or the reason. Another swarm may have written it")]
     task: Annotated[str | None, _doc("of the question, once it has ended")]
     commit: Annotated[str | None, _doc("that the answer is about")]
-    cost: Cost | None
+    cost: ModelCost | None
 
 
 class Agents(TypedDict):
@@ -896,7 +902,7 @@ class LentRun(TypedDict):
     summary: Annotated[str, _doc("the beginning of its input")]
     started_ms: int
     ended_ms: int | None
-    state: Literal["running", "done", "failed", "lost", "stopped", "moved"]
+    state: RunState
     error: str | None
     models: Annotated[list[str], _doc("that it spent tokens on")]
     hosts: Annotated[list[str], _doc("that it reached through the gateway, as HOST:PORT")]
@@ -1138,9 +1144,7 @@ class Quorum(TypedDict):
 class BackupCopy(TypedDict):
     """How much of its queen's work a backup has."""
 
-    state: Annotated[
-        Literal["linked", "copying", "unreachable", "too_old", "expired"], _doc("copying: it may lack ended tasks")
-    ]
+    state: Annotated[CopyState, _doc("copying: it may lack ended tasks")]
     changes: Annotated[int | None, _doc("that it lacks; null if it has not answered since the queen's start")]
     behind_s: Annotated[float | None, _doc("the age of the oldest of them, at most")]
     missing_directories: Annotated[int, _doc("of tasks; they could not be copied")]
@@ -1174,7 +1178,7 @@ class _Member(Swarm):
 class Member(_Member):
     """A swarm that belongs to the federation, or did."""
 
-    state: Literal["LEARNER", "ACTIVE", "LEFT", "SUSPENDED", "QUARANTINED", "EXPELLED", "TAKING_OVER", "EXPIRED"]
+    state: MemberState
     backups: Annotated[list[Backup], _doc("the first in line first")]
     certified_weight: Annotated[int, _doc("before the cap on weights")]
     inviter: Annotated[str | None, _doc("null if it needed no ticket")]
@@ -1286,7 +1290,7 @@ class Fleet(TypedDict):
 class Joining(TypedDict):
     """This node's request to join."""
 
-    state: Literal["asking", "pending", "rejected"]
+    state: JoinState
     reason: str
     code: NotRequired[Annotated[str, _doc("for `zenmesh federation admit --code` on the member's node")]]
 
@@ -1413,7 +1417,7 @@ class MemberStatus(_Member):
     """A member, as this node sees it."""
 
     state: Annotated[
-        Literal["LEARNER", "ACTIVE", "SUSPENDED", "QUARANTINED", "TAKING_OVER", "EXPIRED"],
+        PresentState,
         _doc("LEARNER: admitted, without a vote yet"),
     ]
     connected: bool
@@ -1428,7 +1432,7 @@ class LogHead(TypedDict):
     term: int
     seq: int
     head: Hash
-    state: Literal["LIVE", "CLOSED", "FORKED"]
+    state: LogState
 
 
 class Handover(TypedDict):
@@ -1552,7 +1556,7 @@ class MemberReport(Swarm):
     """A member's report about itself."""
 
     answer: Annotated[
-        Literal["ok", "asking", "refused", "unreachable", "unsupported"],
+        ReportAnswer,
         _doc("refused: this swarm may not read; unsupported: its node is too old"),
     ]
     status: MemberActivity | None

@@ -95,6 +95,7 @@ from wire.errors import Rejected, UsageError, ZenmeshError
 from wire.ids import PeerId
 from wire.rng import Rng
 from wire.types import MIB
+from zenmesh import results
 from zenmesh.common import own_files
 
 if TYPE_CHECKING:
@@ -284,7 +285,8 @@ class Daemon:
     def _switch(self) -> Outcome:
         self.switching = True
         self._life.deadline = trio.current_time() + REPLY_S
-        return Success(result={"state": "asking", "reason": "the node starts again, in the other federation"})
+        reason = "the node starts again, in the other federation"
+        return Success(result=results.Joining(state="asking", reason=reason))
 
     @asynccontextmanager
     async def _open_network(self) -> AsyncIterator[Libp2pNetwork]:
@@ -475,7 +477,7 @@ class Daemon:
         if isinstance(operation, ReloadRelays):
             return self._reload_relays()
         if isinstance(operation, CheckReach) and self._network is not None:
-            return Success(result={"answers": await self._network.check_reach()})
+            return Success(result=results.Reachability(answers=await self._network.check_reach()))
         if isinstance(operation, Join) and federation_to_leave(self._home) is not None:
             return self._switch()
         outcome = await self._loop.execute(operation)
@@ -496,7 +498,7 @@ class Daemon:
         except ZenmeshError as error:
             return Failure(kind=FailureKind.USAGE, message=str(error))
         self._notice(RelaysConfigured(texts=self._config.relays))
-        return Success(result={"configured": len(self._config.relays)})
+        return Success(result=results.RelaysReloaded(configured=len(self._config.relays)))
 
     def metrics(self) -> Metrics:
         """Return all counters and gauges, for Prometheus."""

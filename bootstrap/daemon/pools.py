@@ -45,7 +45,7 @@ from zenmesh.common import own_files
 from zenmesh.images.names import ANY
 
 if TYPE_CHECKING:  # the module takes nearly 1 MB
-    from zenmesh.results import PoolImages, PoolStatus
+    from zenmesh.results import PoolImages, PoolStatus, Reloaded
 
 CALL_SERVER = CallServer(sockets.listen, serve_calls)
 # The checker pool: its program does nothing, so only the set-up and check run. `zenmesh lend` may change its limits.
@@ -117,9 +117,13 @@ class Pools:
             self.notify = self._config.notify
             self._report(NotifyConfigured(bool(self.notify)))
         changed = [name for name in new if name in old and old[name] != new[name]]
-        result = {"added": sorted(new.keys() - old), "changed": changed, "removed": sorted(old.keys() - new)}
+        result: Reloaded = {
+            "added": sorted(new.keys() - old),
+            "changed": changed,
+            "removed": sorted(old.keys() - new),
+        }
         if own_files.have_changed():
-            return Success(result={**result, "needs_restart": True})
+            result["needs_restart"] = True
         return Success(result=result)
 
     def rows(self) -> list[PoolStatus]:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Annotated, Literal
+from typing import TYPE_CHECKING, Annotated, Literal
 
 import msgspec
 from msgspec import Meta
@@ -23,6 +23,9 @@ from mesh.protocol.task_events import Name
 from zenmesh.project.needs import HOST, MAX_NAME, MAX_NEEDS, MAX_VARIABLE, TOOL, VARIABLE
 from zenmesh.project.services import MAX_READY_S, MAX_SERVICES, SERVICE_NAME
 from zenmesh.project.shell import hiding_filter
+
+if TYPE_CHECKING:  # agents and commands import this module, and must start fast
+    from zenmesh import results
 
 WAITS = "it waits for"  # an `AgentGone` whose reason begins with this text is not a failure
 TOKENS_PER_DAY = 2_000_000  # for each borrower of a pool, unless the lender names another number
@@ -289,7 +292,7 @@ class Check(msgspec.Struct, frozen=True, array_like=True):
         return "" if self.exit_status or self.tree is None else self.tree.id
 
 
-def check_shown(command: str, check: Check | None) -> dict[str, object]:
+def check_shown(command: str, check: Check | None) -> results.ProjectCheck:
     """Return a check's result in the format of the API."""
     return {
         "command": command,

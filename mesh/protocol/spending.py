@@ -5,10 +5,14 @@ Money is counted in millionths of a US dollar, so sums are exact.
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 from msgspec import Meta, Struct
 from msgspec.structs import astuple
+
+if TYPE_CHECKING:  # agents and commands import this module, and must start fast
+    from zenmesh import results
+
 
 MAX_TOKENS = 1 << 53
 USD = 1_000_000
@@ -43,11 +47,11 @@ class Usage(Struct, frozen=True, array_like=True):
     def __sub__(self, other: Usage) -> Usage:
         return Usage(*(max(0, a - b) for a, b in zip(astuple(self), astuple(other), strict=True)))
 
-    def tokens_shown(self) -> dict[str, int]:
+    def tokens_shown(self) -> results.Tokens:
         """The tokens as the API shows them."""
         return {"input_tokens": self.input_tokens, "output_tokens": self.output_tokens}
 
-    def cost_shown(self) -> dict[str, float | None]:
+    def cost_shown(self) -> results.ModelCost:
         """The cost as the API shows it."""
         return {
             "usd": self.micro_usd / USD if self.priced_tokens else None,

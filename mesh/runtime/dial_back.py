@@ -28,6 +28,7 @@ from mesh.runtime.reader import reset
 from mesh.runtime.tokens import Tokens
 from mesh.runtime.words import begin, hear, say
 from wire.ids import PeerId
+from zenmesh import results
 
 DIAL_BACK = TProtocol("/zenmesh/dial-back/1")
 MAX_PORTS = 4
@@ -47,11 +48,11 @@ class DialBack:
         self._paces: dict[PeerId, Tokens] = {}
         host.set_stream_handler(DIAL_BACK, self._serve)
 
-    async def ask(self, helpers: Mapping[PeerId, str], ports: Iterable[int]) -> list[dict[str, object]]:
+    async def ask(self, helpers: Mapping[PeerId, str], ports: Iterable[int]) -> list[results.DialBack]:
         """Ask the `helpers` with the most public addresses to dial `ports`. Return a row for each that answers."""
         farthest = sorted(helpers, key=lambda peer: -list(Reach).index(reach_of(helpers[peer])))
         wanted = list(dict.fromkeys(ports))[:MAX_PORTS]
-        rows: dict[PeerId, dict[str, object]] = {}
+        rows: dict[PeerId, results.DialBack] = {}
 
         async def ask_one(peer: PeerId) -> None:
             with contextlib.suppress(Exception):  # the helper refuses, or is too old to support the protocol

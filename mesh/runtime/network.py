@@ -62,6 +62,7 @@ from mesh.runtime.seed_hosts import SeedHosts
 from wire.errors import Offence, RemoteError
 from wire.ids import PeerId
 from wire.types import Channel
+from zenmesh import results
 
 LANES = (Channel.PRIORITY, Channel.MESH, Channel.SYNC, Channel.BULK, Channel.JOIN)
 HEAD_START_S = 2.0  # direct addresses are dialled this long before carriers are tried
@@ -450,7 +451,7 @@ class Libp2pNetwork:
         """Return True if `peer` is a member or a relay that may carry links of this node."""
         return self._near(peer) or self.relays.admits(peer)
 
-    async def check_reach(self) -> list[dict[str, object]]:
+    async def check_reach(self) -> list[results.DialBack]:
         """Ask relays and members to dial this node back: one row for each that was asked."""
         direct = {peer: link.address for peer, link in self._links.items() if self._near(peer)}
         ports = [int(address.split("/")[4]) for address in (*self.addresses, *self._listening())]

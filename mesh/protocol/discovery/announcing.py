@@ -42,6 +42,7 @@ from wire.errors import BadSignature, Offence, ProtocolViolation, RemoteError
 from wire.ids import ZERO_DIGEST, PeerId, SwarmId
 from wire.time import Instant, seconds
 from wire.types import REGISTRY, Channel, ContentType, MessageType
+from zenmesh import results
 
 FUTURE_TOLERANCE_MS = 5_000
 _P2P = "/p2p/"
@@ -132,7 +133,7 @@ class Announcing(Service):
             Capabilities(command.worker_types, command.max_workers, round(1000 * command.current_load)), now, out
         )
         self._context.timers.set("announced", now + ANNOUNCED_FOR, partial(self._give, None))
-        out.reply(request_id, Success(result={"ends_ms": self._context.wall_ms(now + ANNOUNCED_FOR)}))
+        out.reply(request_id, Success(result=results.Announced(ends_ms=self._context.wall_ms(now + ANNOUNCED_FOR))))
 
     def _give(self, given: Capabilities | None, now: Instant, out: Outbox) -> None:
         self._sources.given = given

@@ -24,6 +24,7 @@ from mesh.protocol.trace import TraceKind
 from wire.ids import PeerId
 from wire.time import SECOND, Instant, seconds
 from wire.types import Channel, MessageType
+from zenmesh import results
 
 LASTS = seconds(180)  # a warning ends this long after the last sign
 CLONE_ADVICE = (
@@ -86,7 +87,7 @@ class Clones(Service):
             self._signs.pop(peer, None)
 
     def status(self, now: Instant) -> Mapping[str, object]:
-        return {"clones": [{"swarm": sign.swarm, "reason": sign.finding} for sign in self._recent(now)]}
+        return {"clones": [results.Clone(swarm=sign.swarm, reason=sign.finding) for sign in self._recent(now)]}
 
     def warnings(self, now: Instant) -> Iterator[str]:
         for sign in self._recent(now):

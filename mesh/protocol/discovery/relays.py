@@ -34,6 +34,7 @@ from wire import cbor
 from wire.ids import PeerId
 from wire.time import Instant, seconds
 from wire.types import Channel, MessageType
+from zenmesh import results
 
 FORGET_AFTER = seconds(24 * 3600)
 NEWS_PAUSE = seconds(1)  # between two updates from members' relay lists: each costs a disk write and a dial
@@ -95,7 +96,9 @@ class Relays(Service):
         self._tell(link, out)
 
     def status(self, now: Instant) -> Mapping[str, object]:
-        rows = [{**state.row(), "dropped_by": self._names(state.relay.peer)} for state in by_relay(self._states)]
+        rows: list[results.RelayStatus] = [
+            {**state.row(), "dropped_by": self._names(state.relay.peer)} for state in by_relay(self._states)
+        ]
         return {"relays": rows}
 
     def warnings(self, now: Instant) -> list[str]:

@@ -31,6 +31,7 @@ from mesh.protocol.governance.proofs import name_of
 from wire import cbor, cose
 from wire.ids import PublicKey, SwarmId
 from wire.time import Instant
+from zenmesh import results
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +79,7 @@ class Verdicts:
         return max(said, key=attrgetter("time_ms"), default=None)
 
 
-HealthOf = Callable[[Member, Instant], dict[str, object] | None]
+HealthOf = Callable[[Member, Instant], results.Health | None]
 
 
 class HealthBook:
@@ -89,7 +90,7 @@ class HealthBook:
         self._detector = detector
         self._verdicts = Verdicts(context.chain)
 
-    def of(self, member: Member, now: Instant) -> dict[str, object] | None:
+    def of(self, member: Member, now: Instant) -> results.Health | None:
         """Return a member's health, the wall time at which it began, and the accusers; None if it is not tracked."""
         match member.state:
             case MemberState.SUSPENDED | MemberState.QUARANTINED:
@@ -117,6 +118,6 @@ class HealthBook:
         rows = [self.of(member, now) for member in self._context.chain.members()]
         return {health: sum(row is not None and row["state"] == health for row in rows) for health in Health}
 
-    def _row(self, health: Health, since_ms: int | None, accusers: tuple[SwarmId, ...]) -> dict[str, object]:
+    def _row(self, health: Health, since_ms: int | None, accusers: tuple[SwarmId, ...]) -> results.Health:
         accused_by = sorted(name_of(self._context.chain, accuser) for accuser in accusers)
         return {"state": health.value, "since_ms": since_ms, "accused_by": accused_by}

@@ -29,6 +29,7 @@ from wire.errors import ProtocolViolation, RemoteError, Stale
 from wire.ids import PeerId, sha256
 from wire.time import Instant
 from wire.types import Channel, MessageType
+from zenmesh import results
 
 _MAX_FORWARDED = 64
 
@@ -137,7 +138,7 @@ class CreatorRule(Service):
             order(self._context, transaction, now, out)
         except RemoteError as error:
             return Failure(kind=FailureKind.REJECTED, message=f"{swarm} cannot be admitted: {error.detail}")
-        return Success(result={"admitted": swarm, "state": "admitted", "height": self._context.chain.height})
+        return Success(result=results.Admitted(admitted=swarm, state="admitted", height=self._context.chain.height))
 
     def apply(self, peer: PeerId, request: JoinRequest, now: Instant, out: Outbox) -> None:
         context, creator = self._context, self._creator()

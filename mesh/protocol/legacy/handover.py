@@ -29,6 +29,7 @@ from wire.errors import BadSignature, ProtocolViolation
 from wire.ids import PublicKey, SwarmId
 from wire.time import Instant
 from wire.types import KIB, Channel, ContentType, MessageType
+from zenmesh import results
 
 _LIMIT = 1 * KIB
 
@@ -74,7 +75,7 @@ class Handover(Service):
 
     def status(self, now: Instant) -> Mapping[str, object]:
         wait = self.wait()
-        handover = wait and {"reason": wait.reason, "remedy": wait.remedy}
+        handover = wait and results.Handover(reason=wait.reason, remedy=wait.remedy)
         return {"consensus": {"governed_by": "creator" if wait else "queens", "handover": handover}}
 
     def obstacle(self) -> str:

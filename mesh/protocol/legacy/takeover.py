@@ -28,6 +28,7 @@ from mesh.protocol.outbox import Outbox
 from wire.errors import RemoteError
 from wire.ids import SwarmId
 from wire.time import Instant
+from zenmesh import results
 
 _SIGNED = 16 + 64  # bytes: the swarm id and the signature
 _ANEW = "make a new request (`zenmesh takeover request`), and have nobody sign the old one"
@@ -66,22 +67,21 @@ class Takeover(Service):
         members = chain.members()
         silent = [m.swarm for m in members if m.swarm != context.me.swarm and context.links.of_swarm(m.swarm) is None]
         learning = [m.swarm for m in members if m.state is MemberState.ACTIVE and m.swarm not in supports]
-        return Success(
-            result={
-                "federation_id": context.federation.hex(),
-                "federation_name": chain.genesis.name,
-                "height": chain.height + 1,
-                "parent": chain.head_hash.hex(),
-                "hash": block_hash(block).hex(),
-                "block": block.hex(),
-                "creator": chain.creator.name,
-                "supporters": self._names(supports),
-                "learners": self._names(learning),
-                "out_of_reach": self._names(silent),
-                "needed": voters.rule.needed(voters.total),
-                "members": [{"swarm": m.name, "swarm_id": m.swarm.hex()} for m in members],
-            }
-        )
+        draft: results.TakeoverDraft = {
+            "federation_id": context.federation.hex(),
+            "federation_name": chain.genesis.name,
+            "height": chain.height + 1,
+            "parent": chain.head_hash.hex(),
+            "hash": block_hash(block).hex(),
+            "block": block.hex(),
+            "creator": chain.creator.name,
+            "supporters": self._names(supports),
+            "learners": self._names(learning),
+            "out_of_reach": self._names(silent),
+            "needed": voters.rule.needed(voters.total),
+            "members": [{"swarm": m.name, "swarm_id": m.swarm.hex()} for m in members],
+        }
+        return Success(result=draft)
 
     def submit(self, operation: TakeOver, now: Instant, out: Outbox) -> Outcome:
         """Append the takeover block if a quorum of root keys has signed it."""
@@ -113,7 +113,9 @@ class Takeover(Service):
             return _rejected(f"{what}: {error}; {_ANEW}")
         governing = [validator.swarm for validator in chain.validators().validators]
         return Success(
-            result={"height": chain.height, "signed_by": self._names(signed), "voters": self._names(governing)}
+            result=results.TakenOver(
+                height=chain.height, signed_by=self._names(signed), voters=self._names(governing)
+            )
         )
 
     def _signed(

@@ -24,12 +24,13 @@ from mesh.protocol.members.join_responses import respond, without_decision
 from mesh.protocol.members.tickets import Issued, Tickets
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
-from mesh.protocol.peers.reach import ticket_note, widest
+from mesh.protocol.peers.reach import Reach, ticket_note, widest
 from mesh.protocol.peers.relaying import carrier_of
 from mesh.protocol.replication.signing import Signing
 from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import MessageType
+from zenmesh import results
 
 GIVE_VOTE = "`zenmesh federation admit NAME` on the nodes of the members that vote gives it one"
 
@@ -67,9 +68,9 @@ class Admission(Service):
         reasons = [(member, chain.against_vote(member.swarm)) for member in chain.members()]
         return {
             "pending_join": None,  # only a joiner has one
-            "pending_joins": [{"swarm": name} for name in sorted(self._authority.waiting())],
+            "pending_joins": [results.Applicant(swarm=name) for name in sorted(self._authority.waiting())],
             "without_vote": [
-                {"swarm": member.name, "reason": reason, "intended": member.no_vote}
+                results.WithoutVote(swarm=member.name, reason=reason, intended=member.no_vote)
                 for member, reason in reasons
                 if reason
             ],
@@ -127,29 +128,33 @@ class Admission(Service):
         bound = self._guest_note(no_vote)
         if chain.standing.protocol_version > rules:
             bound += f". From now on, all nodes and relays need zenmesh {RULES_SINCE[NON_VOTERS]} or newer"
-        result = {
+        reach, reach_note = self._reach(addresses, bool(relays))
+        result: results.Invitation = {
             "ticket": ticket,
             "id": ticket_id.hex(),
             "federation": name,
             "expires_ms": expires_ms,
             "votes": not bound,
+            "note": bound or None,
+            "wait_note": self._wait_note(now),
+            "reach": reach.value,
+            "reach_note": reach_note or None,
         }
-        notes = {"note": bound or None, "wait_note": self._wait_note(now)}
-        return Success(result={**result, **notes, **self._reach(addresses, bool(relays))})
+        return Success(result=result)
 
     def _wait_note(self, now: Instant) -> str | None:
         seen = reach(self._context, now)
         why = f"the newcomer must wait until a quorum runs, and the ticket must still be valid then: {seen.reason}"
         return why if seen.refusal else None
 
-    def _reach(self, addresses: list[str], has_relays: bool) -> dict[str, object]:
-        """Return the reply fields that say from which networks a guest can use the ticket now."""
+    def _reach(self, addresses: list[str], has_relays: bool) -> tuple[Reach, str]:
+        """Return from which networks a guest can use the ticket now, and a note about that."""
         connected = [relay.address for relay in self._relays.connected()]
         farthest = widest(addresses, connected)
         note = ticket_note(farthest)
         if note and has_relays and not connected:
             note = f"no relay is connected now (`zenmesh doctor` says why). Until one is, {note}"
-        return {"reach": farthest.value, "reach_note": note or None}
+        return farthest, note
 
     def _relayed_members(self) -> list[str]:
         """Return the addresses of two members with relayed links. A guest can use them while this node is offline."""

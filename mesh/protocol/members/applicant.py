@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import Literal
 
 from consensus.chain import Chain
 from consensus.membership import Member
@@ -17,6 +18,7 @@ from mesh.protocol.peers.relay_io import RelayState, by_relay
 from mesh.protocol.peers.relaying import NOT_NEAR, through
 from wire.ids import FederationId, PeerId, SwarmId
 from wire.time import SECOND, Instant
+from zenmesh import results
 
 
 @dataclass(slots=True, kw_only=True)
@@ -72,10 +74,14 @@ class Target:
 class Progress:
     """The progress of a join, for display."""
 
-    state: str = "none"
+    state: results.JoinState | Literal["none"] = "none"
     reason: str = "no federation yet: create one (`zenmesh federation create`) or join one (`zenmesh join`)"
     counters: Counter[str] = field(default_factory=Counter)
     code: str = ""  # of the pairing that waits for a member's operator
+
+    def row(self, reason: str) -> results.Joining:
+        assert self.state != "none", "the join has begun"
+        return {"state": self.state, "reason": reason}
 
 
 def status(
@@ -96,7 +102,7 @@ def status(
     state = Lifecycle.INIT
     if wants_in and progress.state != "rejected":
         state = Lifecycle.CONNECTING if targets else Lifecycle.DISCOVERING
-    pending = None if not wants_in else {"state": progress.state, "reason": reason}
+    pending = progress.row(reason) if wants_in else None
     if pending and progress.code:
         pending["code"] = progress.code
     return {
@@ -160,7 +166,7 @@ def unreached(targets: dict[PeerId, Target], relays: tuple[RelayState, ...]) -> 
     return f"no member can be reached; the node keeps trying. Tried: {attempts}. {advice}"
 
 
-def peers(targets: dict[PeerId, Target]) -> list[dict[str, object]]:
+def peers(targets: dict[PeerId, Target]) -> list[results.Peer]:
     return [
         {
             "peer_id": peer,

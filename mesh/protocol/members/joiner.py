@@ -57,6 +57,7 @@ from wire.frame import unpack_message
 from wire.ids import FederationId, PeerId, sha256
 from wire.time import SECOND, Instant
 from wire.types import Channel, MessageType
+from zenmesh import results
 
 _REQUEST_PATIENCE = 10 * SECOND
 _LONG_WAIT = 60 * SECOND
@@ -454,7 +455,7 @@ class Joiner:
             case GetStatus():
                 return Success(result=self._status(now))
             case GetPeers():
-                return Success(result={"peers": peers(self._targets)})
+                return Success(result=results.Peers(peers=peers(self._targets)))
             case Join():
                 return self._join(operation)
             case _:
@@ -470,7 +471,7 @@ class Joiner:
             return Failure(kind=FailureKind.REJECTED, message=EXPIRED)
         self._targets.clear()
         self._begin(intent)
-        return Success(result={"state": self._progress.state, "reason": self._progress.reason})
+        return Success(result=self._progress.row(self._progress.reason))
 
     def _status(self, now: Instant) -> dict[str, object]:
         return status(

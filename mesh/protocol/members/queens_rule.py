@@ -34,6 +34,7 @@ from mesh.protocol.trace import TraceKind
 from wire.errors import Overloaded, RemoteError
 from wire.ids import PeerId, SwarmId
 from wire.time import SECOND, Instant
+from zenmesh import results
 
 _MAX_APPLICANTS = 64
 MOST_OPEN = 4  # the most open admissions that this queen proposes with a ticket, and again without one
@@ -125,8 +126,12 @@ class QueensRule(Service):
                 return failure
         joined = context.chain.member_by_name(swarm)
         is_decided = joined is not None and (member is None or not without_vote(context, joined))
-        state = "admitted" if is_decided else "approved"
-        return Success(result={"admitted": swarm, "state": state, "height": context.chain.height})
+        result: results.Admitted = {
+            "admitted": swarm,
+            "state": "admitted" if is_decided else "approved",
+            "height": context.chain.height,
+        }
+        return Success(result=result)
 
     def _approve(self, proposal: Proposal, now: Instant, out: Outbox) -> Failure | None:
         return self._vote(proposal, Choice.APPROVE, now, out)

@@ -34,6 +34,7 @@ from mesh.protocol.replication.signing import Signing
 from wire.errors import RemoteError
 from wire.ids import ZERO_DIGEST
 from wire.time import SECOND, Instant
+from zenmesh import results
 
 _RETURNING = (MemberState.LEARNER, MemberState.SUSPENDED, MemberState.TAKING_OVER)
 _UNDECIDED = {
@@ -191,10 +192,15 @@ class Terms(Service):
                 continue
             cert = parse_member_cert(certificate, self._context.federation, self._context.verify)
             if member is not None and member.not_after_ms >= cert.body.not_after_ms:
-                result = {"swarm": member.name, "term": member.term, "height": self._context.chain.height}
-                held = {"state": member.state.name, "expires_ms": member.not_after_ms}
-                outcome = Success(result={**result, **held, "backups": backups_of(member)})
-                self._answer(request_id, outcome, out)
+                result: results.Renewed = {
+                    "swarm": member.name,
+                    "term": member.term,
+                    "height": self._context.chain.height,
+                    "state": member.state.name,
+                    "expires_ms": member.not_after_ms,
+                    "backups": backups_of(member),
+                }
+                self._answer(request_id, Success(result=result), out)
 
     def _open_requests(self) -> list[bytes | Leave | Resign]:
         return [request for request in self._requests.values() if not self._is_done(request)]
@@ -226,11 +232,17 @@ class Terms(Service):
     def _confirm(self, request_id: int, out: Outbox) -> None:
         chain, me = self._context.chain, self._context.me
         state = chain.state.membership.everyone[me.swarm].state
-        result = {"swarm": me.name, "swarm_id": me.swarm.hex(), "state": state.name, "height": chain.height}
-        self._answer(request_id, Success(result=result | {"others_know": self._others_know()}), out)
+        result: results.Resigned = {
+            "swarm": me.name,
+            "swarm_id": me.swarm.hex(),
+            "state": state.name,
+            "height": chain.height,
+            "others_know": self._others_know(),
+        }
+        self._answer(request_id, Success(result=result), out)
 
 
-def backups_of(member: Member) -> list[dict[str, object]]:
+def backups_of(member: Member) -> list[results.Backup]:
     """Return a member's backups, in the order in which they may take over."""
     ordered = sorted(member.backups, key=lambda backup: (backup.rank, backup.key))
     return [

@@ -25,6 +25,7 @@ from wire import cbor
 from wire.errors import UsageError
 from wire.ids import SwarmId
 from wire.time import Instant
+from zenmesh import results
 
 MAX_LISTED = 1024  # beyond that, the ticket that ends first is forgotten; its text still revokes it
 _NOT_REVOKED = "no ticket was revoked"
@@ -97,12 +98,12 @@ class Tickets(Service):
         return has_revoked(self._context, self._context.me.swarm, ticket_id)
 
     def _list(self, command: ListTickets, now: Instant, out: Outbox) -> Outcome:
-        rows = [
+        rows: list[results.UnusedTicket] = [
             {"id": one.id.hex(), "made_ms": one.made_ms, "expires_ms": one.expires_ms, "no_vote": one.no_vote}
             for one in self._valid(now)
             if not self._is_used(one.id) and not self._is_revoked(one.id)
         ]
-        return Success(result={"tickets": rows})
+        return Success(result=results.UnusedTickets(tickets=rows))
 
     def _revoke(self, request_id: int, command: RevokeTicket, now: Instant, out: Outbox) -> None:
         if reason := self._signing.read_only_reason(now):

@@ -7,7 +7,6 @@ can misstate only its own row.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
 from consensus.membership import Member
 from mesh.protocol.core.context import Context
@@ -18,6 +17,7 @@ from mesh.protocol.task_events import escaped
 from mesh.protocol.work.directory.catalog import ListedPool, listed
 from mesh.protocol.work.directory.known_pools import KnownPools
 from mesh.protocol.work.directory.own_agents import OwnAgents
+from zenmesh import results
 
 
 class Directory:
@@ -33,7 +33,9 @@ class Directory:
         """Return the types of a member's pools that this swarm may see."""
         return [pool.type for pool in self._pools(member)]
 
-    def row(self, member: Member, answer: str, report: ReportedAgents | None) -> dict[str, Any]:
+    def row(
+        self, member: Member, answer: results.ReportAnswer, report: ReportedAgents | None
+    ) -> results.MemberAgents:
         """Describe one member. `answer` is the outcome of the request for its `report`."""
         link = self._context.links.of_swarm(member.swarm)
         linked = link is not None or member.peer == self._context.me.peer
@@ -59,7 +61,7 @@ class Directory:
         pools |= {type_: listed(offer) for type_, offer in self._known.offers_of(member).items() if member.backups}
         return [pools[type_] for type_ in sorted(pools)]
 
-    def _pool(self, member: Member, pool: ListedPool) -> dict[str, Any]:
+    def _pool(self, member: Member, pool: ListedPool) -> results.KnownPool:
         context, offer = self._context, self._known.offers_of(member).get(pool.type)
         allowed = context.chain.standing.policy_of(context.me.swarm).allowed_types
         return {
@@ -74,7 +76,7 @@ class Directory:
         }
 
 
-def _agent(agent: ReportedAgent, ahead_ms: int) -> dict[str, Any]:
+def _agent(agent: ReportedAgent, ahead_ms: int) -> results.KnownAgent:
     """Describe an agent, with the end of its lease by this node's clock. Its lender's clock is `ahead_ms` ahead."""
     return {
         "agent": agent.name,
@@ -85,7 +87,7 @@ def _agent(agent: ReportedAgent, ahead_ms: int) -> dict[str, Any]:
     }
 
 
-def _booking(booking: ReportedBooking, ahead_ms: int) -> dict[str, Any]:
+def _booking(booking: ReportedBooking, ahead_ms: int) -> results.KnownBooking:
     return {
         "type": booking.type,
         "for": booking.holder,

@@ -6,13 +6,12 @@ a request is open, the old part is shown with its age. Reports are not verified.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Annotated, Any
+from typing import Annotated
 
 from msgspec import Meta
-from msgspec.structs import asdict
 
 from consensus.membership import Member
 from mesh.protocol.commands import ServiceOperation, Success, operation
@@ -20,7 +19,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import LinkClosed
 from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
 from mesh.protocol.features import Feature
-from mesh.protocol.messages import Report, ReportParts
+from mesh.protocol.messages import Report, ReportedAvailability, ReportedMetrics, ReportedStatus, ReportParts
 from mesh.protocol.node.directory import Directory
 from mesh.protocol.node.report_cache import Cached, ReportCache
 from mesh.protocol.node.reporting import PARTS, Reporting
@@ -29,13 +28,9 @@ from mesh.protocol.peers.links import Link
 from wire.ids import PeerId
 from wire.time import SECOND, Instant, seconds
 from wire.types import Channel, MessageType
+from zenmesh import results
 
 PATIENCE = seconds(5)  # for an answer
-_FIGURES = ("status", "availability", "metrics")  # the parts that `federation/status` shows
-_TOTALS = {
-    "status": ("agents", "agents_busy", "tasks_queued", "tasks_running"),
-    "metrics": ("tasks_done", "tasks_failed"),
-}
 
 
 @operation("federation/status")
@@ -63,14 +58,14 @@ class GetFederationAgents(ServiceOperation):
         return self.wait_s
 
 
-_Describe = Callable[[Instant], dict[str, Any]]  # returns a command's result from the reports so far
+_Describe = Callable[[Instant], Mapping[str, object]]  # returns a command's result from the reports so far
 
 
 @dataclass(slots=True)
 class _Source:
     """The state of this node's report requests to one linked member."""
 
-    answer: str = "asking"  # the outcome of the last request
+    answer: results.ReportAnswer = "asking"  # the outcome of the last request
     fresh_until: dict[str, Instant] = field(default_factory=dict)  # by part
 
 
@@ -179,7 +174,7 @@ class FederationStatus(Service):
     def _members(self) -> list[Member]:
         return sorted(self._context.chain.members(), key=lambda one: one.name)
 
-    def _report_of(self, member: Member, now: Instant) -> tuple[str, dict[str, Cached]]:
+    def _report_of(self, member: Member, now: Instant) -> tuple[results.ReportAnswer, dict[str, Cached]]:
         """Return the outcome of the last request to a member, and the parts of its report that are known."""
         if member.peer == self._context.me.peer:
             return "ok", {name: Cached(value, now) for name, value in self._reporting.report(now).items()}
@@ -189,7 +184,7 @@ class FederationStatus(Service):
         parts = {name: found for name, part in PARTS.items() if (found := self._cache.get(link.peer, part.kind))}
         return self._sources.get(link.peer, _Source()).answer, parts
 
-    def _agents(self, directory: Directory, now: Instant) -> dict[str, Any]:
+    def _agents(self, directory: Directory, now: Instant) -> results.FederationAgents:
         rows = []
         for member in self._members():
             answer, parts = self._report_of(member, now)
@@ -197,30 +192,74 @@ class FederationStatus(Service):
             rows.append(directory.row(member, "unsupported" if answer == "ok" and not agents else answer, agents))
         return {"members": rows}
 
-    def _status(self, now: Instant) -> dict[str, Any]:
+    def _status(self, now: Instant) -> results.FederationStatus:
         rows = [self._row(member, now) for member in self._members()]
-        totals = {name: _sum(rows, part, name) for part, names in _TOTALS.items() for name in names}
-        totals["tokens"] = _sum(rows, "metrics", "tokens_lent")
-        return {"members": rows, "totals": totals}
+        return {"members": rows, "totals": _totals(rows)}
 
-    def _row(self, member: Member, now: Instant) -> dict[str, Any]:
-        context, link = self._context, self._context.links.of_swarm(member.swarm)
+    def _row(self, member: Member, now: Instant) -> results.MemberReport:
         answer, parts = self._report_of(member, now)
-        height = context.chain.height if link is None or member.peer == context.me.peer else link.height
-        row: dict[str, Any] = {"swarm": member.name, "swarm_id": member.swarm.hex(), "answer": answer}
-        for name in _FIGURES:
-            part = parts.get(name)
-            row[name] = part and {"age_s": round((now - part.at) / SECOND, 1), **asdict(part.value)}
-        if status := row["status"]:
-            status["uptime_s"] = max(0, context.wall_ms(now) - status.pop("started_ms")) // 1000
-            status["load"] = min(1.0, round(status["agents_busy"] / max(1, status["agents"]), 3))
-            status |= {"height": height, "lent": dict(status["lent"]), "carried": dict(status["carried"])}
-        if offered := row["availability"]:
-            offered["pools"] = [
-                {"type": kind, "total": total, "free": free} for kind, total, free in offered["pools"]
-            ]
-        return row
+        return {
+            "swarm": member.name,
+            "swarm_id": member.swarm.hex(),
+            "answer": answer,
+            "status": self._activity(member, parts["status"], now) if "status" in parts else None,
+            "availability": _availability(parts["availability"], now) if "availability" in parts else None,
+            "metrics": _metrics(parts["metrics"], now) if "metrics" in parts else None,
+        }
+
+    def _activity(self, member: Member, part: Cached, now: Instant) -> results.MemberActivity:
+        context, link = self._context, self._context.links.of_swarm(member.swarm)
+        reported: ReportedStatus = part.value
+        return {
+            "age_s": _age_s(part, now),
+            "lifecycle": reported.lifecycle,
+            "height": context.chain.height if link is None or member.peer == context.me.peer else link.height,
+            "uptime_s": max(0, context.wall_ms(now) - reported.started_ms) // 1000,
+            "load": min(1.0, round(reported.agents_busy / max(1, reported.agents), 3)),
+            "agents": reported.agents,
+            "agents_busy": reported.agents_busy,
+            "draining": reported.draining,
+            "tasks_queued": reported.tasks_queued,
+            "tasks_running": reported.tasks_running,
+            "lent": dict(reported.lent),
+            "links": reported.links,
+            "carried": dict(reported.carried),
+            "unlinked": list(reported.unlinked),
+        }
 
 
-def _sum(rows: Iterable[Mapping[str, Any]], part: str, name: str) -> int:
-    return sum(row[part][name] for row in rows if row[part])
+def _age_s(part: Cached, now: Instant) -> float:
+    return round((now - part.at) / SECOND, 1)
+
+
+def _availability(part: Cached, now: Instant) -> results.MemberAvailability:
+    reported: ReportedAvailability = part.value
+    return {
+        "age_s": _age_s(part, now),
+        "pools": [{"type": type_, "total": total, "free": free} for type_, total, free in reported.pools],
+    }
+
+
+def _metrics(part: Cached, now: Instant) -> results.MemberMetrics:
+    reported: ReportedMetrics = part.value
+    return {
+        "age_s": _age_s(part, now),
+        "tasks_done": reported.tasks_done,
+        "tasks_failed": reported.tasks_failed,
+        "tokens_borrowed": reported.tokens_borrowed,
+        "tokens_lent": reported.tokens_lent,
+    }
+
+
+def _totals(rows: list[results.MemberReport]) -> results.FederationTotals:
+    activities = [row["status"] for row in rows if row["status"]]
+    metrics = [row["metrics"] for row in rows if row["metrics"]]
+    return {
+        "agents": sum(one["agents"] for one in activities),
+        "agents_busy": sum(one["agents_busy"] for one in activities),
+        "tasks_queued": sum(one["tasks_queued"] for one in activities),
+        "tasks_running": sum(one["tasks_running"] for one in activities),
+        "tasks_done": sum(one["tasks_done"] for one in metrics),
+        "tasks_failed": sum(one["tasks_failed"] for one in metrics),
+        "tokens": sum(one["tokens_lent"] for one in metrics),
+    }

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import cast
+
 from consensus.membership import Member
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import common_reach, in_reach
@@ -10,10 +12,11 @@ from mesh.protocol.governance import expiry, margin
 from mesh.protocol.governance.proofs import name_of
 from mesh.protocol.members.terms import backups_of
 from wire.time import Instant
+from zenmesh import results
 from zenmesh.common.version import VERSION
 
 
-def membership(context: Context, health: HealthOf, now: Instant) -> dict[str, object]:
+def membership(context: Context, health: HealthOf, now: Instant) -> results.Members:
     """The federation, and one row for each swarm that the chain has ever admitted."""
     chain = context.chain
     return {
@@ -30,14 +33,14 @@ def membership(context: Context, health: HealthOf, now: Instant) -> dict[str, ob
     }
 
 
-def _row(context: Context, member: Member, health: HealthOf, now: Instant) -> dict[str, object]:
+def _row(context: Context, member: Member, health: HealthOf, now: Instant) -> results.Member:
     chain = context.chain
     belongs = chain.member(member.swarm) is not None
     return {
         "swarm": member.name,
         "swarm_id": member.swarm.hex(),
         "project": member.project,
-        "state": member.state.name,
+        "state": cast(results.MemberState, member.state.name),
         "health": health(member, now),
         "weight": member.weight,
         "certified_weight": member.certified_weight,
@@ -52,14 +55,14 @@ def _row(context: Context, member: Member, health: HealthOf, now: Instant) -> di
     }
 
 
-def quorum(context: Context, now: Instant) -> dict[str, object]:
+def quorum(context: Context, now: Instant) -> results.Quorum:
     """Return the quorum rule, its fault tolerance and the reachable weight."""
     voters = context.chain.validators()
     seen = common_reach(context, now)
     return {
         "state": seen.state.value,
         "reason": seen.reason,
-        "can": list(seen.state.powers),
+        "can": [power.value for power in seen.state.powers],
         "remedy": seen.remedy or None,
         "weight": seen.weight,
         "needed": seen.needed,

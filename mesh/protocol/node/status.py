@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, cast
 
 from consensus.membership import Member
 from mesh.protocol.commands import GetMembers, GetPeers, GetStatus, Success
@@ -16,6 +16,7 @@ from mesh.protocol.node.member_report import membership, quorum
 from mesh.protocol.peers.relaying import carrier_of
 from wire.ids import PeerId
 from wire.time import SECOND, Instant
+from zenmesh import results
 
 P2P = "/p2p/"
 
@@ -47,7 +48,7 @@ class Status(Service):
         context = self._context
         return {
             GetStatus: at_once(lambda command, now, out: Success(result=self._whole(now))),
-            GetPeers: at_once(lambda command, now, out: Success(result={"peers": peers(context, now)})),
+            GetPeers: at_once(lambda command, now, out: Success(result=results.Peers(peers=peers(context, now)))),
             GetMembers: at_once(lambda command, now, out: Success(result=membership(context, self.health.of, now))),
         }
 
@@ -83,9 +84,9 @@ class Status(Service):
 
 def members(
     context: Context, announcing: Announcing, health: HealthOf, now: Instant, types: TypesOf = _no_types
-) -> list[dict[str, object]]:
+) -> list[results.MemberStatus]:
     """One row per member of the federation, this swarm included."""
-    rows: list[dict[str, object]] = []
+    rows: list[results.MemberStatus] = []
     for member in context.chain.members():
         mine = member.swarm == context.me.swarm
         link = context.links.of_swarm(member.swarm)
@@ -96,7 +97,7 @@ def members(
                 "swarm": member.name,
                 "swarm_id": member.swarm.hex(),
                 "project": member.project,
-                "state": member.state.name,
+                "state": cast(results.PresentState, member.state.name),
                 "health": health(member, now),
                 "weight": member.weight,
                 "term": member.term,
@@ -110,7 +111,7 @@ def members(
     return rows
 
 
-def _capabilities(capabilities: Capabilities, lent: Sequence[str]) -> dict[str, object]:
+def _capabilities(capabilities: Capabilities, lent: Sequence[str]) -> results.Capabilities:
     """Describe announced capabilities, with the types that are `lent` to this swarm by name and so not announced."""
     announced = capabilities.worker_types
     return {
@@ -121,9 +122,9 @@ def _capabilities(capabilities: Capabilities, lent: Sequence[str]) -> dict[str, 
     }
 
 
-def peers(context: Context, now: Instant) -> list[dict[str, object]]:
+def peers(context: Context, now: Instant) -> list[results.Peer]:
     """Return the live links, then the peers being dialed with their errors."""
-    rows: list[dict[str, object]] = []
+    rows: list[results.Peer] = []
     for link in context.links.all():
         carrier = carrier_of(link.address)
         rows.append(
@@ -144,7 +145,7 @@ def peers(context: Context, now: Instant) -> list[dict[str, object]]:
     return rows + [_unlinked(context, peer, now) for peer in context.dialer.unlinked()]
 
 
-def _unlinked(context: Context, peer: PeerId, now: Instant) -> dict[str, object]:
+def _unlinked(context: Context, peer: PeerId, now: Instant) -> results.Peer:
     contact = context.dialer.contacts()[peer]
     swarm = context.swarm_of(peer)
     return {

@@ -6,6 +6,7 @@ import msgspec
 
 from mesh.protocol.peers.relay_address import RelayAddress
 from mesh.protocol.peers.relay_credentials import Credentials
+from zenmesh import results
 
 REFUSED = "it does not accept the token"
 FULL = "it serves as many nodes as it may"
@@ -38,11 +39,12 @@ class RelayState(msgspec.Struct, frozen=True):
     error: str = ""
     checks_members: bool = False  # the relay follows this federation, and is not behind this node
 
-    def row(self) -> dict[str, object]:
+    def row(self) -> results.RelayStatus:
         """Return its row in `status`, without the token."""
-        known = {"name": self.relay.name, "address": self.relay.address, "peer_id": self.relay.peer}
         return {
-            **known,
+            "name": self.relay.name,
+            "address": self.relay.address,
+            "peer_id": self.relay.peer,
             "connected": self.connected,
             "error": self.error or None,
             "checks_members": self.checks_members,

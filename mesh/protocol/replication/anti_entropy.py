@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial
+from typing import cast
 
 from crdt.batch import parse as parse_batch
 from crdt.fork import parse as parse_fork
@@ -35,6 +36,7 @@ from wire.errors import Offence, ProtocolViolation
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant
 from wire.types import KIB, Channel, MessageType
+from zenmesh import results
 
 
 def owner_file(author: Author) -> str:
@@ -118,19 +120,19 @@ class AntiEntropy(Service):
 
     def status(self, now: Instant) -> Mapping[str, object]:
         context, (received, expected) = self._context, self.progress()
-        vector = {  # rows ascend by term, so each swarm's newest stays
+        vector: dict[str, results.LogHead] = {  # rows ascend by term, so each swarm's newest stays
             context.name_of(row.swarm): {
                 "term": row.term,
                 "seq": row.seq,
                 "head": row.hash.hex(),
-                "state": row.flag.name,
+                "state": cast(results.LogState, row.flag.name),
             }
             for row in context.replica.rows()
         }
         return {
             "state_root": context.replica.root().hex(),
             "version_vector": vector,
-            "sync": {"received": received, "expected": expected},
+            "sync": results.Sync(received=received, expected=expected),
         }
 
     # the fast path

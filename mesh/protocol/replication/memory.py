@@ -34,6 +34,7 @@ from mesh.protocol.replication.signing import Signing
 from mesh.protocol.replication.writer import Write, Writer
 from wire.ids import SwarmId
 from wire.time import Instant
+from zenmesh import results
 
 COLLECTION = "memory"
 
@@ -116,7 +117,7 @@ def get(operation: MemoryGet, context: Context) -> Outcome:
             if entry is not None:
                 values[context.name_of(swarm)] = _readable(entry.value)
         if values:
-            return Success(result={"key": operation.key, "values": values})
+            return Success(result=results.Values(key=operation.key, values=values))
         message = f"no swarm has {operation.key!r} in its memory, as far as this node knows"
         return _absent(message, operation.key, context)
     found = _find_swarm(operation.swarm, context)
@@ -126,7 +127,9 @@ def get(operation: MemoryGet, context: Context) -> Outcome:
     if entry is None:
         message = f"{operation.swarm} has no {operation.key!r} in its memory, as far as this node knows"
         return Failure(kind=FailureKind.FAILED, message=message)
-    return Success(result={"key": operation.key, "swarm": context.name_of(found), "value": _readable(entry.value)})
+    return Success(
+        result=results.Value(key=operation.key, swarm=context.name_of(found), value=_readable(entry.value))
+    )
 
 
 def list_keys(operation: MemoryList, context: Context) -> Outcome:
@@ -148,14 +151,14 @@ def list_keys(operation: MemoryList, context: Context) -> Outcome:
 def page(rows: Iterable[tuple[str, str]], groups: Iterable[str], prefix: str, limit: int | None) -> Success:
     """Return the first `limit` keys of sorted (key, group) rows, by group, with `next` if more keys follow."""
     keys: dict[str, list[str]] = {group: [] for group in groups}
-    last = None
+    last = ""
     for count, (key, same) in enumerate(groupby(rows, itemgetter(0))):
         if count == limit:
-            return Success(result={"prefix": prefix, "keys": keys, "next": last})
+            return Success(result=results.Keys(prefix=prefix, keys=keys, next=last))
         for _, group in same:
             keys[group].append(key)
         last = key
-    return Success(result={"prefix": prefix, "keys": keys})
+    return Success(result=results.Keys(prefix=prefix, keys=keys))
 
 
 def _readable(value: bytes) -> object:

@@ -29,6 +29,7 @@ from mesh.protocol.replication.memory import page, parse_json
 from mesh.protocol.replication.writer import Finish, Write, Writer
 from wire.errors import UsageError
 from wire.time import Instant
+from zenmesh import results
 
 MAX_STEP = 10**15  # of one addition: the total of a swarm has 63 bits
 MAX_SHOWN = (1 << 63) - 1  # only a Byzantine member can cause a larger sum
@@ -238,7 +239,7 @@ class SharedMemory(Service):
                 value = [_readable(element) for element in self._shared.elements(key, latest)]
             case Kind.COUNT:
                 value = self._count(key)
-        out.reply(request_id, Success(result={"key": key, "kind": kind.value, "value": value}))
+        out.reply(request_id, Success(result=results.SharedValue(key=key, kind=kind.value, value=value)))
 
     def _list(self, request_id: int, operation: SharedList, now: Instant, out: Outbox) -> None:
         rows = self._shared.keys(operation.prefix, self._context.latest_stamp(now), operation.after)

@@ -35,6 +35,7 @@ from wire.errors import UsageError
 from wire.ids import SwarmId
 from wire.time import SECOND, HlcClock, Instant, hlc_of, seconds
 from wire.types import Channel, MessageType
+from zenmesh import results
 
 TIDY_PAUSE = seconds(10)  # the pause after all obsolete entries of a full log were dropped
 CORRECTION_PAUSE = seconds(1)  # between two attempts at a clock correction
@@ -260,8 +261,15 @@ class Writer(Service):
 
     def _answer_durable(self, write: Write, author: Author, seq: int, now: Instant, out: Outbox) -> None:
         key = write.op.key
-        result = {"key": key, "swarm": self._context.me.name, "term": author.term, "seq": seq, "durable": True}
-        result |= {"replicated": write.replicated, **write.told()}
+        written: results.Written = {
+            "key": key,
+            "swarm": self._context.me.name,
+            "term": author.term,
+            "seq": seq,
+            "durable": True,
+            "replicated": write.replicated,
+        }
+        result = {**written, **write.told()}
         if not write.replicated:
             success = Success(result=result)
             out.add(Reply(request_id=write.request_id, outcome=success, until=self._contact.until(now)))

@@ -10,6 +10,7 @@ from mesh.protocol.agent_io import Check
 from mesh.protocol.messages import Bytes32, Natural
 from mesh.protocol.spending import NO_USAGE, Usage
 from mesh.protocol.work.check_io import Size
+from zenmesh import results
 
 
 class Verdict(StrEnum):
@@ -91,8 +92,7 @@ class Comparison(Struct, array_like=True, kw_only=True):
         candidates = tuple(Candidate(task=one.task, type=one.type) for one in self.candidates)
         return Comparison(best_of=self.best_of, types=self.types, candidates=candidates, start=self.start)
 
-    def row(self) -> dict[str, object]:
-        """Return the comparison as a row of `zenmesh.results.Comparison`."""
+    def row(self) -> results.Comparison:
         winner = self.winner
         return {
             "winner": None if winner is None else winner.task,
@@ -101,7 +101,7 @@ class Comparison(Struct, array_like=True, kw_only=True):
         }
 
 
-def _row(one: Candidate) -> dict[str, object]:
+def _row(one: Candidate) -> results.Candidate:
     size = one.size or Size()
     return {
         "task": one.task,

@@ -13,6 +13,7 @@ from mesh.protocol.messages import Natural
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import NO_USAGE, Usage
 from wire import cbor
+from zenmesh import results
 
 KEEP_MONTHS = 25  # two years, and the month that runs
 MAX_MODELS = 32  # of one account, since a borrower may choose their names
@@ -70,8 +71,7 @@ class MonthlyUsage:
         self._keep(total := MonthTotal(account, name, tuple(models.items())))
         out.persist(RecordKind.MONTH_USAGE, cbor.encode_struct(total))
 
-    def report(self, month: int, name_of: Callable[[bytes, str], str]) -> dict[str, object]:
-        """Return a `zenmesh.results.MonthSpending`."""
+    def report(self, month: int, name_of: Callable[[bytes, str], str]) -> results.MonthSpending:
         lent, borrowed = list[_Line](), list[_Line]()
         for account, total in sorted(self._months.get(month, {}).items()):
             swarm = name_of(account.swarm, total.name)
@@ -111,7 +111,7 @@ def month_text(month: int) -> str:
     return f"{month // 12:04}-{month % 12 + 1:02}"
 
 
-def _side(lines: list[_Line]) -> dict[str, object]:
+def _side(lines: list[_Line]) -> results.MonthTotals:
     return {
         "total": _amount(sum((line.usage for line in lines), NO_USAGE)),
         "by_swarm": _grouped(lines, "swarm"),
@@ -121,16 +121,23 @@ def _side(lines: list[_Line]) -> dict[str, object]:
     }
 
 
-def _grouped(lines: Iterable[_Line], *fields: str) -> list[dict[str, object]]:
+def _grouped(lines: Iterable[_Line], *fields: str) -> list[results.MonthAmount]:
     """Add up the lines that agree in `fields`. The most expensive group comes first."""
     sums = defaultdict[tuple[str, ...], Usage](Usage)
     for line in lines:
         sums[tuple(getattr(line, field) for field in fields)] += line.usage
-    return [
-        {**{field: name or None for field, name in zip(fields, key, strict=True)}, **_amount(sums[key])}
-        for key in sorted(sums, key=lambda key: (-sums[key].micro_usd, -sums[key].total, key))
-    ]
+    rows = []
+    for key in sorted(sums, key=lambda key: (-sums[key].micro_usd, -sums[key].total, key)):
+        row, names = _amount(sums[key]), dict(zip(fields, key, strict=True))
+        if "swarm" in names:
+            row["swarm"] = names["swarm"] or None
+        if "type" in names:
+            row["type"] = names["type"]
+        if "model" in names:
+            row["model"] = names["model"] or None
+        rows.append(row)
+    return rows
 
 
-def _amount(usage: Usage) -> dict[str, object]:
-    return {**usage.tokens_shown(), "cost": usage.cost_shown()}
+def _amount(usage: Usage) -> results.MonthAmount:
+    return {"input_tokens": usage.input_tokens, "output_tokens": usage.output_tokens, "cost": usage.cost_shown()}

@@ -15,6 +15,7 @@ from mesh.protocol.work.commands import GetAgents, GetLeases
 from mesh.protocol.work.directory.projects import Projects
 from mesh.protocol.work.lender.lending import Lending
 from wire.time import Instant
+from zenmesh import results
 
 
 class WorkStatus(Service):
@@ -38,7 +39,7 @@ class WorkStatus(Service):
         return {GetAgents: at_once(self._agents), GetLeases: at_once(self._leases)}
 
     def _agents(self, operation: GetAgents, now: Instant, out: Outbox) -> Outcome:
-        offers = [
+        offers: list[results.Offer] = [
             {
                 "swarm": self._context.name_of_peer(peer),
                 "type": offer.type,
@@ -64,8 +65,8 @@ class WorkStatus(Service):
             if peer != self._context.me.peer
         ]
         allowed = self._offers.allowed_types()
-        result = {
-            "agents": [{"swarm": self._context.me.name, **row} for row in self._lending.rows()],
+        result: results.Agents = {
+            "agents": self._lending.rows(),
             "draining": self._lending.draining,
             "offers": offers,
             "projects": [project.row() for project in self._projects.all()],
@@ -76,6 +77,10 @@ class WorkStatus(Service):
         return Success(result=result)
 
     def _leases(self, operation: GetLeases, now: Instant, out: Outbox) -> Outcome:
-        leases = {"leases": self._reservations.rows(), "lent": self._lending.lease_rows(now)}
-        bookings = {"bookings": self._reservations.booking_rows(now), "promised": self._lending.bookings.rows()}
-        return Success(result=leases | bookings)
+        result: results.Leases = {
+            "leases": self._reservations.rows(),
+            "lent": self._lending.lease_rows(now),
+            "bookings": self._reservations.booking_rows(now),
+            "promised": self._lending.bookings.rows(),
+        }
+        return Success(result=result)

@@ -27,6 +27,7 @@ from mesh.protocol.work.monthly_usage import ByModel, MonthAccount, MonthlyUsage
 from wire import cbor
 from wire.ids import PeerId
 from wire.time import Instant
+from zenmesh import results
 
 DAY_MS = 24 * 3600 * 1000
 KEEP_DAYS = 90
@@ -170,23 +171,25 @@ class Ledger(Service):
         today = self._context.wall_ms(now) // DAY_MS
         rows = [self._rows[key] for key in sorted(self._rows) if key.day > today - operation.days]
         rows = [replace(row, name=self._name(row.account.swarm, row.name)) for row in rows]
-        result = {
-            "lent": [_shown(row) for row in rows if row.account.lent],
-            "borrowed": [
-                _shown(row) | ({"own": True} if self._is_duplicate(row.account) else {})
-                for row in rows
-                if not row.account.lent
-            ],
-        }
+        result = results.Spending(lent=[], borrowed=[])
+        for row in rows:
+            shown = _shown(row)
+            if row.account.lent:
+                result["lent"].append(shown)
+                continue
+            if self._is_duplicate(row.account):
+                shown["own"] = True
+            result["borrowed"].append(shown)
         out.reply(request_id, Success(result=result))
 
 
-def _shown(row: Spent) -> dict[str, object]:
+def _shown(row: Spent) -> results.Spent:
     return {
         "day_ms": row.account.day * DAY_MS,
         "swarm": row.name,
         "type": row.account.type,
-        **row.usage.tokens_shown(),
+        "input_tokens": row.usage.input_tokens,
+        "output_tokens": row.usage.output_tokens,
         "tokens_per_day": row.quota or None,
         "cost": row.usage.cost_shown(),
         "usd_per_day": row.quota_micro_usd / USD or None,

@@ -33,6 +33,7 @@ from mesh.protocol.peers.links import Link
 from wire.ids import PeerId, sha256
 from wire.time import Instant, seconds
 from wire.types import Channel, MessageType
+from zenmesh import results
 
 TICKET_S = 120  # so long a replaced secret can still admit a machine
 MAX_GIVEN = 256  # in half of that time
@@ -68,7 +69,7 @@ class FleetAdmission(Service):
     def status(self, now: Instant) -> Mapping[str, object]:
         if self._holder.secret is None:
             return {}
-        return {"fleet": {"expect": self._context.config.expect, "admits": self._holder.votes}}
+        return {"fleet": results.Fleet(expect=self._context.config.expect, admits=self._holder.votes)}
 
     def warnings(self, now: Instant) -> Iterator[str]:
         """Name each member that is offline while another machine of the same name is online."""

@@ -52,6 +52,7 @@ from wire.frame import unpack_message
 from wire.ids import PeerId
 from wire.time import Instant, seconds
 from wire.types import REGISTRY, Channel, MessageType
+from zenmesh import results
 
 LOOK = seconds(1.5)  # for a federation that exists: a node answers mDNS within 1.2 s
 PERIOD = seconds(1)  # between two requests on a link
@@ -326,7 +327,7 @@ class FleetNewcomer:
         }
         wait = self._wait()
         if isinstance(operation, GetPeers):
-            return Success(result={"peers": peers(targets)})
+            return Success(result=results.Peers(peers=peers(targets)))
         if isinstance(operation, Join):
             message = "this node joins by its secret. To join with a ticket instead, stop it first: `zenmesh down`"
             return Failure(kind=FailureKind.REJECTED, message=message)

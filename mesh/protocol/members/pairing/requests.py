@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
+from typing import cast
 
 from mesh.protocol.commands import AdmitPairing, Failure, FailureKind, Invite, Outcome, Success
 from mesh.protocol.core.context import Context
@@ -23,6 +24,7 @@ from mesh.protocol.trace import TraceKind
 from wire.ids import PeerId
 from wire.time import SECOND, Instant
 from wire.types import Channel, MessageType
+from zenmesh import results
 
 MakeTicket = Callable[[Invite, Instant, Outbox], Outcome]
 
@@ -65,7 +67,7 @@ class PairingRequests(Service):
 
     def status(self, now: Instant) -> Mapping[str, object]:
         rows = [
-            {"swarm": one.parties.newcomer, "code": one.code, "left_s": (one.until - now) // SECOND}
+            results.Pairing(swarm=one.parties.newcomer, code=one.code, left_s=(one.until - now) // SECOND)
             for one in self._waiting().values()
         ]
         return {"pairings": rows}
@@ -154,5 +156,12 @@ class PairingRequests(Service):
             remedy = "Once it is in, it gives the vote up with `zenmesh federation demote`"
             return Failure(kind=FailureKind.REJECTED, message=f"{command.swarm} has its ticket already. {remedy}")
         self._keep(peers[0], now)  # the newcomer may not have confirmed the code yet
-        result = {"admitted": command.swarm, "state": "invited", "height": self._context.chain.height}
-        return Success(result=result | {name: pairing.invitation[name] for name in ("note", "wait_note")})
+        invited = cast(results.Invitation, pairing.invitation)
+        result: results.PairingAdmitted = {
+            "admitted": command.swarm,
+            "state": "invited",
+            "height": self._context.chain.height,
+            "note": invited["note"],
+            "wait_note": invited["wait_note"],
+        }
+        return Success(result=result)

@@ -28,6 +28,7 @@ from mesh.protocol.work.files import Files
 from wire.ids import PeerId
 from wire.time import SECOND, Instant, seconds
 from wire.types import MessageType
+from zenmesh import results
 
 PATIENCE = seconds(2)
 LOOK_AGAIN = seconds(0.1)  # while something is held
@@ -182,8 +183,9 @@ class Copier(Service):
         rows = {peer: self._row(backup, now) for peer, backup in self._backups.items()}
         return {"backups": rows} if rows else {}
 
-    def _row(self, backup: _Backup, now: Instant) -> dict[str, object]:
+    def _row(self, backup: _Backup, now: Instant) -> results.BackupCopy:
         stream, since = backup.stream, now if backup.behind_since is None else backup.behind_since
+        state: results.CopyState
         if not self._is_valid(backup, now):
             state = "expired"
         elif backup.too_old or stream is None:

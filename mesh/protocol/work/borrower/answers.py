@@ -26,6 +26,8 @@ from wire.time import Instant
 from zenmesh.codes import Code, Coded, code_in
 from zenmesh.common.coded_rows import warning_fields
 from zenmesh.common.old_sentences import recognise
+from zenmesh.results import AgentHistory, AskedReview, TaskEvent, TaskInfo, TaskLimits
+from zenmesh.results import Attempt as AttemptRow
 
 OUTPUT_TAIL = 8192  # bytes of a failed task's output in its row
 
@@ -103,8 +105,8 @@ class Answers:
         group = self._tasks.queue.group_of(task)
         return task.revision + (0 if group is None else group.revision)
 
-    def row(self, task: Task, now: Instant, *, results: bool = True, warning: str = "") -> Row:
-        """Return a task as a row of `zenmesh.results`. With `results`, the task must have its output loaded."""
+    def row(self, task: Task, now: Instant, *, results: bool = True, warning: str = "") -> TaskInfo:
+        """Return a task as a row of the API. With `results`, the task must have its output loaded."""
         live, done, failed = self._store.live(task), task.state is TaskState.DONE, task.state is TaskState.FAILED
         kept = task.roots if self._store.has_files(task, now) else []
         tail = output_of(task)[-OUTPUT_TAIL:] if results and failed else b""
@@ -131,7 +133,7 @@ class Answers:
             "reason": reason and str(reason),
             "reason_code": code_in(reason) or None,
             "expected_ms": self._expected_ms(task, now),
-            "priority": PRIORITIES[task.priority],
+            "priority": PRIORITIES[task.priority].value,
             "key": task.key,
             "attempt": task.attempt,
             "submitted_ms": task.submitted_ms,
@@ -170,7 +172,7 @@ class Answers:
             "first_turn": task.first_turn or None,
             "comparison": None if task.comparison is None else task.comparison.row(),
             "works_on": task.works_on,
-            "review": task.review and _review_row(task.review),
+            "review": None if task.review is None else _review_row(task.review),
             "limits": _limits_row(task),
             "image": (task.project and task.project.image) or None,
             "start_in": task.start_in or None,
@@ -185,7 +187,7 @@ class Answers:
         group = self._tasks.queue.group_of(task)
         return None if group is None else self._tasks.borrowing.requests.forecast.expected_ms(group.want, now)
 
-    def _question_row(self, task: Task) -> Row | None:
+    def _question_row(self, task: Task) -> TaskEvent | None:
         if (asked := self._store.question(task)) is None:
             return None
         return next(event_rows([Line(self._store.live(task).question_seq, *encode(asked))]))
@@ -229,19 +231,24 @@ def _check_command(task: Task) -> str:
     return task.project.check if task.project else ""
 
 
-def _history_row(task: Task, kept: list[bytes]) -> Row | None:
+def _history_row(task: Task, kept: list[bytes]) -> AgentHistory | None:
     if (saved := task.checkpoint) is None or saved.state is None or saved.state not in kept:
         return None
     return {"coding_agent": saved.coding_agent, "root": saved.state.hex()}
 
 
-def _limits_row(task: Task) -> Row:
-    micro = {"max_usd": task.max_micro_usd, "conversation_usd": task.conversation_micro_usd}
-    limits = {"max_tokens": task.max_tokens} | {name: most and most / USD for name, most in micro.items()}
-    return {name: value for name, value in limits.items() if value is not None}
+def _limits_row(task: Task) -> TaskLimits:
+    limits = TaskLimits()
+    if task.max_tokens is not None:
+        limits["max_tokens"] = task.max_tokens
+    if task.max_micro_usd is not None:
+        limits["max_usd"] = task.max_micro_usd / USD
+    if task.conversation_micro_usd is not None:
+        limits["conversation_usd"] = task.conversation_micro_usd / USD
+    return limits
 
 
-def _review_row(review: Review) -> Row:
+def _review_row(review: Review) -> AskedReview:
     return {
         "id": review.id.hex(),
         "state": review.state.value,
@@ -257,7 +264,7 @@ def _review_row(review: Review) -> Row:
     }
 
 
-def _attempt_row(attempt: Attempt) -> Row:
+def _attempt_row(attempt: Attempt) -> AttemptRow:
     return {
         "swarm": attempt.swarm,
         "agent": attempt.agent,

@@ -14,6 +14,7 @@ from mesh.protocol.task_events import KINDS, TALK, Event, Restart, as_line, chec
 from mesh.protocol.work.borrower.task import SUMMARY, Line
 from mesh.protocol.work.messages import MAX_REMARKS, TaskOutput
 from wire.text import shortened
+from zenmesh import results
 
 MAX_CHARACTERS = 256_000  # of the newest lines
 LINE_COST = 32  # added to the length of each line, so that MAX_CHARACTERS also limits the number of lines
@@ -140,13 +141,15 @@ def plain_lines(lines: Iterable[Line]) -> Iterator[Line]:
     return (Line(line.seq, *pair) for line in lines if (pair := as_line(line.kind, line.text)))
 
 
-def event_rows(lines: Iterable[Line]) -> Iterator[dict[str, object]]:
-    """Convert events to rows of `zenmesh.results.TaskEvent`."""
+def event_rows(lines: Iterable[Line]) -> Iterator[results.TaskEvent]:
+    """Convert events to rows of the API."""
     for line in lines:
         if line.kind not in KINDS:
             yield {"seq": line.seq, "kind": line.kind, "text": line.text}
         elif (event := decode(line.kind, line.text)) is not None:
-            yield {"seq": line.seq, "kind": line.kind, "text": "", **to_builtins(event)}
+            row = results.TaskEvent(seq=line.seq, kind=line.kind, text="")
+            row.update(to_builtins(event))
+            yield row
 
 
 def next_line(output: TaskOutput) -> int:

@@ -8,6 +8,7 @@ from mesh.protocol.work.borrower.lease import BorrowedLease, Request
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.messages import LeaseRefusal
 from wire.ids import PeerId
+from zenmesh import results
 
 
 class Granted(Struct, frozen=True):
@@ -76,7 +77,7 @@ class TaskAsks(Struct, frozen=True):
 class PlanEnded(Struct, frozen=True):
     """The last step of a plan has ended. `summary` is the plan's row in a list."""
 
-    summary: dict[str, object]
+    summary: results.PlanSummary
 
 
 class TaskReviewed(Struct, frozen=True):

@@ -97,7 +97,7 @@ class Notifications(Service):
             self._about(task, "turn", _ENDS[task.state], now, out)
 
     def _on_plan_ended(self, notice: PlanEnded, now: Instant, out: Outbox) -> None:
-        name, state = notice.summary["name"], TaskState(str(notice.summary["state"]))
+        name, state = notice.summary["name"], TaskState(notice.summary["state"])
         if self._notifies and state in _ENDS:
             title, message = f"the plan {name} {_ENDS[state]}", f"See its steps: zenmesh plan show {name}"
             self._order(notification("plan", title, message, notice.summary), now, out)

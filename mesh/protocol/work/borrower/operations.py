@@ -14,7 +14,7 @@ from mesh.protocol.core.names import ambiguity, swarm_named, unique_name
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.work.borrower.answers import Answers, Refused, Row, output_of, refusable
+from mesh.protocol.work.borrower.answers import Answers, Refused, output_of, refusable
 from mesh.protocol.work.borrower.live import event_rows, plain_lines
 from mesh.protocol.work.borrower.notices import Attached
 from mesh.protocol.work.borrower.store import TaskStore
@@ -35,6 +35,7 @@ from mesh.protocol.work.commands import (
 )
 from wire.time import SECOND, Instant
 from wire.types import MIB
+from zenmesh import results
 from zenmesh.codes import Code
 from zenmesh.common.old_sentences import frozen
 
@@ -84,7 +85,7 @@ class TaskOperations(Service):
     ) -> None:
         tasks = {task.id: task for task in map(self._answers.find, operation.tasks)}.values()
 
-        def ended(then: Instant) -> Row:
+        def ended(then: Instant) -> results.TaskList:
             rows = []
             for task in _within(room, (self._answers.whole(task) for task in tasks if task.ended)):
                 if not operation.peek:
@@ -111,7 +112,7 @@ class TaskOperations(Service):
             page = _within(room, (self._store.whole(task) or task for task in page))
         rows = [self._answers.row(task, now, results=operation.results) for task in page]
         cursor = found[len(rows) - 1].number if len(rows) < len(found) else None
-        self._answers.reply(request_id, {"tasks": rows[::-1], "next": cursor}, now, out)
+        self._answers.reply(request_id, results.TaskList(tasks=rows[::-1], next=cursor), now, out)
 
     def _at_swarm(self, text: str, search: Search, count: int) -> list[Task]:
         """Search among the tasks of one lender. The archive has only names, so nodes tell namesakes apart."""
@@ -139,7 +140,7 @@ class TaskOperations(Service):
         shown = (line for line in plain_lines(self._lines(task)) if line.kind != "stdout" or not task.ended)
         lines = "".join(f"{line.text}\n" for line in shown)
         log = (task.log or lines) if task.ended else (lines or task.log)
-        self._answers.reply(request_id, {"id": task.id, "log": log}, now, out)
+        self._answers.reply(request_id, results.TaskLog(id=task.id, log=log), now, out)
 
     def _lines(self, task: Task) -> tuple[Line, ...]:
         if not task.ended:
@@ -158,7 +159,7 @@ class TaskOperations(Service):
         def has_news() -> bool:
             return self._store.live(task).seq > operation.after or self._answers.revision(task) != revision
 
-        def events(then: Instant) -> Row:
+        def events(then: Instant) -> results.TaskEvents:
             if operation.attached:
                 self._mark_read(task, then)
             lines = [line for line in self._lines(task) if line.seq > operation.after]
@@ -188,7 +189,7 @@ class TaskOperations(Service):
         inexact = (
             f"{task.at} needs {needed_for(Feature.BYTES)} for exact output: this may differ from what was printed"
         )
-        result = {
+        result: results.TaskOutput = {
             "id": task.id,
             "output": b64encode(output_of(task)).decode() if root is None else None,
             "output_files": None if root is None else root.hex(),
@@ -214,7 +215,7 @@ class TaskOperations(Service):
         error = frozen("error", Code.BATCH_CANCELLED)  # by which an older client stops submitting
         for task in sorted(tasks, key=lambda task: task.state is TaskState.RUNNING):  # none takes a freed agent
             self._tasks.terminate(task, TaskState.CANCELLED, error, now, out)
-        self._answers.reply(request_id, {"batch": name, "cancelled": len(tasks)}, now, out)
+        self._answers.reply(request_id, results.CancelledBatch(batch=name, cancelled=len(tasks)), now, out)
 
 
 def _within(room: int, tasks: Iterable[Task]) -> Iterator[Task]:

@@ -24,6 +24,7 @@ from mesh.protocol.work.commands import ReleaseAgent, RequestAgents
 from mesh.protocol.work.priorities import lease_priority
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant
+from zenmesh import results
 
 
 @dataclass(slots=True)
@@ -128,14 +129,15 @@ class Reservations(Service):
 
     # commands
 
-    def rows(self) -> list[dict[str, object]]:
+    def rows(self) -> list[results.Lease]:
         """Return the held leases as rows for display."""
         return [self._row(borrowed) for borrowed in self._borrowing.held()]
 
-    def booking_rows(self, now: Instant) -> list[dict[str, object]]:
+    def booking_rows(self, now: Instant) -> list[results.Booking]:
         return self._borrowing.bookings.rows(now)
 
-    def _row(self, borrowed: BorrowedLease) -> dict[str, object]:
+    def _row(self, borrowed: BorrowedLease) -> results.Lease:
+        priority = lease_priority(self._context.chain, borrowed.lease.id)
         return {
             "lease": borrowed.lease.id.hex(),
             "type": borrowed.type,
@@ -144,7 +146,7 @@ class Reservations(Service):
             "task": task_of(borrowed.run) or None,
             "cost": borrowed.lease.cost_milli / 1000,
             "ends_ms": None if borrowed.held is None else borrowed.held.ends_ms,
-            "priority": lease_priority(self._context.chain, borrowed.lease.id),
+            "priority": None if priority is None else priority.value,
         }
 
     def _request_agents(self, request_id: int, operation: RequestAgents, now: Instant, out: Outbox) -> None:
@@ -176,7 +178,7 @@ class Reservations(Service):
                 Request(peer, order.want, now, missing, order.request_id), wanted.duration_s, now, out
             )
             return
-        outcome: Outcome = Success(result={"leases": [self._row(borrowed) for borrowed in order.got]})
+        outcome: Outcome = Success(result=results.HeldLeases(leases=list(map(self._row, order.got))))
         if not order.got:
             why = "; ".join(order.refusals) or self._borrowing.why_waiting(order.want)
             message = f"no agent of type {wanted.type} is available: {why}"

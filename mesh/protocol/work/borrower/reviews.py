@@ -23,7 +23,7 @@ from mesh.protocol.core.notices import Departed
 from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.task_events import Reviewed, encode, escaped
-from mesh.protocol.work.borrower.answers import Answers, Refused, Row, refusable
+from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
 from mesh.protocol.work.borrower.conversations.steering import Steering
 from mesh.protocol.work.borrower.notices import TaskEnded, TaskReviewed, TasksHandedOver
 from mesh.protocol.work.borrower.store import TaskStore
@@ -37,6 +37,7 @@ from wire.errors import StoreError
 from wire.ids import PeerId
 from wire.time import SECOND, Instant
 from wire.types import MessageType
+from zenmesh import results
 
 UNWANTED = "its borrower has cancelled or removed the task"
 HANDED_OVER_WITHIN = 600 * SECOND  # after a replaced queen has linked
@@ -204,9 +205,13 @@ class AskedReviews(Service):
         operation = self._waiting.pop(request_id)
         self._context.timers.cancel(("review", request_id))
 
-        def row(then: Instant) -> Row:
+        def row(then: Instant) -> results.TaskReview:
             turn = self._answers.whole(self._turn(operation))
-            diff = {"diff": turn.diff or None, "diff_cut": turn.review is not None and turn.review.cut}
-            return {"task": self._answers.row(turn, then), "open": self._may_change(turn), **diff}
+            return {
+                "task": self._answers.row(turn, then),
+                "open": self._may_change(turn),
+                "diff": turn.diff or None,
+                "diff_cut": turn.review is not None and turn.review.cut,
+            }
 
         self._answers.later(request_id, row)(now, out)

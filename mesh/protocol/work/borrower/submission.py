@@ -17,7 +17,7 @@ from mesh.protocol.core.names import swarm_named
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import dollars, micro_usd
-from mesh.protocol.work.borrower.answers import Answers, Refused, Row, refusable
+from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
 from mesh.protocol.work.borrower.chats import chat_of
 from mesh.protocol.work.borrower.derivation import derive, derive_anew, derive_question
 from mesh.protocol.work.borrower.notices import Attached, CheckSubmitted
@@ -36,6 +36,7 @@ from mesh.protocol.work.priorities import lease_priority
 from wire.ids import PeerId, SwarmId, sha256
 from wire.time import MILLISECOND, SECOND, Instant
 from wire.types import MIB
+from zenmesh import results
 from zenmesh.codes import Code, Coded
 from zenmesh.common.keys import is_default_key
 from zenmesh.common.settings import Derived
@@ -86,7 +87,7 @@ class Submission(Service):
         )
         ((task, warning),) = self._accept(operation, [item], parent, now, out)
 
-        def row(then: Instant) -> Row:
+        def row(then: Instant) -> results.TaskInfo:
             return self._answers.row(self._answers.fetch(task, then), then, warning=warning)
 
         until = now + operation.wait_s * SECOND
@@ -97,7 +98,7 @@ class Submission(Service):
     ) -> None:
         accepted = self._accept(operation, operation.items, parent, now, out)
         rows = [self._answers.row(task, now, results=False, warning=warning) for task, warning in accepted]
-        self._answers.reply(request_id, {"tasks": rows}, now, out)
+        self._answers.reply(request_id, results.TaskList(tasks=rows), now, out)
 
     def next_turn(self, last: Task, remarks: Sequence[Remark], plan: bool, now: Instant, out: Outbox) -> Task:
         """Queue a turn whose prompt is the first remark, with the files and limits of `last`. Raises Refused.

@@ -36,6 +36,7 @@ from mesh.protocol.work.messages import MAX_DELETED, DeleteCopies
 from wire.errors import CorruptLog, StoreError
 from wire.ids import PeerId
 from wire.time import Instant, seconds
+from zenmesh import results
 from zenmesh.codes import Code
 
 PATIENCE = seconds(15)  # for the chunks here and for the lenders' answers, after the tasks are removed
@@ -339,7 +340,7 @@ class Removals(Service):
         self._waiting = [other for other in self._waiting if other is not removal]
         lenders = removal.lenders | {one.lender: one.swarm for one in self._requests.awaited()}
         late = ["their files are still being deleted at this node"] if removal.here else []
-        result = {
+        result: results.Removed = {
             "removed": removal.removed,
             "bytes": removal.size,
             "lenders": [{"swarm": name, "copies": self._requests.standing(peer)} for peer, name in lenders.items()],

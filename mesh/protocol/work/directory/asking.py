@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Annotated
+from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
@@ -25,7 +25,7 @@ from mesh.protocol.core.service import OnCommand, OnNotice, Service
 from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.task_events import Asked
-from mesh.protocol.work.borrower.answers import Answers, Refused, Row, output_of, refusable
+from mesh.protocol.work.borrower.answers import Answers, Refused, output_of, refusable
 from mesh.protocol.work.borrower.conversations.consents import Consents
 from mesh.protocol.work.borrower.notices import TaskEnded
 from mesh.protocol.work.borrower.offers import ReceivedOffers
@@ -39,6 +39,7 @@ from mesh.protocol.work.directory.projects import OfferedProject, Projects
 from mesh.protocol.work.messages import CONVERSATION_S
 from wire.ids import sha256
 from wire.time import SECOND, Instant, seconds
+from zenmesh import results
 
 MAX_QUESTION = 4000  # characters, so that an event shows all of it
 MAX_ANSWER = 100_000  # characters that a caller gets
@@ -134,7 +135,8 @@ class Asking(Service):
             return self._consents.can_ask(asker, now) if given is None else given
 
         usable = (one for one in self._projects.all() if one.answers and not self._why_blocked(one))
-        self._answers.reply(request_id, {"projects": [one.row() for one in usable if is_askable(one)]}, now, out)
+        rows = [one.row() for one in usable if is_askable(one)]
+        self._answers.reply(request_id, results.AskableProjects(projects=rows), now, out)
 
     def _is_named(self, project: OfferedProject, names: Sequence[str] | None) -> bool:
         """Return True if a right names the project. A name without its owner counts only while it is unique."""
@@ -243,7 +245,7 @@ class Asking(Service):
     def _count(self, asker: Task) -> int:
         return sum(bool(task.asked) for task in self._store.search(Search(parent=asker.id), asker.subtasks))
 
-    def _outcome(self, question: Task, now: Instant) -> Row:
+    def _outcome(self, question: Task, now: Instant) -> results.ProjectAnswer:
         question = self._answers.fetch(question, now)
         if not question.read:
             question.read = True
@@ -310,11 +312,11 @@ def _short(project: OfferedProject) -> str:
     return project.name.rpartition("/")[2]
 
 
-def _waiting(project: OfferedProject, why: str) -> Row:
+def _waiting(project: OfferedProject, why: str) -> results.ProjectAnswer:
     return {"project": project.name, "task": None, "state": "waiting", "text": why, "commit": None, "cost": None}
 
 
-def _state(question: Task) -> str:
+def _state(question: Task) -> Literal["answered", "failed"]:
     return "answered" if question.state is TaskState.DONE else "failed"
 
 

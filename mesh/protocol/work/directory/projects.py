@@ -8,12 +8,13 @@ from consensus.membership import Member
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.task_events import escaped
-from mesh.protocol.work.borrower.answers import Refused, Row
+from mesh.protocol.work.borrower.answers import Refused
 from mesh.protocol.work.borrower.offers import ReceivedOffers
 from mesh.protocol.work.directory.catalog import ListedPool
 from mesh.protocol.work.directory.known_pools import KnownPools
 from mesh.protocol.work.messages import Offer
 from wire.ids import SwarmId
+from zenmesh import results
 from zenmesh.common.policy import forbidden_text
 from zenmesh.common.project_names import full_name
 from zenmesh.errors import Rejected, UsageError
@@ -32,9 +33,17 @@ class OfferedProject(NamedTuple):
     answers: bool  # False: the owner's node is too old for questions
     unavailable: str  # why it takes no task now
 
-    def row(self) -> Row:
-        """Return it as a row of `zenmesh.results`."""
-        return {name: None if value == "" else value for name, value in self._asdict().items() if name != "swarm"}
+    def row(self) -> results.OfferedProject:
+        return {
+            "name": self.name,
+            "owner": self.owner,
+            "type": self.type,
+            "about": self.about or None,
+            "commit": self.commit or None,
+            "takes_changes": self.takes_changes,
+            "answers": self.answers,
+            "unavailable": self.unavailable or None,
+        }
 
 
 class Projects:

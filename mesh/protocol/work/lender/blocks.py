@@ -26,6 +26,7 @@ from mesh.protocol.work.lender.roster import Roster
 from wire import cbor
 from wire.ids import SwarmId
 from wire.time import Instant
+from zenmesh import results
 
 
 class Blocked(Struct, frozen=True, array_like=True):
@@ -99,7 +100,7 @@ class Blocks(Service):
         lifted = [name for name in self._inherited() if name == asked.swarm or self._means(name, swarm)]
         for name in lifted:
             self._write(Blocked(name), out)
-        return Success(result={"lifted": bool(lifted)})
+        return Success(result=results.Unblocked(lifted=bool(lifted)))
 
     def _inherited(self) -> list[str]:
         return [block.name for block in self._begun.values() if block.node not in ("", self._context.me.peer)]

@@ -69,6 +69,7 @@ from mesh.protocol.work.senders import Sender, guarded
 from wire.ids import PeerId
 from wire.time import SECOND, Instant
 from wire.types import MessageType
+from zenmesh import results
 
 OWNER_GRACE = LEASE_TTL // 100 + 2 * SECOND  # clocks differ by a hundredth at most
 MAX_ANSWERS = 512  # grants kept for repeated requests; each takes about 700 bytes
@@ -181,14 +182,15 @@ class Lending(Service):
         agents = (agent for agent in self._roster.present() if agent.pool.type == type_ and agent.problem)
         return next((f"{agent.name}: {agent.problem}" for agent in agents), "")
 
-    def recent_runs(self) -> list[dict[str, object]]:
+    def recent_runs(self) -> list[results.RecentRun]:
         """The last runs on this node's agents, for people."""
         return self._runs.recent()
 
-    def rows(self) -> list[dict[str, object]]:
+    def rows(self) -> list[results.Agent]:
         """This node's agents for people."""
         return [
             {
+                "swarm": self._context.me.name,
                 "agent": agent.name,
                 "type": agent.pool.type,
                 "state": agent.state,
@@ -214,23 +216,23 @@ class Lending(Service):
             return self._context.name_of_peer(agent.loan.borrower)
         return None if agent.booked is None else self._context.name_of(agent.booked[1])
 
-    def lease_rows(self, now: Instant) -> list[dict[str, object]]:
+    def lease_rows(self, now: Instant) -> list[results.Lease]:
         """List the leases for display, without those of this node's own tasks."""
-        me, wall_ms = self._context.me.peer, self._context.wall_ms(now)
-        return [
-            {
-                "lease": lent.lease.id.hex(),
-                "type": lent.agent.pool.type,
-                "swarm": self._context.name_of_peer(lent.borrower),
-                "agent": lent.agent.name,
-                "task": None if lent.run is None else lent.run.order.task,
-                "cost": lent.lease.cost_milli / 1000,
-                "ends_ms": wall_ms + (lent.promised - now) // 1000,
-                "priority": lease_priority(self._context.chain, lent.lease.id),
-            }
-            for lent in self._roster.leases.values()
-            if lent.borrower != me
-        ]
+        me = self._context.me.peer
+        return [self._lease_row(lent, now) for lent in self._roster.leases.values() if lent.borrower != me]
+
+    def _lease_row(self, lent: LentLease, now: Instant) -> results.Lease:
+        priority = lease_priority(self._context.chain, lent.lease.id)
+        return {
+            "lease": lent.lease.id.hex(),
+            "type": lent.agent.pool.type,
+            "swarm": self._context.name_of_peer(lent.borrower),
+            "agent": lent.agent.name,
+            "task": None if lent.run is None else lent.run.order.task,
+            "cost": lent.lease.cost_milli / 1000,
+            "ends_ms": self._context.wall_ms(now) + (lent.promised - now) // 1000,
+            "priority": None if priority is None else priority.value,
+        }
 
     # granting a lease
 

@@ -22,6 +22,7 @@ from wire.ids import PeerId, SwarmId
 from wire.manifest import MAX_SIZE
 from wire.time import SECOND, Instant
 from wire.types import MIB
+from zenmesh import results
 
 Covers = Callable[[PeerId, str, str], bool]  # selects work by its borrower, task and conversation; "" is unknown
 
@@ -75,7 +76,7 @@ class Agent:
         return None if self.loan is None else self.loan.run
 
     @property
-    def state(self) -> str:
+    def state(self) -> results.AgentState:
         """Return its state as one word for display."""
         if self.loan is not None:
             return "leased" if self.loan.run is None else "busy"
@@ -129,7 +130,7 @@ class Run:
     spent: Usage = NO_USAGE  # at this node
     permille: int = 0
     note: str = ""
-    row: dict[str, object] = field(default_factory=dict)  # in the list of recent runs
+    row: results.RecentRun | None = None  # in the list of recent runs
     admitted: Instant = 0
     entry: int = 0  # its number in the lender's history; 0: it has none
     saved: list[Checkpoint] = field(default_factory=list)  # its latest checkpoints, which the borrower may fetch

@@ -82,6 +82,7 @@ from mesh.protocol.work.senders import Sender, guarded
 from wire.ids import PeerId
 from wire.time import SECOND, Instant
 from wire.types import MessageType
+from zenmesh import results
 from zenmesh.codes import Code, Coded, code_in
 from zenmesh.common.old_sentences import frozen
 
@@ -114,7 +115,7 @@ class Runs(Service):
         self._questions = Questions(context, direct)
         self._steering = Steering(context, parts.files)
         self._fetching: list[Run] = []  # once for each directory on its way, also after the run's end
-        self._recent: deque[dict[str, object]] = deque(maxlen=RECENT)
+        self._recent: deque[results.RecentRun] = deque(maxlen=RECENT)
         self._stopped: dict[tuple[bytes | None, str], str] = {}  # the error, by swarm and task
         self.over_quota: Callable[[PeerId, TaskOrder, Pool], TaskResult | None] = lambda peer, order, pool: None
         parts.files.keep_found(self.name, self._needed)
@@ -205,9 +206,9 @@ class Runs(Service):
 
     # for leases and moves
 
-    def recent(self) -> list[dict[str, object]]:
+    def recent(self) -> list[results.RecentRun]:
         """Return the recent runs as rows for display."""
-        return [dict(row) for row in self._recent]
+        return [row.copy() for row in self._recent]
 
     def knows(self, name: str) -> bool:
         """Return True if the run is waiting, running or stopping here, or has an unacknowledged result."""
@@ -699,7 +700,8 @@ class Runs(Service):
 
     def _over(self, run: Run, outcome: str, now: Instant, out: Outbox, error: str = "") -> None:
         """Release all that a run holds, however it left this node."""
-        run.row.update(ended_ms=self._context.wall_ms(now), outcome=outcome)
+        if run.row is not None:
+            run.row.update({"ended_ms": self._context.wall_ms(now), "outcome": outcome})
         self._lender.history.ended(run, outcome, error, now, out)
         self._expect(run, out, comes=False)
         self._context.timers.cancel(("on its way", run.name))

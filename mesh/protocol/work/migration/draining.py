@@ -29,6 +29,7 @@ from mesh.protocol.work.migration.departures import Work
 from mesh.protocol.work.migration.source import Move, Moves, MoveState
 from wire import cbor
 from wire.time import MILLISECOND, Instant, seconds
+from zenmesh import results
 
 LOOK_WHILE_MOVING = seconds(0.25)
 LOOK = seconds(2)
@@ -182,7 +183,7 @@ class Draining(Service):
         return queued + coming + sum(move.state is MoveState.MOVING for move in self._moves.all())
 
     def _reply(self, request_id: int, out: Outbox) -> None:
-        staying = [
+        staying: list[results.Staying] = [
             {
                 "agent": work.loan.agent.name if isinstance(work, Run) else None,
                 "conversation": None if isinstance(work, Run) else work.id,
@@ -192,7 +193,7 @@ class Draining(Service):
             for work, attempts in self._attempts.items()
             if attempts.cause
         ]
-        result = {
+        result: results.Drain = {
             "draining": self._availability.draining,
             "migrations": [self._moves.row(move) for move in self._moves.all() if move.id not in self._earlier],
             "working": len(self._lender.roster.runs),

@@ -65,6 +65,7 @@ from wire import cbor
 from wire.ids import PeerId
 from wire.time import Instant, seconds
 from wire.types import MessageType
+from zenmesh import results
 
 ANSWER = seconds(10)  # the timeout for MOVE_ANSWER
 PATIENCE = seconds(120)  # the timeout for a silent destination; then the agent resumes at the source
@@ -586,7 +587,7 @@ class Moves(Service):
             out.reply(request_id, Success(result=self.row(move)))
         move.waiters.clear()
 
-    def row(self, move: Move) -> dict[str, object]:
+    def row(self, move: Move) -> results.Move:
         """Return a move as a row for the API."""
         return {
             "id": move.id.hex(),
@@ -605,7 +606,7 @@ class Moves(Service):
     def _show(self, request_id: int, operation: GetMoves, now: Instant, out: Outbox) -> None:
         beginning = operation.move or ""
         rows = [self.row(move) for move in self._moves.values() if move.id.hex().startswith(beginning)]
-        out.reply(request_id, Success(result={"migrations": rows}))
+        out.reply(request_id, Success(result=results.Moves(migrations=rows)))
 
     def _find(self, request_id: int, beginning: str, out: Outbox) -> Move | None:
         found = [move for move in self._moves.values() if move.id.hex().startswith(beginning)]

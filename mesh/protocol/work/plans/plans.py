@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from typing import cast
 
 from msgspec import Struct
 
@@ -20,7 +21,7 @@ from mesh.protocol.core.service import OnCommand, OnNotice, Service
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import USD, dollars, micro_usd
-from mesh.protocol.work.borrower.answers import Answers, Refused, Row, refusable
+from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
 from mesh.protocol.work.borrower.notices import PlanEnded, TaskCharged, TaskEnded, TaskReviewed, TasksRemoved
 from mesh.protocol.work.borrower.step_inputs import changed_inputs
 from mesh.protocol.work.borrower.store import TaskStore
@@ -36,6 +37,7 @@ from mesh.protocol.work.plans.records import Plan, Step
 from wire import cbor
 from wire.errors import StoreError
 from wire.time import SECOND, Instant
+from zenmesh import results
 from zenmesh.codes import Code, Coded, code_in
 
 KEPT = 100  # the most ended plans that are kept
@@ -159,7 +161,9 @@ class Plans(Service):
             self._save(plan, now, out)
             self._tasks.may_begin(now, out)
         row = self._row(plan)
-        self._answers.reply(request_id, {**row, "new": [task.name for task in new], "again": again}, now, out)
+        row["new"] = [task.name for task in new]
+        row["again"] = again
+        self._answers.reply(request_id, row, now, out)
 
     def _has_moved(self, before: Plan, operation: RunPlan) -> bool:
         """Return True if a plan has the same steps on the same repositories, and an earlier queen has run it last."""
@@ -296,7 +300,7 @@ class Plans(Service):
         open_ = self._find(operation.name).open
         last = [task for step in open_[-1:] if (task := self._store.active(step.task))]
 
-        def row(_: Instant) -> Row:
+        def row(_: Instant) -> results.PlanInfo:
             plan = self._find(operation.name)
             for task in last:  # record its end now, because TaskEnded is delivered after this answer
                 if (step := self._open.get(plan.name, {}).get(task.id)) is not None:
@@ -311,7 +315,7 @@ class Plans(Service):
 
     def _list(self, request_id: int, _: ListPlans, now: Instant, out: Outbox) -> None:
         plans = sorted(self._plans.values(), key=lambda plan: -plan.started_ms)
-        self._answers.reply(request_id, {"plans": [self._summary(plan) for plan in plans]}, now, out)
+        self._answers.reply(request_id, results.PlanList(plans=list(map(self._summary, plans))), now, out)
 
     def _state_of(self, step: Step) -> TaskState:
         task = self._store.active(step.task)
@@ -319,7 +323,7 @@ class Plans(Service):
             return TaskState.RUNNING
         return step.state if task is None else task.state
 
-    def _summary(self, plan: Plan) -> Row:
+    def _summary(self, plan: Plan) -> results.PlanSummary:
         counts = Counter(map(self._state_of, plan.steps))
         worst = next((state for state in (TaskState.FAILED, TaskState.CANCELLED) if counts[state]), TaskState.DONE)
         return {
@@ -331,13 +335,17 @@ class Plans(Service):
             "max_usd": None if plan.max_micro_usd is None else plan.max_micro_usd / USD,
         }
 
-    def _row(self, plan: Plan) -> Row:
-        steps = [self._step_row(step) for step in plan.steps]
-        held = sum(map(self._budgets.reserved_by, plan.unsettled))
-        reserved = f"earlier runs may have spent {dollars(held)} more than they have reported, so that stays reserved"
-        return {**self._summary(plan), "steps": steps, "warnings": [*plan.warnings, *[reserved] * bool(held)]}
+    def _row(self, plan: Plan) -> results.PlanInfo:
+        row = cast(results.PlanInfo, self._summary(plan))
+        row["steps"] = [self._step_row(step) for step in plan.steps]
+        row["warnings"] = list(plan.warnings)
+        if held := sum(map(self._budgets.reserved_by, plan.unsettled)):
+            row["warnings"].append(
+                f"earlier runs may have spent {dollars(held)} more than they have reported, so that stays reserved"
+            )
+        return row
 
-    def _step_row(self, step: Step) -> Row:
+    def _step_row(self, step: Step) -> results.PlanStepInfo:
         task = self._store.active(step.task)
         reason = step.error if task is None else self._answers.reason(task)
         return {
@@ -352,7 +360,7 @@ class Plans(Service):
             "reason": str(reason) if reason else None,
             "reason_code": code_in(reason) or None,
             "usd": self._budgets.spent_by(step) / USD,
-            "review": step.review and step.review.value,
+            "review": None if step.review is None else step.review.value,
             "warnings": list(step.warnings if task is None else _warnings(task)),
         }
 

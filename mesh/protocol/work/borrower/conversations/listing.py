@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from typing import Annotated
+from typing import Annotated, cast
 
 from msgspec import Meta
 
@@ -17,13 +17,14 @@ from mesh.protocol.commands import FailureKind, ServiceOperation, operation
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import NO_USAGE
-from mesh.protocol.work.borrower.answers import Answers, Refused, Row, refusable
+from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.commands import Cursor, Id
 from wire.text import shortened
 from wire.time import Instant
 from wire.types import MIB
+from zenmesh import results
 
 MAX_TURNS = 10_000  # only this many of a conversation's newest turns are read
 TURNS_BYTES = 16 * MIB  # of prompts and results in one answer
@@ -77,7 +78,7 @@ class ConversationList(Service):
         found = list(islice(self._newest(operation), operation.limit + 1))
         rows = [self._row(turns, now) for turns in found[: operation.limit]]
         cursor = found[-2][-1].number if len(found) > operation.limit else None
-        self._answers.reply(request_id, {"conversations": rows, "next": cursor}, now, out)
+        self._answers.reply(request_id, results.ConversationList(conversations=rows, next=cursor), now, out)
 
     def _newest(self, operation: ListConversations) -> Iterator[list[Task]]:
         """Yield each conversation's turns, newest conversation first. Skip archived turns that are no longer last."""
@@ -92,15 +93,17 @@ class ConversationList(Service):
     def _show(self, request_id: int, operation: ShowConversation, now: Instant, out: Outbox) -> None:
         turns = self._turns_with(operation.conversation)
         after = 0 if operation.after is None else self._answers.find(operation.after).number
-        rows: list[Row] = []
+        rows: list[results.Turn] = []
         room = TURNS_BYTES
         for turn in reversed(turns):
             if turn.number <= after or room < 0:
                 break
             whole = (self._store.whole(turn) if operation.results else None) or turn
-            rows.append(self._answers.row(whole, now, results=operation.results) | {"prompt": turn.whole_prompt})
+            rows.append({**self._answers.row(whole, now, results=operation.results), "prompt": turn.whole_prompt})
             room -= len(whole.value or b"") + len(turn.whole_prompt)
-        self._answers.reply(request_id, self._row(turns, now) | {"turns": rows[::-1]}, now, out)
+        result = cast(results.ConversationTurns, self._row(turns, now))
+        result["turns"] = rows[::-1]
+        self._answers.reply(request_id, result, now, out)
 
     def _dismiss(self, request_id: int, operation: DismissConversation, now: Instant, out: Outbox) -> None:
         *earlier, last = self._turns_with(operation.conversation)
@@ -126,7 +129,7 @@ class ConversationList(Service):
         first = self._store.get(id_) if turns and turns[0].id != id_ else None
         return turns if first is None else [first, *turns]
 
-    def _row(self, turns: Sequence[Task], now: Instant) -> Row:
+    def _row(self, turns: Sequence[Task], now: Instant) -> results.ConversationInfo:
         first, last = turns[0], turns[-1]
         usage = sum((turn.usage for turn in turns), NO_USAGE)
         worked = next((turn for turn in reversed(turns) if turn.result_files and turn.files), None)

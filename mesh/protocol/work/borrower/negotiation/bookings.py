@@ -29,6 +29,7 @@ from wire import cbor
 from wire.ids import PeerId
 from wire.time import MILLISECOND, Instant
 from wire.types import MessageType
+from zenmesh import results
 
 UNKNOWN = "its lender no longer has it"
 WITHHELD = "its lender drains, and gives out no agent until that ends"
@@ -78,10 +79,10 @@ class HeldBookings(Service):
 
     # for commands
 
-    def rows(self, now: Instant) -> list[dict[str, object]]:
+    def rows(self, now: Instant) -> list[results.Booking]:
         return [self.row(one, now) for one in sorted(self._bookings.values(), key=lambda one: one.starts_ms)]
 
-    def row(self, booking: HeldBooking, now: Instant) -> dict[str, object]:
+    def row(self, booking: HeldBooking, now: Instant) -> results.Booking:
         is_open = booking.is_open(self._context.wall_ms(now))
         return {
             "booking": booking.id.hex(),

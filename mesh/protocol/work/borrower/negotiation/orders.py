@@ -32,6 +32,7 @@ from mesh.protocol.work.senders import Sender, guarded
 from wire.ids import PeerId
 from wire.time import Instant, seconds
 from wire.types import MessageType
+from zenmesh import results
 
 LATE_MS = 60_000  # a start that has passed by less means "now": people type whole minutes
 LAST_TRY = seconds(30)  # after the command; no further lender is asked
@@ -178,7 +179,7 @@ class BookingOrders(Service):
     def _outcome(self, order: _Order, quotes: list[Quote], now: Instant) -> Outcome:
         name, wall_ms = self._context.name_of_peer, self._context.wall_ms(now)
         if order.booked or (quotes and not order.operation.book):
-            result = {
+            result: results.Negotiation = {
                 "bookings": [self._held.row(one, now) for one in order.booked],
                 "offers": [self._row(order, quote) for quote in quotes],
                 "refusals": [{"swarm": name(peer), "reason": why} for peer, why in order.refusals.items()],
@@ -196,7 +197,7 @@ class BookingOrders(Service):
             retry_after_s=None if late_ms is None or order.operation.at_ms is not None else max(1.0, late_ms / 1000),
         )
 
-    def _row(self, order: _Order, quote: Quote) -> dict[str, object]:
+    def _row(self, order: _Order, quote: Quote) -> results.WindowOffer:
         return {
             "type": order.operation.type,
             "swarm": self._context.name_of_peer(quote.lender),

@@ -11,11 +11,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
-from typing import Annotated, Any
+from typing import Annotated, Any, cast
 
 import msgspec
 from msgspec import Meta, Struct
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from mesh.protocol.agent_io import MAX_RECORDED, RunEnded, RunUsage
 from mesh.protocol.commands import ServiceOperation, Success, operation
@@ -34,6 +34,7 @@ from mesh.protocol.work.messages import TaskOrder
 from mesh.protocol.work.usage import DAY_MS, KEEP_DAYS
 from wire import cbor
 from wire.time import Instant
+from zenmesh import results
 from zenmesh.common.draft_jobs import job_of
 
 MAX_ENTRIES = 10_000  # per borrower, so that one borrower cannot push out the entries of others
@@ -205,9 +206,9 @@ class History(Service):
             if is_named(entry.task) and not entry.deleted:
                 self._write(replace(entry, counts=_counts(entry), deleted=True), out)
 
-    def shown(self, run: Run, now: Instant) -> dict[str, object]:
+    def shown(self, run: Run, now: Instant) -> results.LentRun:
         """Return the API row of a run that has not ended."""
-        progress = {
+        progress: results.LentProgress = {
             "branch": run.pool.base or None,
             "files_changed": len(run.edits),
             "added": sum(added for added, _ in run.edits.values()),
@@ -258,9 +259,9 @@ class History(Service):
         self._activity.forget(entry.swarm, entry.number)
 
     def _show(self, request_id: int, asked: LentShow, now: Instant, out: Outbox) -> None:
-        self._list(request_id, LentList(task=asked.task), now, out, (COMMANDS, FILES, QUESTION))
+        self._list(request_id, LentList(task=asked.task), now, out, detailed=True)
 
-    def _list(self, request_id: int, asked: LentList, now: Instant, out: Outbox, kinds: Sequence[str] = ()) -> None:
+    def _list(self, request_id: int, asked: LentList, now: Instant, out: Outbox, *, detailed: bool = False) -> None:
         if asked.swarm is not None and (unclear := ambiguity(self._context.chain, asked.swarm)):
             out.reply(request_id, unclear)
             return
@@ -270,20 +271,23 @@ class History(Service):
             named = swarm in (None, entry.swarm) and asked.type in (None, entry.type)
             return named and entry.task.startswith(asked.task or "")
 
-        def activity(entry: Entry) -> dict[str, object]:
-            texts = {kind: list(self._activity.of(entry.swarm, entry.number, kind)) for kind in kinds}
-            return {kind: "".join(parts) if kind == QUESTION else parts for kind, parts in texts.items()}
+        def with_activity(row: results.LentRun, entry: Entry) -> results.LentRun:
+            if detailed:
+                row["commands"] = list(self._activity.of(entry.swarm, entry.number, COMMANDS))
+                row["files"] = list(self._activity.of(entry.swarm, entry.number, FILES))
+                row["question"] = "".join(self._activity.of(entry.swarm, entry.number, QUESTION))
+            return row
 
         self._forget_old(now)
         runs, before = self._roster.runs.values(), self._next if asked.before is None else asked.before
         working = {run.entry for run in runs}
         ended = (one for one in reversed(self._entries.values()) if one.number < before and one.number not in working)
         page = list(islice(filter(fits, ended), asked.limit + 1))
-        rows = [_shown(entry, running=False) | activity(entry) for entry in reversed(page[: asked.limit])]
+        rows = [with_activity(_shown(entry, running=False), entry) for entry in reversed(page[: asked.limit])]
         if asked.before is None:
             current = ((run, self._entry_of(run, now)) for run in runs)
-            rows += [self.shown(run, now) | activity(entry) for run, entry in current if fits(entry)]
-        result = {"runs": rows, "next": page[-2].number if len(page) > asked.limit else None}
+            rows += [with_activity(self.shown(run, now), entry) for run, entry in current if fits(entry)]
+        result: results.LentRuns = {"runs": rows, "next": page[-2].number if len(page) > asked.limit else None}
         out.reply(request_id, Success(result=result))
 
 
@@ -305,8 +309,9 @@ def _counts(entry: Entry) -> Counts:
     return replace(entry.counts, hosts=max(entry.counts.hosts, len(entry.hosts)))
 
 
-def _shown(entry: Entry, *, running: bool) -> dict[str, object]:
+def _shown(entry: Entry, *, running: bool) -> results.LentRun:
     interrupted = not (running or entry.outcome)
+    counts = _counts(entry)
     return {
         "task": entry.task,
         "borrower": entry.borrower,
@@ -315,12 +320,17 @@ def _shown(entry: Entry, *, running: bool) -> dict[str, object]:
         "summary": entry.summary,
         "started_ms": entry.started_ms,
         "ended_ms": None if running else entry.changed_ms,
-        "state": "running" if running else entry.outcome or "lost",
+        "state": "running" if running else cast(results.RunState, entry.outcome or "lost"),
         "error": "the node stopped" if interrupted else entry.error or None,
         "models": list(entry.models),
         "hosts": list(entry.hosts),
         "refused_hosts": list(entry.refused_hosts),
-        "counts": asdict(_counts(entry)),
+        "counts": {
+            "commands": counts.commands,
+            "files": counts.files,
+            "hosts": counts.hosts,
+            "refused_hosts": counts.refused_hosts,
+        },
         "deleted": entry.deleted,
         "read_only": entry.read_only,
         "usage": entry.usage.tokens_shown() if entry.usage.total else None,

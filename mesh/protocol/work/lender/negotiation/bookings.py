@@ -44,6 +44,7 @@ from wire import cbor
 from wire.ids import PeerId, SwarmId
 from wire.time import MILLISECOND, Instant
 from wire.types import MessageType
+from zenmesh import results
 
 UNUSED = f"it expired, because no task used it in its first {UNUSED_MS // 60_000} minutes"
 NOT_LENT = "its agents are no longer lent on these terms"
@@ -153,7 +154,7 @@ class LentBookings(Service):
         if self._lender.availability.draining and (given := self._given()):
             yield f"{len(given)} booking(s) get no agent while this node drains: see `zenmesh leases`"
 
-    def rows(self) -> list[dict[str, object]]:
+    def rows(self) -> list[results.Booking]:
         """List the bookings of other swarms for display."""
         return [self._row(one) for one in sorted(self._given(), key=lambda one: one.starts_ms)]
 
@@ -167,7 +168,7 @@ class LentBookings(Service):
             return Failure(kind=FailureKind.USAGE, message=f"{message}: see `zenmesh leases`")
         return Success(result=self._row(self._end(found[0], CANCELLED, now, out)))
 
-    def _row(self, booking: Booking) -> dict[str, object]:
+    def _row(self, booking: Booking) -> results.Booking:
         return {
             "booking": booking.id.hex(),
             "type": booking.type,

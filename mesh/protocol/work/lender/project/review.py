@@ -26,6 +26,7 @@ from mesh.protocol.work.messages import (
 from mesh.protocol.work.review_io import NO_ANSWER
 from mesh.protocol.work.transitions import Transitions
 from wire.ids import sha256
+from zenmesh import results
 
 MAX_ANSWER = 16_000  # characters of the agent's answer that the owner reads
 
@@ -125,8 +126,8 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
         unchecked = ". The check did not run on a merge of both" if self.check else ""
         return f"{base} has moved on to {moved[:8]}, which the change lacks{unchecked}"
 
-    def row(self, *, with_diff: bool = True, moved: str = "") -> dict[str, object]:
-        """Return the review as a row of `zenmesh.results.Review`. `moved` is the commit of a base that moved."""
+    def row(self, *, with_diff: bool = True, moved: str = "") -> results.Review:
+        """Return the review as a row of the API. `moved` is the commit of a base that moved."""
         draft, change = self.draft, self.change
         warnings = draft.lacks, self._about_base(moved or self.moved), self._about_withheld(named=True), *change.notes
         return {
@@ -159,7 +160,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
             "comment": self.comment or None,
             "branch": self.branch or None,
             "commit": self.commit or None,
-            "replaced_by": self.replaced_by and self.replaced_by.hex(),
+            "replaced_by": None if self.replaced_by is None else self.replaced_by.hex(),
             "told": not (self.is_open or self.is_owed),
             "note": self.note or None,
             "warnings": list(filter(None, warnings)),

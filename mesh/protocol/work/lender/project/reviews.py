@@ -43,6 +43,7 @@ from wire import cbor
 from wire.ids import PeerId
 from wire.time import MILLISECOND, SECOND, Instant, seconds
 from wire.types import MessageType
+from zenmesh import results
 
 MAX_WAITING = 20  # open reviews per borrower; further tasks of that borrower wait
 MAX_DECIDED = 100  # decided reviews that are kept per borrower
@@ -231,7 +232,7 @@ class Reviews(Service):
 
         def answer(moved: Mapping[Based, str]) -> Outcome:
             rows = [one.row(with_diff=False, moved=moved.get(self._based(one), "") * one.is_open) for one in reviews]
-            return Success(result={"reviews": rows})
+            return Success(result=results.Reviews(reviews=rows))
 
         self._compare(request_id, reviews, answer, out)
 
