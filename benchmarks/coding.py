@@ -19,7 +19,6 @@ import psutil
 
 from benchmarks.report import Figure, lacks, left_out, milliseconds, percentile
 from mesh.agents.gateway import bridge
-from mesh.agents.presets import PRESETS
 from mesh.agents.sandbox.launch import launch_of
 from mesh.protocol.agent_io import Mode, Pool
 from tests.support import npm
@@ -28,6 +27,7 @@ from tests.support.gateways import gateway
 from tests.support.loopback import loopback_only
 from tests.support.processes import Federation, Home
 from tests.support.scripted_model import Say, ScriptedModel, Shell
+from zenmesh.presets import PRESETS
 
 FILES, TURNS = 5000, 5
 REQUESTS = 200

@@ -23,7 +23,6 @@ import zenmesh
 from benchmarks.coding import lacks_agents
 from benchmarks.report import Figure, left_out, milliseconds, over
 from benchmarks.repositories import make_repository
-from mesh.agents.presets import PRESETS
 from mesh.agents.sandbox.launch import launch_of
 from mesh.protocol.agent_io import Mode, Pool
 from tests.support import npm
@@ -31,6 +30,7 @@ from tests.support.coding import KEY, lend
 from tests.support.loopback import loopback_only
 from tests.support.processes import Federation
 from tests.support.scripted_model import Answer, Say, ScriptedModel, Shell, Step
+from zenmesh.presets import PRESETS
 
 FILES, TURNS = 5_000, 7
 PAUSE_S = 2.5  # before each turn, as a person reads and types

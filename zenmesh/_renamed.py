@@ -246,6 +246,11 @@ MODULES = {
 # By current module: each old name and its new name, qualified if it moved to another module.
 NAMES = {
     "chaos.trace": {"type_name": "wire.frame.type_name"},
+    "mesh.agents.acp.prompts": {"TITLE": "SESSION_TITLE"},
+    "mesh.agents.presets": {
+        "PRESETS": "zenmesh.presets.PRESETS",
+        "LONGEST_ANSWER": "zenmesh.presets.preset.LONGEST_ANSWER",
+    },
     "frontends.cli.lending.lend_program": {"ASK_S": "mesh.agents.sandbox.tool_search.ASK_S"},
     "frontends.cli.lending.lend_tools": {"find_tools": "mesh.agents.sandbox.tool_search.find_tools"},
     "frontends.chat.commands": {
@@ -646,6 +651,9 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
     "mesh.protocol.work.plans.plans": {"Plans.on_release": attrgetter("_budgets.assign")},
     "mesh.protocol.work.usage": {
         "Ledger.spent_today": lambda ledger: lambda *given, **named: ledger.usage_today(*given, **named).total
+    },
+    "zenmesh.presets.preset": {
+        "Preset.variables": lambda preset: partial(_load("mesh.agents.presets.variables_of"), preset)
     },
     "zenmesh.files.borrower.patch": {
         **{f"Patch.{name}": attrgetter(f"conversation.sent.{name}") for name in ("base", "base_paths", "checkout")},

@@ -32,6 +32,7 @@ from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import holds_root_key
 from mesh.storage.files import FILE_MODE, POSIX, disk_errors, replace_file
 from wire.errors import ConfigError
+from zenmesh.presets import PRESETS
 
 MANIFEST = "MANIFEST"
 ARCHIVED_CONFIG = "config.archived.toml"  # the config.toml of an archive, if the home had one already
@@ -40,7 +41,7 @@ _KIND = "home archive"
 _UNPACKED = ".unpacked"  # inside the new home, which may be the only directory of its disk that this user can write
 _LEFT_OUT = re.compile(
     r"lock|restored|config\.archived\.toml|access|service\.env|lost\+found|control\..*|.*\.damaged|[^/]*\.tar"
-    r"|node\.log(\.1)?|(claude|codex|gemini)\.key"  # the API key of a first chat, like those in service.env
+    rf"|node\.log(\.1)?|({'|'.join(PRESETS)})\.key"  # the API key of a first chat, like those in service.env
     r"|(?!agents/)(.*/)?\..*"  # hidden files: unfinished writes, and files of editors and desktops
     r"|agents/(\.private|[^/]+(/(work|task|out)|-standby/\d+|\.log(\.1)?))"
 )

@@ -28,7 +28,6 @@ from mesh.agents.gateway.apis import APIS
 from mesh.agents.gateway.named_prices import named_price
 from mesh.agents.gateway.own_settings import INDEXES
 from mesh.agents.gateway.private.tokens import IndexToken
-from mesh.agents.presets import PRESETS
 from mesh.agents.sandbox.packages import index_host
 from mesh.protocol.agent_io import (
     IMAGES_MIB,
@@ -53,6 +52,7 @@ from wire.text import clean, escape, saved_text
 from zenmesh.codes import Code, Coded
 from zenmesh.common.project_names import LETTERS, MAX_NAME, default_name
 from zenmesh.images.names import ANY, rule_of
+from zenmesh.presets import PRESETS, listed
 
 DEFAULT_PORT = 4150
 DEFAULT_LISTEN = (f"/ip4/0.0.0.0/tcp/{DEFAULT_PORT}", f"/ip6/::/tcp/{DEFAULT_PORT}")
@@ -670,7 +670,8 @@ def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
     if (pool.usd_per_day or pool.prices) and not pool.model_api:
         yield "usd_per_day" if pool.usd_per_day else "prices", "only an agent with a model has a cost in dollars"
     if pool.context_window and (pool.preset not in PRESETS or not PRESETS[pool.preset].takes_window):
-        yield "context_window", "only the presets claude, codex and opencode can be told their context window"
+        takers = listed((name for name, preset in PRESETS.items() if preset.takes_window), "and")
+        yield "context_window", f"only the presets {takers} can be told their context window"
     if 0 < pool.context_window < 1024:
         yield "context_window", "a number of tokens, such as 65536"
     if pool.efforts and Ability.EFFORT not in abilities_of(pool):

@@ -26,10 +26,10 @@ from mesh.agents.gateway.mirrors.names import NPM, PYPI
 from mesh.agents.gateway.own_settings import PROGRAMS, own_proxy, values_of
 from mesh.agents.gateway.price_table import PACKAGE, version_in
 from mesh.agents.gateway.private.tokens import BUNDLE, TRUST
-from mesh.agents.presets import Preset
 from mesh.agents.sandbox.tools import interpreter_of
 from wire.errors import ZenmeshError
 from zenmesh.common.directories import data_directory
+from zenmesh.presets.preset import Preset
 
 NODE = 26  # the major version that the agents are tested with
 RATTLER = "py-rattler==0.30.0"  # conda's own library. It is large, so it is fetched for this one use

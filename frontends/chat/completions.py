@@ -18,11 +18,15 @@ from frontends.text.controls import harmless
 from zenmesh import ZenmeshError
 from zenmesh.files.git import git
 from zenmesh.personal.sending import Named, Personal
+from zenmesh.presets import PRESETS
 
 FRESH_S = 5  # how long a list of files is used
 MATCHES = 50
 
-_OF_PROJECT = {"commands": (".claude/commands", ".opencode/commands"), "skills": (".claude/skills",)}
+_OF_PROJECT = {
+    "commands": [folder for preset in PRESETS.values() for folder in preset.project.commands],
+    "skills": [folder for preset in PRESETS.values() for folder in preset.project.skills],
+}
 
 
 class Completions(Completer):

@@ -11,6 +11,7 @@ from frontends.text.controls import harmless
 from frontends.text.costs import usd_text
 from frontends.text.turns import commit_text, question_lines
 from wire.text import counted
+from zenmesh.presets import PRESETS
 
 if TYPE_CHECKING:
     from rich.text import Text
@@ -31,7 +32,7 @@ Row = tuple[tuple[str, str], ...]  # pieces of one line: text and style
 _AWAITED = {"setup": "the set-up", "model": "the model", "rate_limit": "a rate limit", "check": "the check"}
 _MARKS = {"pending": ("☐", "[ ]", ""), "in_progress": ("▸", "[>]", "bold"), "completed": ("✔", "[x]", "dim strike")}
 _NOTE = "[zenmesh] "
-_PLANS = "/home/agent/.claude/plans/"  # Claude Code drafts a plan there, and the event `plan` then shows it
+_PLANS = tuple(preset.dialect.plan_drafts for preset in PRESETS.values() if preset.dialect.plan_drafts)
 _SIGNS = {"+": "green", "-": "red", "@": "dim"}
 
 
@@ -155,7 +156,7 @@ class EventView:
         elif failed or lines or self._live:
             yield from self._head(name, call, "red" if failed else "green")
         if failed and (status or self._styled):
-            lines = [line for line in lines if line[0] != f"Exit code {status}"]  # Claude Code says it too
+            lines = [line for line in lines if line[0] != f"Exit code {status}"]  # some agents say it too
             lines.append((f"exit status {status}" if status else "failed", "red"))
         yield from self._below(lines)
 

@@ -30,7 +30,6 @@ from mesh.agents.calls import CallServer
 from mesh.agents.gateway.control import Gateway, uses_gateway
 from mesh.agents.gateway.private.tokens import trust_variables
 from mesh.agents.log import AgentLog
-from mesh.agents.presets import PRESETS
 from mesh.agents.sandbox import consent
 from mesh.agents.sandbox.images import store
 from mesh.agents.sandbox.launch import GATEWAY_DIR
@@ -55,6 +54,7 @@ from wire.errors import ZenmeshError
 from zenmesh import files
 from zenmesh.common.checker import CHECKER
 from zenmesh.common.manifest import read_root
+from zenmesh.presets import PRESETS
 
 LOGGER = logging.getLogger("zenmesh.agents")
 

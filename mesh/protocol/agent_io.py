@@ -9,7 +9,6 @@ one attempt at a task, and the lender names it. Every report repeats that name, 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated, Literal
@@ -20,6 +19,8 @@ from msgspec import Meta
 from mesh.protocol.agent_options import NO_OPTIONS, AgentOptions, Subdirectory
 from mesh.protocol.spending import NO_LIMITS, Limits, Quota, Usage
 from mesh.protocol.task_events import Name
+from zenmesh.presets import PRESETS, declared_by
+from zenmesh.presets.preset import Ability as Ability
 from zenmesh.project.needs import HOST, MAX_NAME, MAX_NEEDS, MAX_VARIABLE, TOOL, VARIABLE
 from zenmesh.project.services import MAX_READY_S, MAX_SERVICES, SERVICE_NAME
 from zenmesh.project.shell import hiding_filter
@@ -150,32 +151,9 @@ class Pool:
         return tuple(f"{self.type}-{number}" for number in range(1, self.count + 1))
 
 
-class Ability(StrEnum):
-    """A feature of a coding agent. An agent without `STEER` gets the borrower's remarks as its next prompt."""
-
-    STEER = "steer"  # words reach the model in the running turn
-    QUESTIONS = "questions"
-    PLAN = "plan"
-    MODEL = "model"
-    EFFORT = "effort"
-    IMAGES = "images"
-    DOCUMENTS = "documents"
-
-
-_LACKS: Mapping[str, set[Ability]] = {
-    "gemini": {Ability.STEER, Ability.QUESTIONS, Ability.EFFORT},
-    "opencode": {Ability.STEER, Ability.QUESTIONS},
-}
-_EFFORTS: Mapping[str, tuple[str, ...]] = {
-    "claude": ("low", "medium", "high", "xhigh", "max"),
-    "codex": ("low", "medium", "high", "xhigh"),
-    "opencode": ("low", "medium", "high"),
-}
-
-
 def abilities_of(pool: Pool) -> tuple[Ability, ...]:
-    """Return a pool's abilities. Without a preset it offers all, and a task fails if a needed one is missing."""
-    return tuple(one for one in Ability if pool.coding_agent and one not in _LACKS.get(pool.preset, ()))
+    """Return the abilities of a pool's coding agents."""
+    return declared_by(pool.preset) if pool.coding_agent else ()
 
 
 def models_of(pool: Pool) -> tuple[str, ...]:
@@ -185,7 +163,9 @@ def models_of(pool: Pool) -> tuple[str, ...]:
 
 def efforts_of(pool: Pool) -> tuple[str, ...]:
     """The efforts that a borrower may choose. Empty, with `Ability.EFFORT`: any that the agent knows."""
-    return (pool.efforts or _EFFORTS.get(pool.preset, ())) if pool.coding_agent else ()
+    if not pool.coding_agent:
+        return ()
+    return pool.efforts or (PRESETS[pool.preset].efforts if pool.preset in PRESETS else ())
 
 
 class Service(msgspec.Struct, frozen=True, array_like=True):

@@ -16,7 +16,6 @@ import pytest
 import zenmesh
 from mesh.agents.acp import vendor
 from mesh.agents.acp.turn import UNKNOWN_OUTCOME
-from mesh.agents.presets import PRESETS
 from tests.support import npm
 from tests.support.cases import in_soak
 from tests.support.coding import (
@@ -36,6 +35,7 @@ from tests.support.documents import documents
 from tests.support.loopback import loopback_only
 from tests.support.processes import Federation
 from tests.support.scripted_model import INPUT_TOKENS, OUTPUT_TOKENS, Raw, Say, ScriptedModel, Shell
+from zenmesh.presets import PRESETS
 
 pytestmark = [pytest.mark.processes, pytest.mark.first]
 

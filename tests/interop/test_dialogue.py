@@ -11,7 +11,6 @@ import pytest
 
 from frontends.cli.lending.lend_program import find_preset
 from mesh.agents.acp.turn import DECIDE, NOT_APPROVED
-from mesh.agents.presets import PRESETS
 from mesh.protocol.agent_io import Ability, Mode, Pool, ThawRun, Words, abilities_of
 from mesh.protocol.task_events import Answered, Plan, Question, Said
 from tests.support import agents, npm
@@ -21,6 +20,7 @@ from tests.support.coding import KEY, TURN_S, repository
 from tests.support.scripted_model import Call, Say, ScriptedModel, Shell
 from tests.support.talking import Turn
 from zenmesh import files
+from zenmesh.presets import PRESETS
 
 pytestmark = pytest.mark.processes
 

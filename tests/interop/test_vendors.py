@@ -9,12 +9,12 @@ import pytest
 from bootstrap.home.home import Home
 from bootstrap.system.agents import installation_of
 from frontends.cli.lending.model_trial import try_agent
-from mesh.agents.presets import PRESETS
 from tests.support import npm
 from tests.support.cases import in_soak
 from tests.support.coding import KEY, lend, submit, typed, wait_idle
 from tests.support.processes import Federation
 from tests.support.scripted_model import Raw, Say, ScriptedModel, Shell
+from zenmesh.presets import PRESETS
 
 pytestmark = [pytest.mark.processes, pytest.mark.first]
 

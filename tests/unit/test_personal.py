@@ -7,16 +7,16 @@ from pathlib import PurePosixPath
 import pytest
 
 from frontends.cli.work.user_settings import offer_personal
-from mesh.agents.presets import PRESETS
 from mesh.storage.chunks import ChunkStore
 from zenmesh import UsageError, files
 from zenmesh.common.settings import Derived
 from zenmesh.conversation.opening import Wishes
 from zenmesh.conversation.settings import user_settings, with_defaults
 from zenmesh.personal import front_matter, receiving, sending
-from zenmesh.personal.places import Places
 from zenmesh.personal.rules import admit
 from zenmesh.personal.sending import Personal
+from zenmesh.presets import PRESETS
+from zenmesh.presets.preset import Places
 
 SKILL = "---\nname: tides\ndescription: Reads tide tables\n---\nLook at the moon.\n"
 NO_WRITERS = "Read, Grep, Glob, WebFetch, WebSearch, Skill, TodoWrite"

@@ -22,9 +22,10 @@ from zenmesh.files.git import git
 from zenmesh.files.git.rules import Rules, matcher
 from zenmesh.files.trees.errors import DirectoryError, explained
 from zenmesh.files.trees.paths import in_git
+from zenmesh.presets import PRESETS
 
 _IMAGES = (".png", ".jpg", ".jpeg", ".gif", ".webp")
-_INSTRUCTIONS = ("CLAUDE.local.md", "CLAUDE.md", "AGENTS.override.md", "AGENTS.md", "GEMINI.md")
+_INSTRUCTIONS = tuple(dict.fromkeys(name for preset in PRESETS.values() for name in preset.project.instructions))
 _DROPPABLE = "|".join(map(re.escape, (*_IMAGES, ".pdf")))
 _ABSOLUTE = r"(?:~?/|file://)"
 _QUOTED = r"""'(?:'\\''|'"'"'|[^'\n])+'|"[^"\n]+["]"""

@@ -15,8 +15,9 @@ from zenmesh.client.task import ENDED
 from zenmesh.errors import UsageError
 from zenmesh.handover.authorship import verified
 from zenmesh.handover.messages import newest, note
-from zenmesh.handover.state import PROGRAMS, program_of, unpack
+from zenmesh.handover.state import program_of, unpack
 from zenmesh.handover.transcripts import Reader
+from zenmesh.presets import MOVABLE, PRESETS, listed
 
 if TYPE_CHECKING:
     from zenmesh.results import ConversationTurns, ExportedConversation
@@ -42,8 +43,9 @@ def export(
             f"has expired. `zenmesh conversation show {short}` prints the prompts and answers"
         )
     last, history = saved[-1]
-    if history["coding_agent"] not in PROGRAMS:
-        raise UsageError(f"conversation {short} is not with Claude Code or Codex, so its history cannot be read")
+    if history["coding_agent"] not in MOVABLE:
+        titles = listed(PRESETS[name].title for name in MOVABLE)
+        raise UsageError(f"conversation {short} is not with {titles}, so its history cannot be read")
     program, reader = program_of(preset or history["coding_agent"]), Reader()
     messages, older = newest(
         unpack(history["coding_agent"], bytes.fromhex(history["root"]), session.chunks(), reader)

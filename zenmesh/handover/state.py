@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 import os
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
+from pkgutil import resolve_name
 from typing import NamedTuple
 from uuid import uuid4
 
@@ -16,18 +17,16 @@ from zenmesh.files.trees.errors import explained
 from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.paths import parents
 from zenmesh.files.trees.store import Chunks, Contents, entries_of
-from zenmesh.handover.claude import Claude
-from zenmesh.handover.codex import Codex
 from zenmesh.handover.messages import Message, Role
 from zenmesh.handover.transcripts import Program, Reader, parsed
+from zenmesh.presets import MOVABLE, PRESETS, listed
 
-PROGRAMS: Mapping[str, type[Program]] = {program.preset: program for program in (Claude, Codex)}
 RECORD = b".zenmesh-conversation.json"  # of the lender's ACP adapter
 MAX_HISTORY = 512 * MIB
 
 
 class Handover(NamedTuple):
-    """The messages that a new conversation begins with. Only agents of `preset`, claude or codex, get the task."""
+    """The messages that a new conversation begins with. Only agents of `preset` get the task."""
 
     preset: str
     messages: Sequence[Message]
@@ -35,16 +34,17 @@ class Handover(NamedTuple):
 
 def program_of(preset: str, home: Path | None = None) -> Program:
     """Return the program of a preset. Raises UsageError."""
-    if preset not in PROGRAMS:
-        raise UsageError(f"a conversation can move only between {' and '.join(PROGRAMS)}, and not {preset!r}")
-    return PROGRAMS[preset](home)
+    if preset not in MOVABLE:
+        raise UsageError(f"a conversation can move only between {listed(MOVABLE, 'and')}, and not {preset!r}")
+    program: type[Program] = resolve_name(PRESETS[preset].transcripts)
+    return program(home)
 
 
 def pack(preset: str, messages: Sequence[tuple[str, str]], store: Chunks) -> bytes:
     """Store the home of an agent that has had these messages, each a role and a text. Return its root."""
     id_, said = str(uuid4()), [Message(Role(role), text) for role, text in messages]
     name, transcript = program_of(preset).write(id_, said, Path("/"), at_lender=True)
-    path = f".{preset}/{name}".encode()
+    path = f"{_folder(preset)}/{name}".encode()
     contents = {path: transcript, RECORD: json.dumps({"session": id_, "turns": 1}).encode()}
     entries = [*(Entry(one, Kind.DIRECTORY) for one in parents(path)), *(Entry(one, Kind.FILE) for one in contents)]
     packer = Packer(store)
@@ -56,9 +56,9 @@ def pack(preset: str, messages: Sequence[tuple[str, str]], store: Chunks) -> byt
 def unpack(preset: str, root: bytes, store: Chunks, reader: Reader) -> list[Message]:
     """Return the messages in the home `root`, which a lender has made. Raises UsageError and DirectoryError."""
     with tempfile.TemporaryDirectory() as scratch, explained("the lender's history"):
-        program, contents = program_of(preset, Path(scratch, f".{preset}")), Contents(store)
+        program, contents = program_of(preset, Path(scratch, _folder(preset))), Contents(store)
         id_ = _session_in(root, store)
-        for entry in _transcripts_in(root, store, f".{preset}/".encode(), id_.encode()):
+        for entry in _transcripts_in(root, store, f"{_folder(preset)}/".encode(), id_.encode()):
             path = Path(scratch, os.fsdecode(entry.path))  # no path of a manifest leads out, and no link is made
             path.parent.mkdir(parents=True, exist_ok=True)
             with path.open("xb") as file:
@@ -67,6 +67,11 @@ def unpack(preset: str, root: bytes, store: Chunks, reader: Reader) -> list[Mess
             if transcript.id == id_:
                 return program.read(transcript, reader)
     raise UsageError(f"the lender's history has no transcript of {program.title}")
+
+
+def _folder(preset: str) -> str:
+    """Return the program's directory in the home of a lent agent."""
+    return PRESETS[preset].own.directory({}).removeprefix("~/")
 
 
 def _session_in(root: bytes, store: Chunks) -> str:

@@ -1,4 +1,4 @@
-"""Reads and writes the files of JSON lines in which Claude Code and Codex keep a conversation."""
+"""Reads and writes the files of JSON lines in which coding agents keep a conversation."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ import zstandard
 from zenmesh.common.manifest import MIB
 from zenmesh.errors import UsageError
 from zenmesh.handover.messages import Kept, Message
+from zenmesh.presets import PRESETS
 
 MAX_LINE = 64 * MIB  # a longer record holds images or a tool's output
 
@@ -57,15 +58,14 @@ class Reader:
 
 
 class Program(ABC):
-    """The format and the place of one program's transcripts. `home` is its directory, such as ~/.claude."""
+    """The format and the place of one program's transcripts. `home` is the program's directory."""
 
     preset: ClassVar[str]
-    title: ClassVar[str]
-    variable: ClassVar[str]  # it moves the program's directory
     resume: ClassVar[str]  # the command that takes a conversation's id
 
     def __init__(self, home: Path | None = None) -> None:
-        self.home = home or Path(environ.get(self.variable) or f"~/.{self.preset}").expanduser()
+        self.title = PRESETS[self.preset].title
+        self.home = home or Path(PRESETS[self.preset].own.directory(environ)).expanduser()
 
     @abstractmethod
     def transcripts(self) -> list[Transcript]:
@@ -101,12 +101,12 @@ def newest_first(paths: Iterable[Path]) -> list[Path]:
 
 
 def json_lines(records: Iterable[Record]) -> bytes:
-    """Encode records. Claude Code searches its lines as text, and finds nothing in JSON with spaces."""
+    """Encode records. A program may search its lines as text, and find nothing in JSON with spaces."""
     return b"".join(json.dumps(record, separators=(",", ":")).encode() + b"\n" for record in records)
 
 
 def timestamp() -> str:
-    """Return the present time as both programs write it."""
+    """Return the present time as the programs write it."""
     return datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 

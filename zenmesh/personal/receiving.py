@@ -11,9 +11,10 @@ from pathlib import Path, PurePosixPath
 from zenmesh.common.manifest import FILES, Kind
 from zenmesh.files.trees.errors import Report, Tell, explained
 from zenmesh.files.trees.store import Caps, Chunks, Contents, entries_of
-from zenmesh.personal import front_matter, tools
-from zenmesh.personal.places import INSTRUCTIONS, Places
+from zenmesh.personal import front_matter
+from zenmesh.personal.places import INSTRUCTIONS
 from zenmesh.personal.rules import MAX_BYTES, MAX_DEPTH, MAX_FILES, SKILL, LeftOut, admit
+from zenmesh.presets.preset import Places
 
 
 def write(root: bytes, store: Chunks, directory: Path, places: Places, tell: Tell) -> None:
@@ -56,14 +57,17 @@ def _admitted(root: bytes, store: Chunks, report: Report) -> Iterator[tuple[Pure
 def _subagent(path: PurePosixPath, data: bytes, places: Places) -> tuple[PurePosixPath, bytes]:
     fields, body = front_matter.split(data.decode())
     fields["name"] = _slug(fields["name"])
-    allowed = fields.pop("tools", None)
-    limit, words = tools.limit_in(places.subagent_tools, allowed.split(", ")) if allowed else ({}, "")
-    if places.subagents_in_toml:
-        fields["developer_instructions"] = words + body
-        lines = (f"{key} = {json.dumps(value, ensure_ascii=False)}\n" for key, value in fields.items())
+    allowed, limit = fields.pop("tools", "").replace(",", " ").split(), {}
+    if allowed and places.subagent_limit:
+        limit = places.subagent_limit(allowed)
+    elif allowed and not {"Edit", "Write"}.intersection(allowed):
+        body = f"Change no files.\n\n{body}"
+    settings = {**fields, **places.subagent_fields, **limit}
+    if places.subagent_toml:
+        settings[places.subagent_toml] = body
+        lines = (f"{key} = {json.dumps(value, ensure_ascii=False)}\n" for key, value in settings.items())
         return path.with_suffix(".toml"), "".join(lines).encode()
-    mode = {"mode": places.subagent_mode} if places.subagent_mode else {}
-    return path, front_matter.join({**fields, **mode, **limit}, words + body).encode()
+    return path, front_matter.join(settings, body).encode()
 
 
 def _command_as_skill(path: PurePosixPath, data: bytes) -> tuple[PurePosixPath, bytes]:

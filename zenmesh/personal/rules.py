@@ -9,6 +9,7 @@ from typing import NamedTuple
 from zenmesh.common.manifest import MIB
 from zenmesh.files.borrower.secret_files import TOKEN, looks_secret
 from zenmesh.personal import front_matter, tools
+from zenmesh.presets import PRESETS
 
 KINDS = ("instructions", "skills", "subagents", "commands")
 SKILL = "SKILL.md"
@@ -24,8 +25,9 @@ _KEYS = {  # of a front matter
     "subagents": ("name", "description"),
     "commands": _OF_COMMANDS,
 }
+_USUAL_SETTINGS = r"(settings|config|hooks|mcp|mcp_config)(\.local)?\.(jsonc?|toml|ya?ml)"
 _SETTINGS = re.compile(
-    r"(settings|config|hooks|mcp|mcp_config|opencode)(\.local)?\.(jsonc?|toml|ya?ml)|openai\.ya?ml", re.IGNORECASE
+    "|".join([_USUAL_SETTINGS, *(one.own.settings for one in PRESETS.values() if one.own.settings)]), re.IGNORECASE
 )
 _CREDENTIALS = re.compile(
     r"(.*[._-])?(auth|creds|credentials?|secrets?|tokens?|passwords?|cookies|api[_-]?keys?|service[_-]account)"

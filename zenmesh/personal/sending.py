@@ -17,17 +17,13 @@ from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.store import Chunks
 from zenmesh.personal import front_matter
 from zenmesh.personal.rules import KINDS, MAX_BYTES, MAX_FILES, SKILL, LeftOut, admit, check_place, text_of
+from zenmesh.presets import PRESETS
+from zenmesh.presets.preset import OwnFiles
 
 Named = Mapping[str, StrPath | Sequence[StrPath]]  # files and directories, by kind
 
-_USUAL = {  # the places of each of KINDS, by an agent's directory: a variable, its default, and a name below it
-    ("CLAUDE_CONFIG_DIR", "~/.claude", ""): ("CLAUDE.md rules", "skills", "agents", "commands"),
-    ("CODEX_HOME", "~/.codex", ""): ("AGENTS.md", "skills", "agents", "prompts"),
-    ("GEMINI_CLI_HOME", "~", ".gemini"): ("GEMINI.md", "skills", "agents", "commands"),
-    ("XDG_CONFIG_HOME", "~/.config", "opencode"): ("AGENTS.md", "skills", "agents", "commands"),
-    ("", "~/.agents", ""): ("", "skills", "", ""),
-}
-_TOML_BODY = {"subagents": "developer_instructions", "commands": "prompt"}  # of Codex, and of Gemini CLI
+_OF_ALL_AGENTS = OwnFiles(default="~/.agents", places={"skills": ("skills",)})
+_USUAL = (*(preset.own for preset in PRESETS.values()), _OF_ALL_AGENTS)
 _CACHES = ("node_modules", "__pycache__", "venv", ".venv", ".git", ".DS_Store")
 _GROUPS = 4  # levels of directories that are searched for skills
 _IMPORT = re.compile(rb"^@(\S+\.md)[ \t]*$", re.MULTILINE)
@@ -85,7 +81,7 @@ class Personal:
             self._take_group(named, _GROUPS)
 
     def _take_group(self, group: Path, depth: int) -> None:
-        """Take the skills in a directory, and those in its directories: Codex finds these too."""
+        """Take the skills in a directory, and those in its directories: some agents find these too."""
         for path in self._inside(group):
             if path.name.startswith("."):
                 continue
@@ -108,7 +104,7 @@ class Personal:
     def _take_text(self, kind: str, path: Path, name: Path) -> None:
         if kind == "instructions":  # the number keeps their order
             name = Path(f"{sum(place.parts[0] == kind for place in self.files):04}-{name.name}")
-        if path.suffix == ".toml" and kind in _TOML_BODY:
+        if path.suffix == ".toml" and _toml_bodies(kind):
             name = name.with_suffix(".md")
         self._add(path, PurePosixPath(kind, name if kind == "commands" else name.name))
 
@@ -118,7 +114,7 @@ class Personal:
             check_place(place)
             data, is_program = _read(source)
             if source.suffix != place.suffix:
-                data = _from_toml(data, _TOML_BODY[place.parts[0]])
+                data = _from_toml(data, _toml_bodies(place.parts[0]))
             data, dropped = admit(place, data)
             if place.parts[0] == "instructions" and self._has_instructions(data):
                 return False
@@ -166,11 +162,11 @@ class Personal:
 
 
 def usual_places() -> Iterator[tuple[str, Path]]:
-    """Yield the kind and the path of each place where one of the four agents has personal files that could travel."""
-    for (variable, default, below), places in _USUAL.items():
-        top = Path(os.path.expanduser(os.environ.get(variable) or default), below)
-        for kind, names in zip(KINDS, places, strict=True):
-            for path in (top / name for name in names.split()):
+    """Yield the kind and the path of each place where a known agent has personal files that could travel."""
+    for own in _USUAL:
+        top = Path(os.path.expanduser(own.directory(os.environ)))
+        for kind, names in own.places.items():
+            for path in (top / name for name in names):
                 with suppress(UsageError):  # too large
                     if Personal({kind: path}).files:
                         yield kind, path
@@ -197,12 +193,18 @@ def _read(path: Path) -> tuple[bytes, bool]:
         raise LeftOut(f"cannot be read ({error.strerror})") from None
 
 
-def _from_toml(data: bytes, body: str) -> bytes:
-    """Convert a sub-agent of Codex, or a command of Gemini CLI, to Markdown. Raises LeftOut."""
+def _toml_bodies(kind: str) -> list[str]:
+    """Return the keys under which agents have the text of this kind, if they write it in TOML."""
+    return [own.toml_bodies[kind] for own in _USUAL if kind in own.toml_bodies]
+
+
+def _from_toml(data: bytes, bodies: Sequence[str]) -> bytes:
+    """Convert a sub-agent or a command to Markdown. Raises LeftOut."""
     try:
         table = tomllib.loads(text_of(data))
     except (ValueError, RecursionError) as error:
         raise LeftOut(f"is not TOML ({error})") from None
+    body = next((key for key in bodies if key in table), bodies[0])
     if not isinstance(text := table.pop(body, None), str):
         raise LeftOut(f"has no {body}")
     fields = {key: value if isinstance(value, str) else "" for key, value in table.items() if key.isidentifier()}

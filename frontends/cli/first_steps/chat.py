@@ -24,6 +24,7 @@ from zenmesh.client.projects import at_project
 from zenmesh.client.submission import several
 from zenmesh.client.target import is_home
 from zenmesh.conversation.settings import user_settings, with_defaults
+from zenmesh.presets import MOVABLE, listed
 
 if TYPE_CHECKING:
     from zenmesh import Conversation
@@ -64,7 +65,7 @@ def chat(
     no_settings: NoSettingsOption = False,
     from_: Annotated[
         str | None,
-        typer.Option("--from", metavar="AGENT[:ID]", help="Go on from a local claude or codex conversation."),
+        typer.Option("--from", metavar="AGENT[:ID]", help=f"Go on from a local {listed(MOVABLE)} conversation."),
     ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list what would be sent.")] = False,
     *,

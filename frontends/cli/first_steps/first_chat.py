@@ -18,11 +18,12 @@ from frontends.cli.asking import ask, home_of, warn
 from frontends.cli.console import say
 from wire.errors import ConfigError, NotRunning, UsageError
 from zenmesh.common.checker import CHECKER
+from zenmesh.presets import PRESETS
 
 if TYPE_CHECKING:
     from mesh.agents.gateway.apis import Api
 
-_AGENTS = ("claude", "codex", "gemini")  # the presets that have a default model
+_AGENTS = tuple(name for name, preset in PRESETS.items() if not preset.needs_model)
 
 
 def offer_node(option: str | None) -> None:
@@ -49,7 +50,6 @@ def offer_agent(option: str | None, type_: str | None) -> None:
         return
     from frontends.cli.lending.lend_change import change_pool
     from mesh.agents.gateway.apis import APIS
-    from mesh.agents.presets import PRESETS
     from mesh.agents.sandbox.sandbox import find_sandbox
 
     if (sandbox := find_sandbox()).problem:
@@ -97,7 +97,6 @@ def _choose(likely: str) -> str:
 def _fetch(name: str) -> None:
     from bootstrap.system.agents import install_agent
     from frontends.cli.lending.lend_program import find_preset
-    from mesh.agents.presets import PRESETS
 
     try:
         find_preset(preset := PRESETS[name])

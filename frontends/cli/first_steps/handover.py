@@ -16,7 +16,7 @@ from zenmesh.conversation.offers import Offer, coding_offers
 from zenmesh.conversation.opening import Wishes
 from zenmesh.handover.messages import Role
 from zenmesh.handover.outbound import Outbound, first_prompt, prepare
-from zenmesh.handover.state import PROGRAMS
+from zenmesh.presets import MOVABLE, PRESETS, listed
 
 
 def prepared(source: str, wishes: Wishes) -> Outbound:
@@ -54,14 +54,15 @@ def agreed(node: Client, outbound: Outbound, wishes: Wishes, *, asks: bool) -> b
 def _offers(node: Client, outbound: Outbound, wishes: Wishes) -> list[Offer]:
     """Return the offers of one type and one preset. The local program's own preset comes first."""
     offered = coding_offers(node, wishes.type, several(wishes.options.get("to")))
-    for preset in (outbound.program.preset, *PROGRAMS):
+    for preset in (outbound.program.preset, *MOVABLE):
         offers = [offer for offer in offered if offer.preset == preset and not offer.works_on]
         if len(types := sorted({offer.type for offer in offers})) > 1:
             raise UsageError(f"several coding agents are on offer: add --type with one of {', '.join(types)}")
         if offers:
             return offers
     others = ", ".join(sorted({offer.type for offer in offered}))
-    raise Rejected(f"only Claude Code or Codex on your own files can take a conversation over, and not: {others}")
+    titles = listed(PRESETS[name].title for name in MOVABLE)
+    raise Rejected(f"only {titles} on your own files can take a conversation over, and not: {others}")
 
 
 def _confirmed(outbound: Outbound, receiver: str) -> bool:

@@ -14,6 +14,7 @@ from frontends.cli.asking import Result, hand_over, home_of, warn
 from frontends.cli.options import HomeOption, JsonOption, between
 from wire.errors import UsageError
 from wire.text import counted
+from zenmesh.presets import PRESETS, listed
 
 if TYPE_CHECKING:
     from bootstrap.home.home import Home
@@ -36,7 +37,7 @@ def _option(spelled: str, text: str) -> Any:
 def lend(
     type_: Annotated[str, typer.Argument(metavar="TYPE", help="The name that borrowers ask for, such as coder.")],
     command: Annotated[Texts, typer.Argument(metavar="-- COMMAND...", help="The program and its arguments.")] = None,
-    preset: Annotated[Text, _option("--preset NAME", "A coding agent: claude, codex, gemini or opencode.")] = None,
+    preset: Annotated[Text, _option("--preset NAME", f"A coding agent: {listed(PRESETS)}.")] = None,
     to: Annotated[Texts, _option("--to SWARM", "A borrower. Repeatable; it replaces the list.")] = None,
     count: Annotated[Number, _option("--count N", "Tasks at once. Default: 1, for a coding agent 2.")] = None,
     key_file: Annotated[Text, _option("--key-file FILE", "The file with your API key. No agent sees it.")] = None,
@@ -223,7 +224,6 @@ def reload(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
 def _install(home: str | None, preset: str | None) -> None:
     from bootstrap.system.agents import install_agent
-    from mesh.agents.presets import PRESETS
 
     if preset is None or preset not in PRESETS:
         raise UsageError(f"--install needs --preset {'|'.join(PRESETS)}")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, TypedDict
 
@@ -27,7 +28,6 @@ from mesh.agents.gateway.control import key_problem
 from mesh.agents.gateway.hosts import is_loopback
 from mesh.agents.gateway.mirrors.names import mirror_problem
 from mesh.agents.gateway.private.tokens import token_problem
-from mesh.agents.presets import PRESETS
 from mesh.agents.sandbox.images.pulling import INSTALL, missing_programs
 from mesh.agents.sandbox.launch import FIRST_FREE_PORT, GATEWAY_PORT, is_bridged
 from mesh.agents.sandbox.sandbox import Sandbox, wants_closed
@@ -40,6 +40,7 @@ from zenmesh.common.own_files import RESTART
 from zenmesh.common.version import node_too_old
 from zenmesh.files import DirectoryError
 from zenmesh.images.registry import has_login
+from zenmesh.presets import PRESETS
 
 LIMITS = {"memory_mib": 4096, "disk_mib": 10240, "max_processes": 512}  # defaults for new closed pools
 _PROGRAM = ("preset", "command", "mode", "readable", "efforts")
@@ -223,7 +224,7 @@ def _check_models(pool: Pool, names: Iterable[str]) -> None:
     """Refuse a preset's model aliases if the pool uses the vendor's server. Other servers may have such models."""
     if pool.preset and APIS[pool.model_api].is_vendor(pool.model_url):
         for name in names:
-            if name in PRESETS[pool.preset].aliases or (pool.preset == "opencode" and "/" in name):
+            if any(fnmatchcase(name, alias) for alias in PRESETS[pool.preset].aliases):
                 raise UsageError(
                     f"--model {name}: only {pool.preset} knows this name; use the vendor's id of the model"
                 )

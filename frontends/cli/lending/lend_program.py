@@ -14,13 +14,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bootstrap.system.agents import installed_command
-from mesh.agents.presets import Preset
 from mesh.agents.sandbox.processes import obstacle, script_of
 from mesh.agents.sandbox.sandbox import is_below
 from mesh.agents.sandbox.system import SYSTEM
 from mesh.agents.sandbox.tool_search import ask_program
 from mesh.agents.sandbox.tools import interpreter_of
 from wire.errors import UsageError
+from zenmesh.presets.preset import Preset
 
 _PYTHON = re.compile(r"(python|pypy)[\d.]*")
 # Scripts that make an interpreter print its real paths, because the PATH may lead to a shim of pyenv, asdf or Volta.

@@ -16,9 +16,10 @@ from frontends.cli.lending.lend_program import find_command
 from frontends.cli.lending.model_trial import try_agent
 from mesh.agents.gateway.named_prices import named_price
 from mesh.agents.gateway.price_table import PACKAGE, Rates, rates_in, version_in
-from mesh.agents.presets import PRESETS, Preset
 from mesh.protocol.agent_io import Engine, Pool
 from wire.errors import UsageError, ZenmeshError
+from zenmesh.presets import PRESETS
+from zenmesh.presets.preset import Preset
 
 LATEST = "latest"
 

@@ -11,7 +11,7 @@ from frontends.cli.lending.lend_quota import unpriced_models
 from frontends.cli.maintenance.doctor_machine import Finding
 from mesh.agents.gateway.named_prices import NAME_A_PRICE
 from mesh.agents.gateway.price_table import PACKAGE, version_in
-from mesh.agents.presets import PRESETS
+from zenmesh.presets import PRESETS
 
 _UPDATE = "`zenmesh lent update` fetches the newest"
 

@@ -16,6 +16,7 @@ from frontends.text.times import ago
 from frontends.text.turns import changes_text, last_turn_text
 from mesh.protocol.features import Feature, needed_for
 from wire.text import counted, shortened
+from zenmesh.presets import MOVABLE, listed
 
 TITLE = 40  # characters in the list
 _COPIES = {
@@ -60,7 +61,8 @@ def export(
         str, typer.Argument(metavar="ID", help="The conversation or any of its turns. Default: the last one here.")
     ] = "last",
     program: Annotated[
-        str | None, typer.Option("--for", metavar="AGENT", help="claude or codex. Default: the conversation's own.")
+        str | None,
+        typer.Option("--for", metavar="AGENT", help=f"{listed(MOVABLE)}. Default: the conversation's own."),
     ] = None,
     repo: Annotated[
         str | None,
@@ -70,7 +72,7 @@ def export(
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Go on with a conversation in your own Claude Code or Codex.
+    """Go on with a conversation in your own coding agent.
 
     This writes its messages as a new conversation of that program, and prints the command that resumes it.
     """

@@ -104,7 +104,7 @@ async def _interrupt(turn: asyncio.Task[None] | None) -> bool:
 
 async def _work(session: Session, borrower: Borrower, order: dict[str, Any]) -> None:
     task = order["id"]
-    transcript = Transcript(partial(_show, task), order["dir"])
+    transcript = Transcript(partial(_show, task), order["dir"], session.agent.dialect)
     try:
         prompt = order.get("feedback") or _prompt_of(order.get("input"))
         async with _services(order) as notes:

@@ -17,11 +17,12 @@ from pathlib import Path
 from acp import schema
 
 from mesh.agents.acp.process import TurnFailed
+from zenmesh.presets import declared_by, dialect_of
+from zenmesh.presets.preset import Ability
 
 MAX_TEXT = 100_000  # bytes of a text in the prompt
 MAX_INLINE = 5 << 20  # bytes of an image or a PDF in the prompt; vendors refuse more
 _PDF = "application/pdf"
-_SEND_NO_PDF = ("codex", "opencode")  # their model would get base64 as text, or an error
 _TYPES = {
     rb"\x89PNG": "image/png",
     rb"\xff\xd8\xff": "image/jpeg",
@@ -55,14 +56,14 @@ def _blocks(file: Path, accepts: schema.PromptCapabilities, preset: str) -> list
     type_ = next((type_ for magic, type_ in _TYPES.items() if re.match(magic, data, re.DOTALL)), "")
     named = f"The user has attached the file {file}"
     is_image, fits = type_.startswith("image/"), len(data) <= MAX_INLINE
-    if is_image and not accepts.image:
+    if is_image and not (accepts.image and Ability.IMAGES in declared_by(preset)):
         raise TurnFailed(f"this agent takes no images, such as {file.name}")
     if is_image and not fits:
         raise TurnFailed(f"the image {file.name} has more than {MAX_INLINE >> 20} MiB")
-    if is_image or (type_ and fits and preset == "gemini"):  # it drops images if sent any resource
+    if is_image or (type_ and fits and dialect_of(preset).pdf == "image"):
         image = schema.ImageContentBlock(type="image", mime_type=type_, data=base64.b64encode(data).decode())
         return [text_block(f"{named}:"), image]
-    if type_ and fits and accepts.embedded_context and preset not in _SEND_NO_PDF:
+    if type_ and fits and accepts.embedded_context and dialect_of(preset).pdf == "resource":
         blob = schema.BlobResourceContents(uri=file.as_uri(), mime_type=_PDF, blob=base64.b64encode(data).decode())
         return [text_block(f"{named}:"), schema.EmbeddedResourceContentBlock(type="resource", resource=blob)]
     if not type_ and len(data) <= MAX_TEXT and b"\0" not in data:

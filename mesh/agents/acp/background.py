@@ -1,8 +1,7 @@
 """Finds and kills the commands that an agent still has running when it ends its turn.
 
-No agent waits for such a command. Claude Code would wait for a notice that the command has ended, so its preset
-makes it run each command in the foreground. Codex and Gemini CLI get no such notice: they poll until the command is
-done. opencode has no background. What is left, such as a server, ends with the turn, and the borrower is told.
+No agent waits for such a command: it polls until the command is done, or its preset makes it run each command in the
+foreground. What is left, such as a server, ends with the turn, and the borrower is told.
 """
 
 from __future__ import annotations

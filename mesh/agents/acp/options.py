@@ -10,10 +10,10 @@ from acp import schema
 from acp.client.connection import ClientSideConnection
 
 from mesh.agents.acp.process import TurnFailed
+from zenmesh.presets.preset import PLAIN_ACP, Dialect
 
 PLAN = "plan"
 _CATEGORIES = {"model": "model", "effort": "thought_level", "mode": "mode"}
-_CODEX_PLAN = "collaboration_mode"  # Codex's option for plan mode; its option `mode` is about permissions
 
 Opened = schema.NewSessionResponse | schema.LoadSessionResponse | schema.ResumeSessionResponse
 Option = schema.SessionConfigOptionSelect
@@ -22,7 +22,15 @@ Option = schema.SessionConfigOptionSelect
 class Options:
     """The settings that the agent last reported. `usual_mode`, if set, replaces its default outside plan mode."""
 
-    def __init__(self, connection: ClientSideConnection, session: str, opened: Opened, usual_mode: str) -> None:
+    def __init__(
+        self,
+        connection: ClientSideConnection,
+        session: str,
+        opened: Opened,
+        usual_mode: str,
+        dialect: Dialect = PLAIN_ACP,
+    ) -> None:
+        self._dialect = dialect
         self._connection, self._session, self._usual_mode = connection, session, usual_mode
         self._modes = [mode.id for mode in opened.modes.available_modes] if opened.modes else []
         self._mode = opened.modes.current_mode_id if opened.modes else ""
@@ -40,7 +48,7 @@ class Options:
     @property
     def plans(self) -> bool:
         """Whether the session is in plan mode."""
-        return PLAN in (self._mode, self.value(_CODEX_PLAN))
+        return PLAN in (self._mode, self.value(self._dialect.plan_option))
 
     def value(self, name: str) -> str:
         """The value of an option. Empty if the agent has no such option."""
@@ -61,17 +69,18 @@ class Options:
 
     async def set_planning(self, plans: bool) -> None:
         """Enter or leave plan mode. Raises TurnFailed."""
-        option = self._find(_CODEX_PLAN) or (None if self._modes else self._find("mode"))
+        option = self._find(self._dialect.plan_option) or (None if self._modes else self._find("mode"))
         modes = _values(option) if option else self._modes
         if plans and PLAN not in modes:
             raise TurnFailed("this agent has no plan mode")
         if plans:
             mode = PLAN
         elif not (mode := self._usual_mode) and self.plans:
-            mode = "build" if "build" in modes else next((one for one in modes if one != PLAN), "")
+            others = [one for one in modes if one != PLAN]
+            mode = self._dialect.after_plan if self._dialect.after_plan in others else next(iter(others), "")
         if mode and option:
             await self._set(option, mode)
-        elif mode:  # set it even if unchanged, because Gemini CLI does not report its mode changes
+        elif mode:  # set it even if unchanged, because an agent may not report its mode changes
             await self._connection.set_session_mode(session_id=self._session, mode_id=mode)
             self._mode = mode
 

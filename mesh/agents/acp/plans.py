@@ -8,17 +8,18 @@ from pathlib import Path
 
 from acp import schema
 
+from zenmesh.presets.preset import PLAIN_ACP, Dialect
+
 MAX_PLAN = 150_000  # characters
-_OF_GEMINI = re.compile(r"Requesting plan approval for: (.+)")
 _CHANGING = ("edit", "delete", "move", "execute")
 
 
-def proposed_plan(call: schema.ToolCallUpdate) -> str | None:
+def proposed_plan(call: schema.ToolCallUpdate, dialect: Dialect = PLAIN_ACP) -> str | None:
     """Return the plan that this call proposes: "" if the agent wrote none, None for any other kind of call."""
     if call.kind == "switch_mode":
         plan = call.raw_input.get("plan") if isinstance(call.raw_input, dict) else None
         return plan.strip()[:MAX_PLAN] if isinstance(plan, str) else ""
-    if call.kind == "other" and (found := _OF_GEMINI.fullmatch(call.title or "")):
+    if call.kind == "other" and dialect.plan_title and (found := re.fullmatch(dialect.plan_title, call.title or "")):
         with suppress(OSError), Path(found[1]).open(errors="replace") as file:
             return file.read(MAX_PLAN).strip()
         return ""

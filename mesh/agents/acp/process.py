@@ -17,6 +17,8 @@ import acp
 from acp.client.connection import ClientSideConnection
 
 from mesh.agents.acp.vendor import Spawned
+from zenmesh.presets import declared_by, dialect_of
+from zenmesh.presets.preset import Ability, Dialect
 
 LINGER_S = 0.3  # the time to exit after its input closes, before SIGTERM
 EXIT_S = 2.0  # the time to save its history after SIGTERM, before SIGKILL
@@ -40,14 +42,17 @@ class Agent:
     model_variables: Mapping[str, str] = field(default_factory=dict)  # templates with $model that select the model
 
     @property
-    def rewinds(self) -> bool:
-        """Whether `session/cancel` drops the whole turn from the agent's history. Such an agent is killed instead."""
-        return self.preset == "gemini"
+    def dialect(self) -> Dialect:
+        return dialect_of(self.preset)
 
     @property
-    def resumes_anywhere(self) -> bool:
-        """Whether it finds a session from any directory. Only then can one begin in a directory that may vanish."""
-        return self.preset in ("claude", "codex")
+    def rewinds(self) -> bool:
+        """Whether it is killed instead of cancelled, so that its history keeps the turn."""
+        return self.dialect.rewinds
+
+    def may(self, ability: Ability) -> bool:
+        """Return False if its preset does not declare this ability, whatever the agent says of itself."""
+        return ability in declared_by(self.preset)
 
     def variables(self, model: str) -> dict[str, str]:
         """Return the environment variables that select `model`. Without a model, the lender's default applies."""

@@ -12,7 +12,8 @@ import acp
 from acp import schema
 from acp.client.connection import ClientSideConnection
 
-TITLE = "zenmesh"
+from zenmesh.presets.preset import PLAIN_ACP, SESSION_TITLE, Dialect
+
 CHOOSING = ("/model", "/effort")  # an agent's commands that change the option of that name
 ANNOUNCE_S = 5.0  # for an agent to name its commands, which it does just after it has opened a session
 
@@ -64,11 +65,15 @@ class Commands:
 
 
 async def new_session(
-    connection: ClientSideConnection, can: schema.SessionCapabilities, work: str, servers: Sequence[McpServer] = ()
+    connection: ClientSideConnection,
+    can: schema.SessionCapabilities,
+    work: str,
+    servers: Sequence[McpServer] = (),
+    dialect: Dialect = PLAIN_ACP,
 ) -> schema.NewSessionResponse:
-    """Open a session that has a title, so the agent asks no model for one. Claude Code takes it as an option."""
-    session = await connection.new_session(cwd=work, mcp_servers=[*servers], claudeCode={"options": {"title": TITLE}})
+    """Open a session that has a title, so the agent asks no model for one."""
+    session = await connection.new_session(cwd=work, mcp_servers=[*servers], **dialect.session_meta)
     if can.title is not None:
         with suppress(acp.RequestError):
-            await connection.set_session_title(session_id=session.session_id, title=TITLE)
+            await connection.set_session_title(session_id=session.session_id, title=SESSION_TITLE)
     return session

@@ -13,16 +13,14 @@ from mesh.protocol.task_events import MAX_FIELDS, MAX_OPTIONS, Field, Option, Qu
 Json = dict[str, Any]
 
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_.:-]{0,63}")
-_CODEX_OTHER = "None of the above"
 
 
 class Form:
-    """An agent's form: a flat JSON schema. Its free-text field is dropped, since any answer may be free text."""
+    """An agent's form: a flat JSON schema. Any answer may be free text."""
 
     def __init__(self, message: str, form: Json) -> None:
         self._message = message
-        fields: Json = form.get("properties", {})
-        asked = [(key, field) for key, field in fields.items() if not _is_for_free_text(key, field, fields)]
+        asked = list(form.get("properties", {}).items())
         self._fields = {
             key if _NAME.fullmatch(key) else str(number): (key, field)
             for number, (key, field) in enumerate(asked[:MAX_FIELDS], 1)
@@ -38,10 +36,7 @@ class Form:
             )
             for name, (_, field) in self._fields.items()
         )
-        is_of_codex = len(fields) == 1 and any(
-            "codex" in field.get("_meta", {}) for _, field in self._fields.values()
-        )
-        return Question(id=id_, text=fields[0].text if is_of_codex else self._message, fields=fields)
+        return Question(id=id_, text=self._message, fields=fields)
 
     def values(self, reply: Reply) -> Json:
         """Return the form's values for the agent, taken from `reply`."""
@@ -63,16 +58,9 @@ class Form:
         return [(name, texts) for name, texts in given if texts]
 
     def _text(self, field: Json) -> str:
-        """Return a field's question: the title for Codex, the description or the message for Claude Code."""
-        title = field.get("title", "")
-        if "codex" in field.get("_meta", {}):
-            return str(title)
-        return str(field.get("description") or (title if len(self._fields) > 1 else "") or self._message)
-
-
-def _is_for_free_text(key: str, field: Json, fields: Json) -> bool:
-    of_claude = key.endswith("_custom") and key.removesuffix("_custom") in fields
-    return of_claude or field.get("_meta", {}).get("codex", {}).get("role") == "user_note"
+        """Return a field's question. The only field of a form may leave it to the message."""
+        title = field.get("title", "") if len(self._fields) > 1 else ""
+        return str(field.get("description") or title or self._message)
 
 
 def _choices(field: Json) -> dict[Option, object]:
@@ -83,7 +71,6 @@ def _choices(field: Json) -> dict[Option, object]:
     return {
         Option(label=row.get("title") or row["const"], description=row.get("description", "")): row["const"]
         for row in rows
-        if row["const"] != _CODEX_OTHER
     }
 
 

@@ -19,6 +19,7 @@ from mesh.agents.acp.process import EXIT_S, Agent, TurnFailed, explained, starte
 from mesh.agents.acp.prompts import Commands, McpServer, new_session
 from mesh.agents.acp.record import Record
 from mesh.agents.acp.vendor import Spawned
+from zenmesh.presets.preset import Ability
 
 START_S = 120.0  # until the agent has a session
 
@@ -89,8 +90,8 @@ class Session:
             await self.close(error)
             raise
         self._inputs = msgspec.json.encode(record), work, home, variables
-        if not (self.agent.preset or self._meta("savesEachTurn")):  # it may write its history only when it exits
-            await self.close()
+        if not (self.agent.dialect.saves_each_turn or self._meta("savesEachTurn")):
+            await self.close()  # it may write its history only when it exits
 
     async def close(self, error: BaseException | None = None) -> None:
         """End the process, with its history saved. With an `error` of the agent, this raises TurnFailed."""
@@ -117,7 +118,8 @@ class Session:
     @property
     def steers(self) -> bool:
         """Whether the agent takes messages in a running turn."""
-        return isinstance(steering := self._meta("steering"), dict) and steering.get("supported") is True
+        steering = self._meta("steering")
+        return self.agent.may(Ability.STEER) and isinstance(steering, dict) and steering.get("supported") is True
 
     # what the agent calls
 
@@ -141,12 +143,13 @@ class Session:
         return await self.listener.permit(tool_call, options)
 
     async def create_elicitation(self, message: str, mode: object, **meta: Any) -> dict[str, Any]:
-        """Pass the agent's form to the borrower. Codex also asks questions without waiting for the answer."""
+        """Pass the agent's form to the borrower. An agent may also ask without waiting for the answer."""
         form = getattr(mode, "requested_schema", None)
-        if self.listener is None or form is None:
+        if self.listener is None or form is None or not self.agent.may(Ability.QUESTIONS):
             return {"action": "decline"}
-        waits = meta.get("codex") != {"delivery": "async"}
-        content = await self.listener.ask(message, form.model_dump(by_alias=True, exclude_none=True), waits=waits)
+        dialect = self.agent.dialect
+        message, fields = dialect.plain_form(message, form.model_dump(by_alias=True, exclude_none=True))
+        content = await self.listener.ask(message, fields, waits=not dialect.async_meta(meta))
         return {"action": "accept", "content": content}
 
     # opening the session
@@ -174,15 +177,16 @@ class Session:
         preloaded, self._preloaded = self._preloaded, None
         process = started(self.agent, self, work, home, model, preloaded)
         self.connection = await self._stack.enter_async_context(process)
-        work = _below(work, record.start_in) if self.agent.resumes_anywhere else work
+        work = _below(work, record.start_in) if self.agent.dialect.resumes_anywhere else work
         async with asyncio.timeout(START_S):
             self._hello = await self.connection.initialize(acp.PROTOCOL_VERSION, client_capabilities=_CLIENT)
             servers = [self._serve_tools(record)] if record.has_tools and self.takes_tools else []
             opened = await self._load(record, work, servers) if record.session else None
             if opened is None:
-                opened = await new_session(self.connection, self._can, work, servers)
+                opened = await new_session(self.connection, self._can, work, servers, self.agent.dialect)
                 record.session, record.heard, self.is_new = opened.session_id, {}, True
-        self.id, self.options = record.session, Options(self.connection, record.session, opened, self.agent.mode)
+        self.id = record.session
+        self.options = Options(self.connection, self.id, opened, self.agent.mode, self.agent.dialect)
 
     def _serve_tools(self, record: Record) -> McpServer:
         """Serve the tools of zenmesh until the session closes. Turns without tools do not load these modules."""

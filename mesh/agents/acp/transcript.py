@@ -15,18 +15,17 @@ from acp import schema
 from mesh.agents.acp.tool_calls import MAX_TITLE as MAX_TITLE
 from mesh.agents.acp.tool_calls import ToolCall, Update
 from mesh.protocol.task_events import MAX_TODOS, Event, Partial, Plan, Question, Todo, Todos, decode, encode
+from zenmesh.presets.preset import PLAIN_ACP, Dialect
 
 MAX_LINE = 1000  # characters; a longer paragraph is shown in parts
 MAX_ANSWER = 150_000  # characters; as JSON they stay below the limit of a result
 PARTIAL_S = 0.04  # the interval at which an unfinished line is shown
 
-_MODE_OF_GEMINI = re.compile(r"\[MODE_UPDATE\] \w+")  # Gemini CLI sends this marker as message text
-
 
 class Transcript:
     """The updates of one turn. `show` gets the kind and the text of each event. Paths are relative to `work`."""
 
-    def __init__(self, show: Callable[[str, str], None], work: str = "") -> None:
+    def __init__(self, show: Callable[[str, str], None], work: str = "", dialect: Dialect = PLAIN_ACP) -> None:
         self.live = False  # an agent replays its history when it loads a session
         self.failed = False  # the answer is an error message
         self.warning = ""  # for the borrower, beside the answer
@@ -36,7 +35,7 @@ class Transcript:
         self._new_message = False
         self._message: str | None = None  # the id of the last message
         self._partial: asyncio.TimerHandle | None = None
-        self._work = work
+        self._work, self._dialect = work, dialect
         self._calls: dict[str, ToolCall] = {}
         self._numbers = count(1)
         self._todos = Todos(items=())
@@ -73,14 +72,14 @@ class Transcript:
             return
         match update:
             case schema.AgentMessageChunk(content=schema.TextContentBlock(text=text), message_id=message):
-                if not _MODE_OF_GEMINI.fullmatch(text):
+                if not (self._dialect.noise and re.fullmatch(self._dialect.noise, text)):
                     self._on_words(text, message)
             case schema.AgentThoughtChunk(content=schema.TextContentBlock(text=text)):
                 self._write("thought", text)
             case schema.SessionUpdateNotice(severity=severity, title=title, description=details):
                 self._show("stderr", ": ".join(filter(None, (severity, title, details)))[:MAX_LINE])
-            case schema.SessionInfoUpdate(field_meta={"codex": {"threadStatus": {"type": "systemError"}}}):
-                self.failed = True  # Codex ends such a turn like any other
+            case schema.SessionInfoUpdate(field_meta=dict(meta)) if self._dialect.failure_meta(meta):
+                self.failed = True
             case schema.ToolCallStart() | schema.ToolCallProgress():
                 self._on_tool(update)
             case schema.AgentPlanUpdate(entries=entries):
@@ -156,7 +155,7 @@ class Transcript:
         match update.raw_input:
             case {"questions": list()}:  # the event `question` shows it
                 call.refuse("")
-            case {"todos": list(todos)} if all(isinstance(todo, dict) for todo in todos):  # opencode sends no plan
+            case {"todos": list(todos)} if all(isinstance(todo, dict) for todo in todos):  # some send no plan
                 call.close()
                 self._on_todos([{"text": todo.get("content"), "status": todo.get("status")} for todo in todos])
         call.take(update, granted=granted)

@@ -30,7 +30,7 @@ from mesh.protocol.agent_io import Reply
 from mesh.protocol.task_events import Answered, Plan, Question, Said
 
 CANCEL_S = 2.5  # for the agent to end a turn
-REPLY_S = 0.2  # the time for the agent to read a reply; Claude Code delays a message that comes sooner
+REPLY_S = 0.2  # the time for the agent to read a reply; it may delay a message that comes sooner
 BEGINNING = 200  # characters by which the record recognises a message
 
 UNKNOWN_OUTCOME = (
@@ -78,7 +78,7 @@ async def take_turn(
     used, borrower, record = session or Session(agent), borrower or Borrower({}), Record.load(home)
     if not (record.last or record.start_in) and borrower.options.start_in:
         record.start_in = borrower.options.start_in
-        if not agent.resumes_anywhere:
+        if not agent.dialect.resumes_anywhere:
             notes = [*notes, f"The user is in the directory {record.start_in}, and names files from there."]
     if borrower.answer:
         transcript.command = prompt
@@ -216,18 +216,14 @@ class _Turn:
         record.notes = [note for note in notes if note != GO_ON and command]
         before = {name[1:]: session.options.value(name[1:]) for name in CHOOSING}
         blocks = [text_block(text), *self._attached(attachments)]
-        if session.agent.preset == "claude":  # it looks for a command and for @files only in the last block
+        if session.agent.dialect.prompt_last:
             blocks.append(blocks.pop(0))
         words = [] if command else self._due()  # after a slash command, messages would become its arguments
         while (reason := await self._prompt(blocks, words)) == "end_turn":
             await borrower.until(lambda: not self._open)
-            if (
-                session.agent.preset == "opencode"
-                and record.planning
-                and self.answer
-                and not (command or self._due())
-            ):
-                await self._review(self._answers[-1], goes_on=False)  # opencode has no plan tool
+            is_plan = session.agent.dialect.answer_is_plan and record.planning and self.answer
+            if is_plan and not (command or self._due()):
+                await self._review(self._answers[-1], goes_on=False)
             if self._declined is not None:
                 self._answers = [self._declined]
             if not (words := self._due()):
@@ -343,7 +339,7 @@ class _Turn:
         self, call: schema.ToolCallUpdate, options: list[schema.PermissionOption]
     ) -> schema.RequestPermissionResponse:
         """Ask the borrower to review a plan, and deny changes until one is approved. Allow all other calls."""
-        plan = plans.proposed_plan(call)
+        plan = plans.proposed_plan(call, self._session.agent.dialect)
         if plan is None and not (self._record.planning and plans.may_change(call, self._home)):
             return await self._transcript.request_permission(call, options)
         self._transcript.skip(call.tool_call_id, why="" if plan is not None else "no plan is approved yet")

@@ -122,7 +122,7 @@ _NO_BUDGET = re.compile(r"Budget has been exceeded|ExceededBudget:")  # LiteLLM'
 _NO_MODEL = re.compile(r"[\w ]+ not allowed to access model")  # of LiteLLM
 _NO_QUOTA = re.compile(r"^\* Quota exceeded for metric: \S+ limit: 0\b", re.MULTILINE)  # of Google
 _NO_HEADER = re.compile(r"anthropic-workspace-id\b|OpenAI-(Organization|Project) header")
-_TOO_OLD = re.compile(r"The \S+ model requires a newer version of Codex")
+_TOO_OLD = re.compile(r"The \S+ model requires a newer version of ")  # of OpenAI
 _TOO_LONG = re.compile(r"too (long|large)|context.(size|length|window)|maximum number of tokens", re.IGNORECASE)
 
 

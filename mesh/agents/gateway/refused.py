@@ -7,8 +7,8 @@ import shlex
 from collections.abc import Sequence
 
 from mesh.agents.gateway.hosts import MAX_REFUSED
-from mesh.agents.presets import PRESETS
 from mesh.protocol.agent_io import Pool
+from zenmesh.presets import PRESETS
 
 LOGGER = logging.getLogger("zenmesh.agents")
 

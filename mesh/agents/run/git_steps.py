@@ -23,6 +23,7 @@ from mesh.agents.threads import in_thread
 from zenmesh.files import DirectoryError, has_history
 from zenmesh.files.lender.git_lending import LentRepository, has_in_git, receive_git, stamp_of_refs
 from zenmesh.files.lender.updating import Difference
+from zenmesh.presets import PRESETS
 
 RESTORE_S, UPDATE_S, COLLECT_S = 300.0, 60.0, 60.0
 MAX_OUTPUT = 400  # bytes of an error
@@ -40,9 +41,8 @@ REVIEWED = (
 )
 
 # Coding agents read their instructions, skills and settings when they start.
-_READ_AT_START = re.compile(
-    rb"(^|/)((CLAUDE|AGENTS|GEMINI)(\.\w+)?\.md|\.mcp\.json|opencode\.jsonc?|\.(claude|codex|agents|gemini|opencode)/.*)$"
-)
+_OF_PRESETS = [one.project.read_at_start for one in PRESETS.values() if one.project.read_at_start]
+_READ_AT_START = re.compile(rf"(^|/)(AGENTS(\.\w+)?\.md|\.agents/.*|{'|'.join(_OF_PRESETS)})$".encode())
 
 
 class GitSteps:

@@ -23,6 +23,7 @@ from zenmesh.files.lender.lending import paths_in
 from zenmesh.files.lender.moving import move_out
 from zenmesh.files.trees.disk import names_in, opened, parent_of
 from zenmesh.files.trees.paths import parents
+from zenmesh.presets import PRESETS
 
 HOME = b"/home/agent/"
 _SETTINGS = re.compile(rb"\..*(?:rc|\.(?:cfg|ini|toml|ya?ml))")  # such as .npmrc, which tools read by themselves
@@ -36,7 +37,7 @@ class LocalFiles:
 
     def __init__(self, context: AgentContext, files: RunFiles) -> None:
         self._space, self._trash, self._files = context.workspace, context.host.trash, files
-        self._has_preset = bool(context.pool.preset)
+        self._hides_history = bool(context.pool.preset) and PRESETS[context.pool.preset].hides_history
 
     def now(self) -> Fingerprints:
         """Return the fingerprints of all local files, without caches."""
@@ -48,11 +49,11 @@ class LocalFiles:
     def _others_in_home(self) -> list[bytes]:
         """Return the paths of the home that a check may use, and that hold no history of the agent.
 
-        The agents of presets keep their histories in hidden directories. Others may use any name.
+        A preset can declare that its history is in hidden directories. Other agents may use any name.
         """
         with opened(self._space.state) as top:
             names = [name for name in names_in(top) if name != b"attachments"]  # the user has sent these
-        chosen = [name for name in names if _SETTINGS.fullmatch(name) or (self._has_preset and name[:1] != b".")]
+        chosen = [name for name in names if _SETTINGS.fullmatch(name) or (self._hides_history and name[:1] != b".")]
         return [*chosen, *(b".config/" + name for name in _CONFIGURED)]
 
     def of_agent(self, found: Fingerprints) -> list[bytes]:

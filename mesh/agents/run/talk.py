@@ -12,14 +12,15 @@ from pathlib import Path
 import msgspec
 
 from mesh.agents.context import AgentContext
-from mesh.agents.presets import PRESETS
 from mesh.agents.threads import in_thread
 from mesh.protocol.agent_io import Ability, Reply, RunTask, TellRun, Words, abilities_of, efforts_of, models_of
 from wire.errors import ZenmeshError
 from zenmesh import files
 from zenmesh.personal import receiving
 from zenmesh.personal.places import DIRECTORY as PERSONAL
-from zenmesh.personal.places import Places
+from zenmesh.personal.places import links_of
+from zenmesh.presets import PRESETS
+from zenmesh.presets.preset import Places
 
 MAX_ATTACHED = 256 << 20  # bytes, in one run
 _DIRECTORY = "attached"  # beside the sockets, where the agent cannot write
@@ -123,7 +124,7 @@ class Talk:
             context.host.trash.take(new := directory.with_suffix(".new"))
             receiving.write(root, context.host.chunks, new, places, tell)
             new.rename(directory)
-        links = {place: target for place, target in places.links.items() if not place.startswith("/")}
+        links = {place: target for place, target in links_of(places).items() if not place.startswith("/")}
         return {"personal": (root or b"").hex(), "links": links}
 
     async def _with_files(self, words: Words) -> dict[str, object]:

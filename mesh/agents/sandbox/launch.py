@@ -16,9 +16,10 @@ from mesh.agents.gateway.apis import APIS
 from mesh.agents.gateway.control import uses_gateway
 from mesh.agents.gateway.hosts import is_loopback
 from mesh.agents.gateway.messages import SOCKET
-from mesh.agents.presets import PRESETS
+from mesh.agents.presets import variables_of
 from mesh.agents.sandbox.images import lender
 from mesh.protocol.agent_io import Mode, Pool
+from zenmesh.presets import PRESETS
 
 GATEWAY_DIR = "/run/gateway"
 GATEWAY_PORT = 14150  # of the sandbox's own loopback
@@ -85,7 +86,7 @@ def _options(pool: Pool) -> list[str]:
     """The adapter's options. A conversation moves only between agents of the same name."""
     mode = PRESETS[pool.preset].mode if pool.preset else ""
     knows = KNOWS_DIR if pool.knows else ""
-    variables = PRESETS[pool.preset].variables(pool) if pool.preset else {}
+    variables = variables_of(PRESETS[pool.preset], pool) if pool.preset else {}
     of_model = {
         name: Template(text).safe_substitute(url=GATEWAY_URL) for name, text in variables.items() if "$model" in text
     }
@@ -109,7 +110,7 @@ def _environment(pool: Pool) -> dict[str, str]:
     if pool.model_api:
         templates |= {"ZENMESH_MODEL_URL": "$url", "ZENMESH_MODEL": "$model", **APIS[pool.model_api].environment}
     if pool.preset:
-        templates |= PRESETS[pool.preset].variables(pool)
+        templates |= variables_of(PRESETS[pool.preset], pool)
     if uses_gateway(pool):  # also without allowed hosts: then the gateway can say which one was wanted
         proxy = {"http_proxy": "$url", "https_proxy": "$url", "no_proxy": "127.0.0.1,localhost,::1,0.0.0.0"}
         templates |= proxy | {name.upper(): value for name, value in proxy.items()}

@@ -26,7 +26,6 @@ from typing import Any
 
 import zenmesh
 from mesh.agents.gateway.control import uses_gateway
-from mesh.agents.presets import PRESETS
 from mesh.agents.sandbox.accounts import account_files
 from mesh.agents.sandbox.images import installed, lender
 from mesh.agents.sandbox.images.root import PATH, Root
@@ -40,6 +39,8 @@ from mesh.agents.sandbox.system import SYSTEM, closed_path
 from mesh.agents.sandbox.tools import ToolMounts, activation_scripts, needs_of
 from mesh.agents.workspaces.workspace import Retention, Workspace
 from mesh.protocol.agent_io import Mode, Pool
+from zenmesh.personal.places import links_of
+from zenmesh.presets import PRESETS
 
 # The variables that an agent inherits from the node. The others may be secret; the pool names any more that it needs.
 INHERITED = ("PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "LANGUAGE", "TZ", "TMPDIR")
@@ -87,7 +88,7 @@ def write_shared_files(shared: Path) -> None:
             file.write_bytes(content)
     links = {shared / "python" / _PACKAGE.name: _PACKAGE}
     for name, preset in PRESETS.items():
-        outside = {place: target for place, target in preset.personal.links.items() if place.startswith("/")}
+        outside = {place: target for place, target in links_of(preset.personal).items() if place.startswith("/")}
         links |= {shared / "presets" / name / place[1:]: _SOCKETS / target for place, target in outside.items()}
     for link, target in links.items():
         if not link.is_symlink() or link.readlink() != target:

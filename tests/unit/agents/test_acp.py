@@ -11,11 +11,11 @@ import pytest
 from frontends.chat.slash import as_sent
 from mesh.agents.acp.record import RECORD
 from mesh.agents.acp.turn import UNKNOWN_OUTCOME
-from mesh.agents.presets import PRESETS
 from mesh.agents.sandbox.launch import launch_of
 from mesh.protocol.agent_io import Mode, Pool
 from tests.support import small_acp_agent
 from tests.support.documents import ROOT
+from zenmesh.presets import PRESETS
 
 POOL = Pool(type="small", mode=Mode.ACP, command=(sys.executable, "-I", "-S", small_acp_agent.__file__))
 

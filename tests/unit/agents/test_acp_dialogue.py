@@ -21,6 +21,7 @@ from tests.support import small_acp_agent
 from tests.support.agents import bubblewrap, eventually, working
 from tests.support.talking import Turn
 from zenmesh import files
+from zenmesh.presets import PRESETS
 
 AGENT = small_acp_agent.__file__
 POOL = Pool(type="test", mode=Mode.ACP, command=(sys.executable, "-I", "-S", AGENT), closed=True, readable=(AGENT,))
@@ -253,7 +254,7 @@ def test_a_form_loses_its_fields_for_free_text_and_keeps_its_types():
         "how many": {"type": "integer"},
         "sure": {"type": "boolean", "title": "Sure?"},
     }
-    form = Form("Tell me.", {"properties": fields})
+    form = Form(*PRESETS["claude"].dialect.plain_form("Tell me.", {"properties": fields}))
     assert form.question("1").fields == (
         Field(name="q", text="Sizes?", options=(Option(label="Small"),), multiple=True),
         Field(name="2", text="Tell me."),

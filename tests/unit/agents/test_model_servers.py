@@ -16,8 +16,9 @@ from mesh.agents.gateway.keys import read_key
 from mesh.agents.gateway.messages import Access
 from mesh.agents.gateway.prices import Prices
 from mesh.agents.gateway.requests import check_request
-from mesh.agents.presets import PRESETS
+from mesh.agents.presets import variables_of
 from mesh.protocol.agent_io import Pool
+from zenmesh.presets import PRESETS
 
 KEY = "made-up-key-of-the-lender"
 VENDOR, OTHER = APIS["anthropic"].url, "https://model.test"
@@ -160,7 +161,7 @@ def test_the_key_takes_the_header_that_the_lender_leaves_free():
 
 @pytest.mark.parametrize(("url", "sends_betas"), [(VENDOR, True), (BEDROCK, False), (f"{OTHER}/anthropic/v1", False)])
 def test_claude_code_sends_no_experimental_betas_to_a_cloud(url, sends_betas):
-    variables = PRESETS["claude"].variables(Pool(type="test", command=("true",), model_url=url))
+    variables = variables_of(PRESETS["claude"], Pool(type="test", command=("true",), model_url=url))
     assert ("CLAUDE_CODE_DISABLE_EXPERIMENTAL_BETAS" not in variables) == sends_betas
 
 

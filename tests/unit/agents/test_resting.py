@@ -9,12 +9,12 @@ import psutil
 import pytest
 
 from mesh.agents.gateway import control
-from mesh.agents.presets import PRESETS
 from mesh.agents.run import lines
 from mesh.protocol.agent_io import AgentGone, AgentReady, ExpectRun
 from tests.support.agents import eventually
 from tests.unit.agents.test_saved_work import POOL
 from tests.unit.agents.test_warm import BEGIN, talking
+from zenmesh.presets import PRESETS
 
 
 @pytest.fixture(autouse=True)

@@ -13,11 +13,11 @@ import pytest
 
 from frontends.cli.lending.lend_program import find_preset
 from mesh.agents.gateway.mirrors.names import PYPI, pypi_files
-from mesh.agents.presets import PRESETS
 from tests.docs.test_commands_in_docs import all_commands
 from tests.support.commands import command, machine
 from tests.support.documents import ROOT
 from wire.errors import UsageError
+from zenmesh.presets import PRESETS
 
 pytestmark = pytest.mark.long
 

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from bootstrap.system.agents import install_agent, installed_command
-from mesh.agents.presets import PRESETS
 from tests.support.commands import command, machine
 from wire.errors import ZenmeshError
+from zenmesh.presets import PRESETS
 
 ROOT = Path(__file__).parents[3]
 BASICS = ("sh", "cat", "chmod", "cmp", "cp", "dirname", "grep", "id", "mkdir", "mktemp", "mv", "rm", "sed", "uname")

@@ -11,11 +11,12 @@ import zstandard
 
 from tests.support.transcripts import ID, OTHER, claude_file, codex_file, item, said
 from zenmesh import UsageError
-from zenmesh.handover import codex, messages, transcripts
-from zenmesh.handover.claude import Claude
-from zenmesh.handover.codex import Codex
+from zenmesh.handover import messages, transcripts
 from zenmesh.handover.messages import Message, Role, newest
 from zenmesh.handover.transcripts import Reader
+from zenmesh.presets.claude.transcripts import Claude
+from zenmesh.presets.codex import transcripts as codex
+from zenmesh.presets.codex.transcripts import Codex
 
 
 def texts(program, reader=None):
@@ -164,7 +165,7 @@ def test_a_half_written_last_line_is_no_damage_but_a_broken_or_huge_one_is(tmp_p
 
 @pytest.mark.parametrize("kind", [Claude, Codex])
 def test_a_written_transcript_is_found_and_read(tmp_path, monkeypatch, kind):
-    monkeypatch.setenv(kind.variable, str(tmp_path))
+    monkeypatch.setenv({Claude: "CLAUDE_CONFIG_DIR", Codex: "CODEX_HOME"}[kind], str(tmp_path))
     program, written = kind(), [Message(Role.USER, "Grüße\n\u2028 😀"), Message(Role.ASSISTANT, '"}\n{"type":"x"}')]
     name, content = program.write(ID, written, Path("/shop"))
     (tmp_path / name).parent.mkdir(parents=True)

@@ -9,6 +9,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from zenmesh.presets import PRESETS
+
 INPUT_TOKENS, CACHED_TOKENS = 1200, 200  # per answer; the cached tokens are part of the input tokens
 OUTPUT_TOKENS, THOUGHT_TOKENS = 40, 10  # per answer; the thought tokens are part of the output tokens
 
@@ -57,7 +59,7 @@ class Request:
 
     @property
     def is_work(self) -> bool:
-        """Whether the agent can take a tool call. Codex asks for titles with tools too."""
+        """Whether the agent can take a tool call. Some ask for titles with tools too."""
         return bool(self.tools) and "format" not in self.body.get("text", {})
 
     @property
@@ -104,11 +106,10 @@ def token_count(request: Request) -> Raw | None:
 
 def shell_call(request: Request, command: str) -> Call | None:
     """Return a call of the agent's shell tool, whatever its name. None if it offers none."""
-    of_codex = {"cmd": command, "yield_time_ms": 30_000}
-    if "exec_command" in request.tools:
-        return Call("exec_command", of_codex)
-    if "exec" in request.tools:  # the default model of Codex calls its tools from JavaScript
-        return Call("exec", {"input": f"text(await tools.exec_command({json.dumps(of_codex)}))"})
+    for preset in PRESETS.values():
+        for tool, arguments in preset.shell_tools.items():
+            if tool in request.tools:
+                return Call(tool, arguments(command))
     tools = [name for name in request.tools if re.fullmatch("bash|(run_)?shell_command", name, re.IGNORECASE)]
     return Call(tools[0], {"command": command, "description": "scripted"}) if tools else None
 

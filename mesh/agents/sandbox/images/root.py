@@ -13,12 +13,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from mesh.agents.presets import PRESETS
 from mesh.agents.sandbox.accounts import with_own_account
 from mesh.agents.sandbox.images.manifests import BadImage
 from mesh.agents.sandbox.sandbox import Mount
 from zenmesh import files
 from zenmesh.files.trees.disk import opened, walk
+from zenmesh.presets import PRESETS
 
 MAX_ENTRIES = 500  # of a directory whose entries are mounted
 MAX_VARIABLES = 500

@@ -13,6 +13,7 @@ from uuid import uuid4
 
 from zenmesh.handover.messages import FORM, TAKEN_BACK, Kept, Message, Role, kept_of, messages_of, texts_of
 from zenmesh.handover.transcripts import Program, Reader, Record, Transcript, json_lines, newest_first, timestamp
+from zenmesh.presets.preset import SESSION_TITLE
 
 _LONGEST_NAME = 200  # a longer directory name is cut, and gets a hash
 _NODES = ("user", "assistant", "attachment", "system")
@@ -23,7 +24,8 @@ _SKILL = re.compile(r"<command-message>[^<]*</command-message>\s*<command-name>(
 class Claude(Program):
     """Claude Code."""
 
-    preset, title, variable, resume = "claude", "Claude Code", "CLAUDE_CONFIG_DIR", "claude --resume"
+    preset = "claude"
+    resume = "claude --resume"
 
     def transcripts(self) -> list[Transcript]:
         paths = newest_first(self.home.glob("projects/*/*.jsonl"))
@@ -92,7 +94,7 @@ class Claude(Program):
             node = {"parentUuid": records[-1]["uuid"] if records else None, "isSidechain": False, "type": kind}
             records.append(node | {"message": message, "uuid": uuid} | common)
         if at_lender:  # or it would ask the model for a title
-            records.append({"type": "custom-title", "customTitle": "zenmesh", "sessionId": id_})
+            records.append({"type": "custom-title", "customTitle": SESSION_TITLE, "sessionId": id_})
         return f"projects/{_folder(directory)}/{id_}.jsonl", json_lines(records)
 
 

@@ -31,7 +31,8 @@ _MAX_FILES = 500  # of one conversation
 class Codex(Program):
     """Codex."""
 
-    preset, title, variable, resume = "codex", "Codex", "CODEX_HOME", "codex resume"
+    preset = "codex"
+    resume = "codex resume"
 
     def transcripts(self) -> list[Transcript]:
         found: dict[str, Transcript] = {}
