@@ -283,6 +283,7 @@ class Turn(Task, frozen=True, kw_only=True, tag="turn"):
     asks: bool = False  # the user is attached, and the agent asks before it ends
     max_tokens: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None  # each step of its agent spends 100
     inherits: bool = False  # unless it is the first turn, the user does not repeat `targets` and `budget`
+    project: Name | UnsetType = UNSET  # its agent asks the project of this host a question
 
 
 class Say(Action, frozen=True, kw_only=True, tag="say"):

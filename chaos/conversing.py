@@ -52,6 +52,7 @@ def _turn(world: World, action: Turn) -> None:
             budget=None if inherits else action.budget,
             max_tokens=action.max_tokens,
             attached=action.asks,
+            ask=(f"{action.project}/*",) if action.project else (),
         )
         world.ask_for(action, host, submit)
         return

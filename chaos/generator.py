@@ -197,6 +197,24 @@ def generate(
     )
 
 
+def with_questions(scenario: Scenario) -> Scenario:
+    """Add projects to a drawn scenario that has agents, and conversations whose agents ask them."""
+    rng, hosts = Rng(scenario.seed).split("projects"), list(scenario.hosts)
+    coders, projects = scenario.coders or scenario.agents, sorted(rng.sample(hosts, min(2, len(hosts))))
+    asking = [
+        replace(action, conversation=f"ask-{action.conversation}") if isinstance(action, Turn | Cancel) else action
+        for action in limited(rng, conversations(rng, hosts, coders, scenario.faults_s))
+    ]
+    asking = [replace(one, project=rng.choice(projects)) if isinstance(one, Turn) else one for one in asking]
+    return replace(
+        scenario,
+        coders=coders,
+        projects=tuple(projects),
+        settle_s=max(scenario.settle_s, GOVERNED_SETTLE_S),
+        actions=tuple(sorted([*scenario.actions, *asking], key=lambda action: action.at_ms)),
+    )
+
+
 def few(rng: Rng, hosts: list[str], members: int) -> dict[str, list[str]]:
     """Draw the hosts that may be hostile, have corrupted disks (frail), or lose their disks (robbed).
     They are so few that the other members keep a quorum, and forgotten votes cannot cause conflicting decisions. In a

@@ -19,7 +19,7 @@ import msgspec
 from chaos import month
 from chaos.actions import AnyAction, Crash, Cut, Left, Lie, Link, Silence, Start, Task, Twin
 from chaos.fleet import story as fleet
-from chaos.generator import GOVERNED_SETTLE_S, NAME, SETTLE_S, generate, tasks, users
+from chaos.generator import GOVERNED_SETTLE_S, NAME, SETTLE_S, generate, tasks, users, with_questions
 from chaos.governance_schedule import questions
 from chaos.scenario import MAX_SWARMS, Policy, Scenario
 from consensus.quorum import SMALL_FEDERATION
@@ -30,6 +30,7 @@ FAULTS_S = 60
 LOAD_PER_S = 20  # writes and removals of all users together
 TASKS_PER_S = 1_000 / 60
 BUSY_AGENTS = 10  # of each swarm under high load
+PROJECTS = "projects"
 _MOST_CUT_OFF = 2
 
 Story = Callable[[Rng, list[str], int], list[AnyAction]]  # takes a generator, the hosts and the length in ms
@@ -72,6 +73,10 @@ def named(
         raise UsageError(f"{name} takes from {entry.least} to {MAX_SWARMS} swarms, not {count}")
     if name == fleet.NAME:
         drawn = fleet.founding(seed, count, faults_s)
+    elif name == PROJECTS:
+        drawn = msgspec.structs.replace(
+            with_questions(generate(seed, count, faults_s=faults_s, agents=True)), name=name
+        )
     elif entry.story is None:
         drawn = generate(seed, count, faults_s=faults_s, govern=govern)
     elif entry.story is month.month:
@@ -238,5 +243,6 @@ NAMED: dict[str, Named] = {
         swarms=5,
         faults_s=fleet.FAULTS_S,
     ),
+    PROJECTS: Named(what="coding agents ask other projects, under random faults", swarms=4),
     NAME: Named(what="random faults of random kinds, as fuzzing draws them for the seed", swarms=5),
 }

@@ -13,6 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Protocol
 
+from chaos import calling
 from chaos.coding import CODER, MAINTAINER
 from chaos.disk import Crash
 from chaos.federation import SimulatedFederation
@@ -30,6 +31,7 @@ from consensus.governance.proposals import Choice
 from crdt.owner_log import Limits
 from mesh.protocol.agent_io import Pool
 from mesh.protocol.archive_io import ArchiveWritten, WriteArchive
+from mesh.protocol.call_io import ExecuteCall
 from mesh.protocol.commands import Failure, Outcome
 from mesh.protocol.config import PROFILES, NodeConfig, VotingPolicy
 from mesh.protocol.effects import (
@@ -48,7 +50,7 @@ from mesh.protocol.effects import (
     Trace,
     Trust,
 )
-from mesh.protocol.events import AddressesChanged, InEvent, Notice, PeerFound, WallClock
+from mesh.protocol.events import AddressesChanged, Command, InEvent, Notice, PeerFound, WallClock
 from mesh.protocol.node.assembly import assemble, recovered_of
 from mesh.protocol.node.node import Node
 from mesh.protocol.peers.relay_io import UseRelays
@@ -67,6 +69,7 @@ STATE = Path("/state")
 MAX_INBOX = 8_192  # events
 _ENDS = (Crash, StoreError, AssertionError)  # a planned crash, a disk failure, or a broken invariant
 _ARCHIVE_STEP = 50_000  # microseconds
+_CALL_STEP = 1_000
 _WALL_PERIOD = 1_000_000  # the daemon reads its wall clock once a second
 
 
@@ -86,6 +89,7 @@ class Environment(Protocol):
 
     def at(self, time: int, action: Callable[[], None]) -> None: ...
     def later(self, delay: int, action: Callable[[], None]) -> None: ...
+    def number(self) -> int: ...
     def count(self, what: str) -> None: ...
     def bootstrap(self, host: Host) -> list[Host]: ...
     def crashed(self, host: Host, why: str) -> None: ...
@@ -98,7 +102,9 @@ class Environment(Protocol):
 def _pools(scenario: Scenario, host: str) -> tuple[Pool, ...]:
     coder = replace(CODER, knows="project", move_to=("*",)) if host in scenario.private else CODER
     plain = replace(POOL, count=scenario.agents_each)
-    lenders = (plain, scenario.agents), (coder, scenario.coders), (MAINTAINER, scenario.owners)
+    project = MAINTAINER if host in scenario.owners else replace(MAINTAINER, works_on="", knows="/api")
+    project = replace(project, project="api") if host in scenario.projects else project
+    lenders = (plain, scenario.agents), (coder, scenario.coders), (project, (*scenario.owners, *scenario.projects))
     pools = [pool for pool, hosts in lenders if host in hosts]
     return tuple(replace(pool, cost_milli=1000 * scenario.cost_of(host)) for pool in pools)
 
@@ -132,6 +138,7 @@ class Process:
         self.paused = False
         self.in_doubt = False  # its disk may have lost what it signed, and the last shutdown was not clean
         self.fuse: int | None = None  # the number of effects to release before a planned crash
+        self._calls: dict[int, ExecuteCall] = {}  # of tasks, by request
         self._wake_at: int | None = None
         self._deadline: int | None = None  # the node's next deadline, on its own clock
 
@@ -350,6 +357,8 @@ class Process:
             case Instruct(order=UseRelays() as use):
                 if world.relay is not None:
                     world.relay.use(self, use)
+            case Instruct(order=ExecuteCall() as call):
+                world.later(_CALL_STEP, lambda: self.attempt(lambda: self._execute(call)))
             case Instruct(order=order):
                 self.workers.take(order)
             case Halt(reason=reason):
@@ -364,7 +373,19 @@ class Process:
         written = ArchiveWritten(error="the disk fails") if fails else self.host.archive.write(write)
         self.world.later(_ARCHIVE_STEP, lambda: self.attempt(lambda: self.feed(Notice(body=written))))
 
+    def _execute(self, call: ExecuteCall) -> None:
+        """Pass a task's call to the node, as the control API does."""
+        if isinstance(operation := calling.parsed(call), Failure):
+            self.feed(Notice(body=calling.executed(call, operation)))
+        else:
+            self._calls[request_id := self.world.number()] = call
+            self.feed(Command(request_id=request_id, operation=operation))
+
     def _answer(self, request_id: int, outcome: Outcome) -> None:
+        if (call := self._calls.pop(request_id, None)) is not None:
+            executed = Notice(body=calling.executed(call, outcome))
+            self.world.later(_CALL_STEP, lambda: self.attempt(lambda: self.feed(executed)))
+            return
         text = f"{outcome.kind.name}: {outcome.message}" if isinstance(outcome, Failure) else "ok"
         operation = self.host.asked.pop(request_id, "")
         self.world.trace.note(self.world.now, self.host.name, Kind.COMMAND, operation, text)

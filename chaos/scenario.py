@@ -24,7 +24,7 @@ COST = 50  # per hour, for a costly agent
 SPARES = "bc"  # the suffixes of backup hosts' names
 LIVE_ONLY = ("pools", "check", "config", "lans")  # the fields that need real processes
 # These are saved only if they are set: older versions refuse them.
-_NEWER = ("agents_each", "writes_per_minute", "tasks_per_minute", *LIVE_ONLY)
+_NEWER = ("projects", "agents_each", "writes_per_minute", "tasks_per_minute", *LIVE_ONLY)
 
 
 class Policy(StrEnum):
@@ -77,6 +77,7 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     check: tuple[str, ...] = ()  # a command that judges the results
     config: dict[str, Any] | None = None  # fields of every node's config.toml
     lans: tuple[tuple[str, ...], ...] = ()  # the hosts of each LAN, if there are several
+    projects: tuple[str, ...] = ()  # hosts whose projects answer questions
 
     def __post_init__(self) -> None:
         if not 1 <= self.swarms <= MAX_SWARMS:
@@ -96,6 +97,7 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             *self.coders,
             *self.private,
             *self.owners,
+            *self.projects,
             *self.closed,
             *(host for host, _ in self.expire_s),
             *(host for action in self.actions for host in hosts_of(action) if host not in ROLES),

@@ -22,6 +22,7 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from chaos.actions import Turn
+from chaos.calling import PATIENCE, Caller
 from chaos.chunk_store import SimulatedChunks
 from chaos.coding import STEP_TOKENS, Work, Workspaces, step_at
 from chaos.disk import SimulatedDisk
@@ -30,6 +31,7 @@ from mesh.protocol.agent_io import (
     AgentGone,
     AgentReady,
     AllowWarm,
+    AnswerCall,
     AnswerEffect,
     BasePacked,
     CheckDependencies,
@@ -99,6 +101,7 @@ class Run:
     listener: Listener | None = None  # of a coding agent
     spends: bool = False  # its steps cost tokens, if its task has a limit
     meter: int | None = None  # its index in `Workspaces.spent`, if its task has a limit
+    caller: Caller | None = None  # of a coding agent that asks another project
 
     def done_at(self, now: int) -> int:
         """Return how many microseconds of the run's work are done at `now`."""
@@ -216,6 +219,7 @@ class Workers:
                 self._epochs[agent] = epoch
                 run = self._runs[agent] = Run(site.host, order)
                 run.listener = Listener(order, site.tell) if order.saves else None
+                run.caller = Caller.of(order, site.tell)
                 self._behaviour.plan(run)
                 if checkpoint is None and order.saves:
                     self._after(_DISK, run, partial(self._open, run))
@@ -227,6 +231,10 @@ class Workers:
             case AnswerEffect(run=name):
                 for run in self._of(name):
                     self._answered(run, order)
+            case AnswerCall(run=name):
+                for run in self._of(name):
+                    if run.caller is not None and run.works:
+                        run.caller.take(order)
             case TellRun(run=name):
                 for run in self._of(name):
                     if run.listener is not None and run.listener.take(order, run.work if run.works else None):
@@ -291,6 +299,8 @@ class Workers:
         run.began, run.works = self._site.now(), True
         if run.work is not None:
             self._step(run, run.work, saves=False)
+        if run.caller is not None:
+            run.caller.begin()
         if run.breaks:
             ended = RunEnded(run=name, error="it ended with exit status 1", lost=True)
             gone = AgentGone(agent=run.order.agent, reason="it ended")
@@ -304,6 +314,9 @@ class Workers:
             self._after(run.takes - run.done, run, partial(self._answer, run))
 
     def _answer(self, run: Run) -> None:
+        if run.caller is not None and not run.caller.is_done and self._site.now() < run.began + PATIENCE:
+            self._after(_STEP, run, partial(self._answer, run))
+            return
         asks, run.asks = run.asks, False
         if asks and run.listener is not None and run.listener.ask():
             return

@@ -58,6 +58,7 @@ from chaos.canaries.network import (
     ProbesBehindData,
 )
 from chaos.canaries.parties import AnySender, AnySteerer, NoPermit, OpenPermit
+from chaos.canaries.questions import RetryAsksAgain
 from chaos.canaries.relays import PlaceOutlivesMembership, RelayForgetsMembers
 from chaos.canaries.reliance import BlamesUnknownBallot, ClaimsBindForever
 from chaos.canaries.reviews import BranchBeforeRecord, SentBackCounts
@@ -147,6 +148,11 @@ SPENT_UNSEEN: tuple[AnyAction, ...] = (  # a lender works on while it is cut off
     Cut(at_ms=6_000, sources=("s2",), targets=("s1", "s3"), for_ms=90_000),
     Start(at_ms=6_000, host="s3"),
 )
+ASKED_AGAIN: tuple[AnyAction, ...] = (  # a lender is killed after its agent has asked, and the turn is retried
+    Turn(at_ms=4_000, host="s1", targets=("s2",), conversation="asks", takes_ms=15_000, project="s3"),
+    Crash(at_ms=10_000, host="s2"),
+    Start(at_ms=11_000, host="s2"),
+)
 REVIEWED: tuple[AnyAction, ...] = (  # a change is sent back; the owner's node is killed during `git branch`
     Step(at_ms=4_000, host="s1", name="api", other="s2"),
     Step(at_ms=4_500, host="s1", name="client", other="s2", after=("api",)),
@@ -178,6 +184,7 @@ class Canary:
     agents: bool | None = None  # whether swarms lend agents; None: drawn by the seed
     coders: tuple[str, ...] = ()  # the hosts with coding agents; empty: drawn by the seed
     owners: tuple[str, ...] = ()  # the hosts that review changes; empty: drawn by the seed
+    projects: tuple[str, ...] = ()  # the hosts that answer questions
     scattered: bool = False  # some hosts cannot be dialled, and addresses change
     plain: bool = False  # all are members from the start, nobody has a backup, and every queen approves
     relay: bool = False  # there is a relay
@@ -195,6 +202,7 @@ class Canary:
             return None
         actions = sorted([*drawn.actions, *self.plot], key=lambda action: action.at_ms)
         planted = replace(drawn, canary=self.name, actions=tuple(actions), core=self.core, relay=self.relay)
+        planted = replace(planted, projects=self.projects)
         planted = replace(planted, coders=self.coders, private=()) if self.coders else planted
         planted = replace(planted, owners=self.owners) if self.owners else planted
         return replace(planted, late=(), policy=Policy.APPROVE) if self.plain else planted
@@ -420,6 +428,16 @@ CANARIES: dict[str, Canary] = {
             agents=False,
             coders=("s2", "s3"),
             plot=SPENT_UNSEEN,
+            plain=True,
+        ),
+        Canary(
+            name="retry-asks-again",
+            what="a retried turn pays again for its question to another project",
+            rules=RetryAsksAgain,
+            agents=False,
+            coders=("s2",),
+            projects=("s3",),
+            plot=ASKED_AGAIN,
             plain=True,
         ),
         Canary(

@@ -58,6 +58,7 @@ from chaos.checkers.one_vote import OneVote
 from chaos.checkers.panel import OWN_INVARIANTS, Broken, Panel
 from chaos.checkers.parties import Authorized
 from chaos.checkers.progress import Progress
+from chaos.checkers.questions import PaidOnce
 from chaos.checkers.relay_places import RelayPlaces
 from chaos.checkers.reviews import Reviewed
 from chaos.checkers.steering import Heard
@@ -98,6 +99,7 @@ ALL: tuple[type[Checker], ...] = (
     Demands,
     Confined,
     Budgeted,
+    PaidOnce,
     Continued,
     Heard,
     Reviewed,

@@ -32,6 +32,7 @@ class Confined(Checker):
     def __init__(self) -> None:
         self._named: dict[tuple[str, str], set[str]] = {}  # by host and key
         self._permitted: dict[str, set[str]] = {}  # by task. Empty: any swarm
+        self._askable: dict[str, set[str]] = {}  # by task
 
     def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
         if isinstance(operation, TaskSubmit) and operation.key:
@@ -42,6 +43,9 @@ class Confined(Checker):
         if record.kind is RecordKind.TASK and (world.scenario.coders or world.scenario.owners):
             task = cbor.decode_as(record.body, Task)
             inherited = self._permitted.get(task.continues or task.parent, set())
+            if task.asked:  # a question has only words, and goes to the project that the user has named
+                inherited = self._askable.get(task.parent, set())
+            self._askable.setdefault(task.id, {name.partition("/")[0] for name in task.ask})
             self._permitted.setdefault(task.id, self._named.get((process.host.name, task.key)) or inherited)
         return iter(())
 

@@ -24,6 +24,7 @@ SIZES: dict[str, dict[int, int]] = {
     "recovery": {1: 20, 5: 30},
     "month": {6: 400},
     "founding": {1: 20, 3: 20, 7: 20},
+    "projects": {3: 20},
     "random": {1: 30, 2: 30},
 }
 

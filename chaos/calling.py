@@ -1,0 +1,83 @@
+"""A simulated coding agent that asks another project, and the control API that executes its calls.
+
+The agent remembers nothing, like a model whose history was lost: each process of each attempt asks the same again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+import msgspec
+
+from mesh.protocol.agent_io import AnswerCall, RunCall, RunTask
+from mesh.protocol.call_io import CallExecuted, ExecuteCall, ForTask
+from mesh.protocol.commands import SERVICE_OPERATIONS, Failure, FailureKind, Outcome
+from wire.time import SECOND
+
+QUESTION = "<question "  # each question begins with this, and is unique
+PATIENCE = 20 * SECOND  # after this, the agent goes on without an answer
+_ASKS = b'"project":'  # in the input of a turn whose agent asks
+_WAIT_S = 2  # short, so that it often has to wait again
+
+
+class _Project(msgspec.Struct):
+    name: str
+
+
+class _Result(msgspec.Struct):
+    projects: tuple[_Project, ...] = ()
+    state: str = ""
+
+
+@dataclass(slots=True)
+class Caller:
+    """Lists the projects, asks the first, and waits until it has an answer or an error."""
+
+    order: RunTask
+    tell: Callable[[msgspec.Struct], None]
+    call: int = 0  # the number of the last call
+    is_done: bool = False
+    _project: str = ""
+
+    @staticmethod
+    def of(order: RunTask, tell: Callable[[msgspec.Struct], None]) -> Caller | None:
+        """Return the caller of a run whose `Turn` names a project."""
+        return Caller(order, tell) if _ASKS in order.input else None
+
+    def begin(self) -> None:
+        self.is_done = False
+        self._send("project/askable")
+
+    def take(self, answer: AnswerCall) -> None:
+        if answer.call != self.call or self.is_done:
+            return
+        try:
+            result = msgspec.json.decode(answer.result, type=_Result)
+        except (msgspec.DecodeError, UnicodeDecodeError):  # a failure, or the bytes of a liar
+            result = _Result()
+        self._project = result.projects[0].name if result.projects else self._project
+        if result.projects or result.state == "waiting":
+            self._send("project/ask", project=self._project, text=f"{QUESTION}{self.order.task}>", wait_s=_WAIT_S)
+        else:
+            self.is_done = True
+
+    def _send(self, operation: str, **fields: object) -> None:
+        self.call += 1
+        self.tell(RunCall(run=self.order.run, call=self.call, operation=operation, body=msgspec.json.encode(fields)))
+
+
+def parsed(call: ExecuteCall) -> ForTask | Failure:
+    """Return the operation of a call, as the control API would."""
+    try:
+        return ForTask(
+            run=call.run, operation=msgspec.json.decode(call.body, type=SERVICE_OPERATIONS[call.operation])
+        )
+    except (KeyError, msgspec.DecodeError, UnicodeDecodeError):
+        return Failure(kind=FailureKind.USAGE, message="no such request")
+
+
+def executed(call: ExecuteCall, outcome: Outcome) -> CallExecuted:
+    if isinstance(outcome, Failure):
+        return CallExecuted(call=call, failure=outcome)
+    return CallExecuted(call=call, result=msgspec.json.encode(dict(outcome.result)))

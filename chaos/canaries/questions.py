@@ -1,0 +1,27 @@
+"""A canary that pays twice for a question to another project."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from chaos.host import Running
+from chaos.planting import plant
+from chaos.rules import Rules
+from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.directory.asking import Asking
+from mesh.protocol.work.directory.projects import OfferedProject
+
+
+class RetryAsksAgain(Rules):
+    """A new attempt of a turn does not find the questions of the earlier attempts."""
+
+    def booted(self, process: Running) -> None:
+        def known(
+            asking: Asking, earlier: Sequence[Task], text: str, asker: Task | None, project: OfferedProject
+        ) -> Task | None:
+            began_ms = asker.attempts[-1].started_ms if asker else 0
+            return Asking._known(
+                asking, [one for one in earlier if one.submitted_ms >= began_ms], text, asker, project
+            )
+
+        plant(process.node.services.find(Asking)._known, known)

@@ -1,0 +1,40 @@
+"""A question to another project is paid once: one task answers it, however often its turn is retried or moved.
+
+A borrower is exempt if its swarm is Byzantine, has a lost or corrupted disk, or has had a takeover.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from chaos.calling import QUESTION
+from chaos.checkers.base import Checker
+from chaos.checkers.demands import honest_borrower
+from chaos.checkers.lending import is_sound
+from chaos.checkers.succession import was_replaced
+from chaos.host import Running
+from chaos.world import World
+from mesh.protocol.agent_io import RunTask
+from mesh.protocol.effects import Effect, Instruct
+
+
+class PaidOnce(Checker):
+    """Checks the runs that the agents of projects begin. It does not read the borrower's records."""
+
+    name = "paid-once"
+    judges = (Instruct,)
+
+    def __init__(self) -> None:
+        self._answering: dict[bytes, str] = {}  # by question: its task
+
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
+        match effect:
+            case Instruct(order=RunTask() as order) if order.input.startswith(QUESTION.encode()):
+                borrower = honest_borrower(world, order.run)
+                if borrower is None or not (is_sound(world, borrower) and process.host.honest):
+                    return
+                first = self._answering.setdefault(order.input, order.task)
+                if first != order.task and not was_replaced(world, borrower):
+                    yield f"task {order.task[:8]} answers {order.input.decode()}, which task {first[:8]} was paid for"
+                if order.calls:
+                    yield f"the agent that answers task {order.task[:8]} can ask on"
