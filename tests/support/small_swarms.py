@@ -48,6 +48,7 @@ class Swarm:
     anchor: Anchor | None = None
     machine: int = 1  # the number of the swarm's current machine; each has its own node key
     lives_ms: int = YEAR_MS  # the lifetime of its certificates, from the start of the world
+    owner: Swarm | None = field(default=None, kw_only=True)  # only a backup has one
 
     @property
     def root(self) -> SigningKey:
