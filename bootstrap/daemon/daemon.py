@@ -244,7 +244,7 @@ class Daemon:
                 self._life = nursery.cancel_scope
                 nursery.start_soon(self._stop_on_signal, signals)
                 if self._reporting.has_file:
-                    await nursery.start(note_alive, self._reporting, self._config.swarm, network.peer_id)
+                    nursery.start_soon(note_alive, self._reporting, self._config.swarm, network.peer_id)
                 if self._config.map_port:
                     await self._map_port(network, nursery)
                 metrics = None if self._config.metrics is None else "{}:{}".format(*self._config.metrics)
@@ -420,6 +420,7 @@ class Daemon:
             archive_bytes=config.limits.task_archive_bytes,
             archive_days=config.limits.task_archive_days,
             govern=config.govern,
+            gossip_writes=config.gossip_writes,
             voting=config.voting,
             relays=config.relays,
             notifies=bool(self._pools.notify),

@@ -73,7 +73,7 @@ _PROJECT_RULE = f"letters, digits and . _ - with a letter or digit first, at mos
 
 # These are written as comments until they are set: older versions refuse them.
 _NEWER = (
-    *("relays", "map_port", "notify", "blocked", "price_table", "limits.chunk_cache_mib"),
+    *("gossip_writes", "relays", "map_port", "notify", "blocked", "price_table", "limits.chunk_cache_mib"),
     *("secret_file", "expect", "seed_hosts", "federation"),
 )
 _SHOWN = 80  # characters of a line that is wrong
@@ -145,6 +145,7 @@ class Config:
     expect: int = 0
     seed_hosts: tuple[str, ...] = ()  # as multiaddrs
     federation: str = ""
+    gossip_writes: bool = False
 
     @property
     def only_loopback(self) -> bool:
@@ -704,6 +705,7 @@ FIELDS: dict[str, _Field] = {
     "announce": _Field(_announce, [], "Addresses to tell others instead of those of this machine (NAT, proxies)."),
     "relays": _Field(_relays, [], "Relays for members that cannot dial each other. Their addresses are secret."),
     "mdns": _Field(_switch, True, "Find others on this LAN, and be found."),
+    "gossip_writes": _Field(_switch, False, "Send all writes by gossipsub, also where direct links are cheaper."),
     "map_port": _Field(_switch, False, "Ask the router to forward the port, by NAT-PMP or UPnP."),
     "metrics": _Field(_metrics, "", 'Serve Prometheus metrics on HOST:PORT too; "" for the control socket only.'),
     "notify": _Field(_program, [], "A program that runs when a turn or a plan ends, or something waits for you."),

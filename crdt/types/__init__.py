@@ -1,8 +1,10 @@
 """Replicated data types with many writers: any actor can change them, and copies merge without coordination.
 
-An owner log has one writer and needs none of these (`crdt.ops`). Each type is an immutable value in a join
-semilattice: `join` is commutative, associative and idempotent. So copies that saw the same changes are equal, in
-whatever order and however often those arrived.
+Nodes use only `counters` from here, with `dots` and `codec`: their values and sets are in `crdt.shared`, and an owner
+log has one writer and needs no such type. The others stay for programs that import them.
+
+Each type is an immutable value in a join semilattice: `join` is commutative, associative and idempotent. So copies
+that saw the same changes are equal, in whatever order and however often those arrived.
 
     dots            the id of a change: (actor, counter)
     version_vector  the changes seen, without gaps

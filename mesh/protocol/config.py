@@ -138,6 +138,7 @@ class NodeConfig:
     seek_pause: int = seconds(1)  # between two SEEK messages to new links
     gossip_interval: int = seconds(0.5)  # two gossip messages a second per owner: gossip is expensive
     gossip_batch_limit: int = 200 * 1024  # bytes; larger batches go to all links instead
+    gossip_writes: bool = False  # every batch goes by gossip, whatever its size, its time and the number of members
 
     dial_base: int = seconds(0.25)
     refused_cap: int = seconds(10)  # the longest pause between two dials of a peer that refuses us

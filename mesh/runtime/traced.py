@@ -49,13 +49,9 @@ class TracedNetwork:
         self._reporting.write_line(clock.now(), kind, fields | about)
 
 
-async def note_alive(
-    reporting: Reporting, swarm: str, peer: PeerId, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
-) -> None:
+async def note_alive(reporting: Reporting, swarm: str, peer: PeerId) -> None:
     """Write whose trace this is, each second. A reader of any part of the file sees when the process did not run."""
     fields = {"swarm": swarm, "peer": peer, "started_ms": clock.wall_ms()}
-    reporting.write_line(clock.now(), "alive", fields)
-    task_status.started()  # it is the first line of a process
     while True:
-        await trio.sleep(clock.until_next_second())
         reporting.write_line(clock.now(), "alive", fields)
+        await trio.sleep(clock.until_next_second())

@@ -2,8 +2,9 @@
 
 Writes within `flush_interval` of each other share a batch; a write after a pause goes out at once. A batch is
 composed (signed and applied), persisted, acknowledged, and only then sent. It goes directly to every linked member if
-the federation is small or writes come fast. It goes on gossip at most twice a second, because gossip is expensive.
-Either path may drop a batch: anti-entropy repairs the loss from the version vectors.
+the federation is small or writes come fast. It goes on gossip at most twice a second, because gossip is expensive,
+unless `gossip_writes` sends all batches there. Either path may drop a batch: anti-entropy repairs the loss from the
+version vectors.
 
 `--replicated` waits until other members that together have weak-quorum weight acknowledged the batch. The only
 voter waits for any one member.
@@ -280,16 +281,19 @@ class Writer(Service):
         self._context.timers.set(("replicated", write.request_id), deadline, partial(self._give_up, waiting))
 
     def _disseminate(self, batch: bytes, now: Instant, out: Outbox) -> None:
-        """Send a batch on all links, or by gossip. Use both only if a small federation is not fully linked: gossip
-        reaches each node several times and can fill a slow link.
+        """Send a batch on all links, or by gossip. Gossip reaches each node several times and can fill a slow link.
+
+        Both are used if a small federation is not fully linked, and if a write waits for others: they acknowledge
+        only what comes on a link.
         """
-        context = self._context
-        small = len(context.chain.members()) <= context.config.direct_members
+        context, config = self._context, self._context.config
+        small = len(context.chain.members()) <= config.direct_members and not config.gossip_writes
         reached = small and all(context.links.of_swarm(swarm) for swarm in context.others())
-        gossip = not reached and now >= self._next_gossip and len(batch) <= context.config.gossip_batch_limit
+        is_due = not reached and now >= self._next_gossip and len(batch) <= config.gossip_batch_limit
+        gossip = is_due or config.gossip_writes
         if gossip:
-            self._next_gossip = now + context.config.gossip_interval
-        if small or not gossip:
+            self._next_gossip = now + config.gossip_interval
+        if small or not gossip or self._waiting:
             for link in context.links.members():
                 out.send(link.peer, Channel.MESH, MessageType.BATCH, batch)
         if gossip:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from crdt.ops import Op, OpKind
-from mesh.protocol.commands import Failure, FailureKind, MemoryPut
+from mesh.protocol.commands import Failure, FailureKind, MemoryPut, Success
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.core.timers import Timers
-from mesh.protocol.effects import Publish, Reply
+from mesh.protocol.effects import Publish, Reply, Send
 from mesh.protocol.events import Command
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.memory import COLLECTION
@@ -82,6 +82,22 @@ def test_gossip_of_own_writes_is_rate_limited(after: list[int], published: list[
     writer = writer_of(sim)
     sent = [write(writer, sim.world.now + later).effects for later in after]
     assert [sum(isinstance(effect, Publish) for effect in effects) for effects in sent] == published
+
+
+def test_with_gossip_writes_each_batch_goes_by_gossip_alone() -> None:
+    sim = SimFederation("alpha", "beta", config=NodeConfig(gossip_writes=True))
+    writer = writer_of(sim)
+    for _ in range(3):
+        effects = write(writer, sim.world.now).effects
+        assert [type(effect) for effect in effects if isinstance(effect, Publish | Send)] == [Publish]
+
+
+@pytest.mark.parametrize("config", [NodeConfig(gossip_writes=True), NodeConfig(direct_members=0)])
+def test_a_replicated_write_is_confirmed_where_writes_go_by_gossip(config: NodeConfig) -> None:
+    sim = SimFederation("alpha", "beta", "gamma", config=config)
+    sim.form()
+    sim.world.run(5 * SECOND)
+    assert isinstance(sim.world.ask(sim["alpha"], MemoryPut(key="k", value=1, replicated=True)), Success)
 
 
 def test_a_replicated_write_waits_to_the_end_of_its_time() -> None:
