@@ -83,6 +83,9 @@ NEEDS = {  # messages that a node sends unasked, and the feature that their rece
     MessageType.MOVE_OFFERS: Feature.PERMITS,
 }
 
+# A task with one of these `AgentOptions` goes only to lenders with the feature. An older lender ignores any other.
+OPTION_NEEDS: dict[str, Feature] = {}
+
 
 def release_number(version: str) -> tuple[int, ...]:
     """Return a version's first two numbers, to compare it. Text without them comes before every release."""

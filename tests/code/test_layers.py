@@ -44,6 +44,11 @@ def loaded_by(module: str) -> set[str]:
     return set(ran.stdout.split())
 
 
+@pytest.mark.long
+def test_the_adapter_needs_nothing_that_its_sandbox_hides() -> None:
+    assert not {"wire", "crdt", "consensus", "bootstrap", "cbor2"} & loaded_by("mesh.agents.acp.adapter")
+
+
 def test_a_node_starts_without_the_code_that_few_nodes_need() -> None:
     rare = {"tomlkit", "zenmesh.files.project", "zenmesh.files.borrower.survey"}
     assert not rare & loaded_by("bootstrap.daemon.daemon")

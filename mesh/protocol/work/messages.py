@@ -28,12 +28,13 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from mesh.protocol.agent_io import MAX_DIFF, Ability, After, Chat, Check, Command, Project, Reply, Words, changes_of
-from mesh.protocol.agent_options import AgentOptions, MemoryPrefix, Packed, features_for, unpack
+from mesh.protocol.agent_options import AgentOptions, MemoryPrefix
 from mesh.protocol.features import Feature
 from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
 from mesh.protocol.spending import NO_USAGE, Allowance, MicroUsd, Tokens, Usage
 from mesh.protocol.task_events import MAX_EVENT
 from mesh.protocol.task_events import Name as RemarkId
+from mesh.protocol.work.packed_options import Packed, features_for, unpack
 from wire.time import seconds
 from zenmesh.common.project_names import LETTERS, MAX_NAME
 
@@ -307,7 +308,7 @@ class Choices(Struct, frozen=True, array_like=True):
     effort: Choice = ""
     plan: bool = False
     attachments: Attachments = ()
-    options: Packed = b""  # see `mesh.protocol.agent_options`
+    options: Packed = b""
 
     def __post_init__(self) -> None:
         if self.options:

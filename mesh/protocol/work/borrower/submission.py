@@ -9,7 +9,6 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from mesh.protocol.agent_io import Ability, Project
-from mesh.protocol.agent_options import MAX_PACKED
 from mesh.protocol.archive_io import Search
 from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.context import Context
@@ -31,6 +30,7 @@ from mesh.protocol.work.check_io import CHECKER
 from mesh.protocol.work.commands import PRIORITIES, TaskItem, TaskOptions, TaskState, TaskSubmit, TaskSubmitMany
 from mesh.protocol.work.comparison import Comparison
 from mesh.protocol.work.messages import MAX_VALUE, ONLY_WORDS, Checkpoint, Remark, ReviewState
+from mesh.protocol.work.packed_options import MAX_PACKED
 from mesh.protocol.work.plan_commands import PlanStep
 from mesh.protocol.work.priorities import lease_priority
 from wire.ids import PeerId, SwarmId, sha256

@@ -9,7 +9,7 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from mesh.protocol.agent_io import After, Chat, Check, Project, changes_of
-from mesh.protocol.agent_options import AgentOptions, pack, unpack
+from mesh.protocol.agent_options import AgentOptions
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
 from mesh.protocol.spending import MAX_TOKENS, NO_USAGE, Allowance, Limits, Usage, dollars
 from mesh.protocol.trace import TraceKind
@@ -25,6 +25,7 @@ from mesh.protocol.work.messages import (
     TaskOrder,
     TaskResult,
 )
+from mesh.protocol.work.packed_options import pack, unpack
 from mesh.protocol.work.transitions import Transitions
 from wire import cbor
 from wire.ids import sha256

@@ -8,9 +8,9 @@ import cbor2
 import pytest
 from msgspec.structs import replace
 
-from mesh.protocol import agent_options
 from mesh.protocol.agent_options import NAMES, AgentOptions
 from mesh.protocol.features import Feature
+from mesh.protocol.work import packed_options
 from mesh.protocol.work.commands import MoveAgent
 from mesh.protocol.work.messages import Choices, TaskOrder
 from mesh.protocol.work.permits import permit_for
@@ -29,10 +29,10 @@ def later_version(monkeypatch):
     """Return the `AgentOptions` of a version with two more options."""
     fields = [("colour", str | None, None), ("quiet", bool, False)]
     later = make_dataclass("Later", fields, bases=(AgentOptions,), frozen=True, kw_only=True)
-    monkeypatch.setattr(agent_options, "AgentOptions", later)
-    monkeypatch.setattr(agent_options, "NO_OPTIONS", later())
-    monkeypatch.setattr(agent_options, "NAMES", (*NAMES, "colour", "quiet"))
-    monkeypatch.setattr(agent_options, "NEEDS", {"colour": Feature.RELAYS})
+    monkeypatch.setattr(packed_options, "AgentOptions", later)
+    monkeypatch.setattr(packed_options, "NO_OPTIONS", later())
+    monkeypatch.setattr(packed_options, "NAMES", (*NAMES, "colour", "quiet"))
+    monkeypatch.setattr(packed_options, "OPTION_NEEDS", {"colour": Feature.RELAYS})
     return later
 
 
@@ -51,9 +51,9 @@ def test_every_option_reaches_the_agent_after_a_restart_and_a_move():
 
 
 def test_only_the_options_that_are_set_are_packed(later_version):
-    assert agent_options.pack(later_version(memory_prefix="notes/")) == b""
+    assert packed_options.pack(later_version(memory_prefix="notes/")) == b""
     options = later_version(memory_prefix="notes/", colour="red")
-    packed = agent_options.pack(options)
+    packed = packed_options.pack(options)
     assert cbor2.loads(packed) == {"colour": "red"}
     assert replace(ORDER, choices=Choices(options=packed), memory_prefix="notes/").options == options
 
