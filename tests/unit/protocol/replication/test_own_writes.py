@@ -97,7 +97,7 @@ def test_a_replicated_write_is_confirmed_where_writes_go_by_gossip(config: NodeC
     sim = SimFederation("alpha", "beta", "gamma", config=config)
     sim.form()
     sim.world.run(5 * SECOND)
-    assert isinstance(sim.world.ask(sim["alpha"], MemoryPut(key="k", value=1, replicated=True)), Success)
+    assert isinstance(sim.world.ask(sim["alpha"], MemoryPut(key="k", value=b"1", replicated=True)), Success)
 
 
 def test_a_replicated_write_waits_to_the_end_of_its_time() -> None:
