@@ -6,7 +6,7 @@ import os
 import stat
 from pathlib import Path
 
-from zenmesh.client.transport import SocketTransport, Transport
+from zenmesh.client.transport import TIMEOUT_S, SocketTransport, Transport
 from zenmesh.common.sockets import MAX_ADDRESS
 from zenmesh.errors import NotRunning, UsageError
 
@@ -23,10 +23,12 @@ def home_named(target: StrPath | None) -> Path:
     return Path(os.path.expanduser(_named(target))).resolve()
 
 
-def open_transport(target: StrPath | None, credentials: StrPath | None) -> Transport:
+def open_transport(
+    target: StrPath | None, credentials: StrPath | None, task_timeout_s: float = TIMEOUT_S
+) -> Transport:
     """Return the transport to `target`, without a request. Raises UsageError."""
     if socket := _task_socket(target):
-        return SocketTransport(lambda: _existing_task_socket(Path(socket)))
+        return SocketTransport(lambda: _existing_task_socket(Path(socket)), task_timeout_s)
     named = _named(target)
     if _is_url(named):
         credentials = credentials or os.environ.get("ZENMESH_CREDENTIALS")

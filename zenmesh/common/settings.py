@@ -207,7 +207,7 @@ _ROWS = (
     ),
     Setting(
         "ask", list, "--ask PROJECT", "Let the agent ask this project, in words only. Repeatable.",
-        _ASKING, "submit map chat plan user", stored="ask",
+        _ASKING, "submit map chat user", stored="ask",
     ),
     Setting(
         "project_tools", bool, "", "The agent has tools for other projects. Your node sets it as needed.",

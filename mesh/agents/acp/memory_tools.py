@@ -14,6 +14,7 @@ from zenmesh.client.target import open_transport
 from zenmesh.common.quoting import quoted
 
 PAGE = 100  # keys
+ANSWER_S = 50.0  # the borrower's node may be away, and some agents give up on a tool after 60 s
 
 Json = dict[str, Any]
 
@@ -78,7 +79,7 @@ def _write(key: str, value: str) -> str:
 
 def call_node(operation: str, fields: Json) -> Json:
     """Send an operation to the borrower's node, through the task socket."""
-    return Session(open_transport(None, None), 0, lambda _: None, None).call(operation, fields)
+    return Session(open_transport(None, None, ANSWER_S), 0, lambda _: None, None).call(operation, fields)
 
 
 def _text(description: str) -> Json:

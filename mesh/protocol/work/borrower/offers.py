@@ -443,12 +443,16 @@ class ReceivedOffers:
             lacks.append((Feature.MEMORY_TOOLS, coders, "give a coding agent tools for the memory"))
         if task.ask:
             lacks.append((Feature.PROJECTS, coders, "give a coding agent tools for other projects"))
-        warnings = [
+        return "; ".join(
             f"the zenmesh of {self._names(old)} is too old to {what} (that needs {needed_for(feature)})"
             for feature, concerned, what in lacks
             if (old := [peer for peer in concerned if not self._direct.knows(peer, feature)])
-        ]
-        if task.subtask_depth and coders:
+        )
+
+    def unused_rights(self, task: Task, lenders: Iterable[PeerId]) -> str:
+        """Return a warning that names the rights of a task that its agent cannot use."""
+        warnings = []
+        if task.subtask_depth and any(self.coding_agent(peer, task.type) for peer in lenders):
             warnings.append("a coding agent has no tool for subtasks: --ask PROJECT lets it ask another project")
         if missing := [name for name in task.ask if not self._offers_project(name)]:
             warnings.append(f"--ask names {', '.join(missing)}, which nobody in reach offers")

@@ -408,8 +408,10 @@ class Submission(Service):
         if any(offer.works_on for _, offer in matching) and not (first.batch or first.parent):
             first.conversation = first.conversation or first.id  # so that a chat can follow the queued task
         warning = self._offers.warning(first, (peer for peer, _ in matching))
+        unused = self._offers.unused_rights(first, (peer for peer, _ in matching))
         for task in tasks:
             task.warn(Code.LENDER_TOO_OLD, warning)
+            task.warn(Code.SETTINGS_NOTE, unused)
 
     def _find_conversation(self, task: Task, now: Instant) -> None:
         """Check that the task continues the last turn of its conversation. Failed turns may be skipped."""

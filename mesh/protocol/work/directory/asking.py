@@ -40,6 +40,7 @@ from mesh.protocol.work.messages import CONVERSATION_S
 from wire.ids import sha256
 from wire.time import SECOND, Instant, seconds
 from zenmesh import results
+from zenmesh.codes import Code, Coded
 
 MAX_QUESTION = 4000  # characters, so that an event shows all of it
 MAX_ANSWER = 100_000  # characters that a caller gets
@@ -271,7 +272,7 @@ class Asking(Service):
         elif not question.attempts and self._offers.are_complete(now):
             why = next((one.unavailable for one in self._projects.all() if one.name == question.asked), "")
         if why:
-            self._tasks.terminate(question, TaskState.FAILED, why, now, out)
+            self._tasks.terminate(question, TaskState.FAILED, Coded(Code.NO_LENDER, why), now, out)
         else:
             self._context.timers.set(("asked", question.id), now + LOOK_EVERY, partial(self._watch, question, since))
 

@@ -232,10 +232,12 @@ def test_an_older_lender_runs_the_turn_without_the_tools():
     sim, agents = sim_of({"beta": (CODER,), "gamma": (project(),)})
     link = sim.node("alpha").context.links.get(sim["beta"].peer)
     link.features = frozenset(link.features) - {Feature.PROJECTS}
-    task = wait(sim, submit(sim, type=CODER.type, ask=("api", "apu")))
+    task = wait(sim, submit(sim, type=CODER.type, ask=("api", "apu"), subtask_depth=1))
     assert (task["state"], agents.runs[0].order.options.project_tools) == ("DONE", False)
-    assert "beta is too old to give" in task["warnings"][0]
-    assert "--ask names apu," in task["warnings"][0]
+    warnings = dict(zip(task["warning_codes"], task["warnings"], strict=True))
+    assert "beta is too old to give" in warnings["lender_too_old"]
+    assert "--ask names apu," in warnings["settings_note"]
+    assert "no tool for subtasks" in warnings["settings_note"]
 
 
 def test_the_users_own_client_asks_within_the_names_that_it_gives():
