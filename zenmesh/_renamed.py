@@ -297,6 +297,8 @@ NAMES = {
         "Ground": "FaultyNetwork",
     },
     "bootstrap.live_chaos.plans": {"Trouble": "FaultKind"},
+    "bootstrap.live_chaos.play": {"play": "bootstrap.live_chaos._earlier.play"},
+    "bootstrap.live_chaos.stories": {"Story": "bootstrap.live_chaos._earlier.Story"},
     "bootstrap.live_chaos.timeline": {"Deed": "StoryStep"},
     "chaos.actions": {"Deceit": "ByzantineFault"},
     "chaos.byzantine": {"Deceiver": "ByzantineQueen"},
@@ -558,6 +560,11 @@ def _load(name: str, module: str = "") -> Any:
     return getattr(import_module(home or module), name)
 
 
+def _method(function: str) -> Callable[[Any], object]:
+    """Return a function that binds an object to a function that was its method."""
+    return lambda owner: partial(_load(function), owner)
+
+
 def _service(kind: str, attribute: str = "") -> Callable[[Any], object]:
     """Return a function that reads a node's service, or an attribute of that service."""
 
@@ -575,6 +582,11 @@ def _of_cache(method: str) -> Callable[[Any], object]:
 
 # By present module: an old attribute of a class in it, and how to read it from an object.
 ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
+    "bootstrap.live_chaos.cluster": {
+        f"LiveCluster.{step}": _method(f"bootstrap.live_chaos._earlier.{step}")
+        for step in ("isolate", "kill", "kill_all", "last", "partition", "pause", "start_all", "worsen")
+    },
+    "bootstrap.live_chaos.stories": {"NamedRun.play": lambda _: _load("bootstrap.live_chaos._earlier.play_story")},
     "consensus.chain": {
         "Chain.way_to": attrgetter("proof_of"),
         "Chain.landmarks": attrgetter("checkpoints"),

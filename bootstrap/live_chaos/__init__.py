@@ -1,9 +1,9 @@
-"""Runs a federation of real processes and injects faults from outside: `zenmesh chaos live`.
+"""Runs a scenario on real processes and injects its faults from outside: `zenmesh chaos live`.
 
-    plans ──► stories ──► cluster ──► swarms (zenmesh processes) on networks: namespaces (lans) or loopback (relays)
-                             └──────► writers, sightings ──► evidence ──► checks ──► violations
+    a file, or stories ──► scenario ──► player ──► cluster ──► swarms (zenmesh processes) on namespaces or relays
+                                          └─► users, writers, submitters ──► evidence ──► checks ──► violations
 
-Nothing here looks inside a node. A story applies faults to the processes and the network while writers keep writing.
-The evidence is what a user can see: the control API, the trace files, exit codes and memory use. The checks are pure
-functions of that evidence.
+The scenarios are those of the simulator (`chaos.scenario`). Nothing here looks inside a node. The evidence is what a
+user can see: the control API, the trace files, exit codes and memory use. The checks are pure functions of that
+evidence, and a scenario can add a command of its own.
 """

@@ -24,6 +24,7 @@ class Write:
     swarm: str
     key: str
     value: object
+    seq: int = 0  # of its batch in the swarm's log
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,6 +71,9 @@ class Evidence:
     left_out: Sequence[str] = ()  # faults that this network cannot inject
     writing_s: float = 0.0  # how long the writers ran
     working_s: float = 0.0  # how long the submitters ran
+    began_ms: int = 0  # the wall time of the scenario's time 0
+    own_tasks: Sequence[Mapping[str, Any]] = ()  # for the scenario's own pools
+    verdict: Sequence[Finding] | None = None  # of the scenario's own check, if it has one
 
     @property
     def honest(self) -> list[str]:
@@ -82,7 +86,7 @@ def caught(status: Status) -> set[str]:
 
 
 def told(evidence: Evidence) -> Iterator[Finding]:
-    """Check that no wait of the story timed out."""
+    """Check that no wait of the run timed out."""
     yield from evidence.stuck
 
 
@@ -126,6 +130,20 @@ def worked(evidence: Evidence) -> Iterator[Finding]:
             row = wrong[0]
             state = f"{row.get('state')}, {row.get('error') or row.get('reason') or row.get('result')}"
             yield swarm, f"{len(wrong)} of {len(tasks)} tasks have no right result, first {row.get('id')}: {state}"
+
+
+def finished(evidence: Evidence) -> Iterator[Finding]:
+    """Check that each of the scenario's own tasks is done. If it has a check, that judges the failed ones."""
+    allowed = ("DONE",) if evidence.verdict is None else ("DONE", "FAILED")
+    if wrong := [task for task in evidence.own_tasks if task["state"] not in allowed]:
+        task = wrong[0]
+        first = f"{task['id']}: {task['state']}, {task['error'] or task['reason'] or 'after settle_s'}"
+        yield task["host"], f"{len(wrong)} of {len(evidence.own_tasks)} tasks are not done, first {first}"
+
+
+def approved(evidence: Evidence) -> Iterator[Finding]:
+    """Check that the scenario's own command accepts the results."""
+    yield from evidence.verdict or ()
 
 
 def once(evidence: Evidence) -> Iterator[Finding]:
@@ -177,8 +195,8 @@ def exposed(evidence: Evidence) -> Iterator[Finding]:
 
 
 def lean(evidence: Evidence) -> Iterator[Finding]:
-    """Check that every honest node uses less memory than `MAX_RSS`."""
-    for swarm in evidence.honest:
+    """Check that every honest node uses less memory than `MAX_RSS`, unless it has a user's tasks of any size."""
+    for swarm in () if evidence.own_tasks else evidence.honest:
         most = max((seen.status["rss_bytes"] for seen in evidence.sightings if seen.swarm == swarm), default=0)
         if most >= MAX_RSS:
             yield swarm, f"took {most / 1e6:.0f} MB of memory; less than {MAX_RSS / 1e6:.0f} is allowed"
@@ -196,6 +214,8 @@ CHECKS: dict[str, Callable[[Evidence], Iterator[Finding]]] = {
     "honour": unblamed,
     "blame": exposed,
     "memory": lean,
+    "finished": finished,
+    "check": approved,
 }
 
 

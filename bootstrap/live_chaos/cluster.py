@@ -1,23 +1,23 @@
 """Controls the swarms, writers and network of a live run, and collects the evidence.
 
-A story calls its steps (`form`, `write`, `partition`, `heal`, `kill_all`, `start_all`, `agree`). Each returns once it
-has taken effect, or raises `Stuck`. That ends the story, but the checks still run.
+A player calls its steps, such as `form`, `end`, `set_links` and `agree`. A step that waits in vain raises `Stuck`.
+That ends the run, but the checks still run.
 """
 
 from __future__ import annotations
 
-import json
 import signal
-import sys
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from bootstrap.live_chaos import worker
+from bootstrap.home.config import read_fields, render_config
 from bootstrap.live_chaos.checks import Evidence, Finding, Sighting, Status, caught
 from bootstrap.live_chaos.conditions import LinkConditions
 from bootstrap.live_chaos.networks import FaultyNetwork
+from bootstrap.live_chaos.own_traces import lines_of
+from bootstrap.live_chaos.settings import SHARED, built_in_pool, merged
 from bootstrap.live_chaos.submitters import Submitter
 from bootstrap.live_chaos.swarm import INVITES, LIAR, Swarm
 from bootstrap.live_chaos.timeline import StoryStep
@@ -31,35 +31,44 @@ Tell = Callable[[str], None]
 
 
 class Stuck(ZenmeshError):
-    """A condition that the story waited for did not come true."""
+    """A condition that the run waited for did not come true."""
 
 
 class LiveCluster:
     """The swarms of a live run, each a real process. `tell` is called with a description of each step."""
 
     def __init__(self, names: Sequence[str], ground: FaultyNetwork, directory: Path, tell: Tell) -> None:
-        self.swarms = [Swarm(name, directory / name) for name in names]
+        self.shared = directory / "shared"  # for the scenario's agents and its check
+        self.swarms = [Swarm(name, directory / name, environment={SHARED: str(self.shared)}) for name in names]
+        self.paused: set[str] = set()
         self.writers: list[Writer] = []
         self.evidence = Evidence(swarms=names)
         self._network = ground
         self._directory = directory
         self._tell = tell
-        self._hanging: Swarm | None = None
         self.submitters: list[Submitter] = []
         self._began_writing: float | None = None
         self._began_working: float | None = None
         self.deeds: list[StoryStep] = []
 
-    # the steps of a story
+    def swarm(self, name: str) -> Swarm:
+        return self.swarms[self.evidence.swarms.index(name)]
 
-    def form(self, agents: int = 0) -> None:
-        """Create the homes and the federation, and wait until all swarms agree. Each swarm lends `agents` agents."""
+    # forming and load
+
+    def form(self, agents: int = 0, settings: Mapping[str, Mapping[str, Any]] | None = None) -> None:
+        """Create the homes and the federation, and wait until all swarms agree and their agents are ready.
+
+        Each swarm lends `agents` built-in agents, unless its `settings`, the fields of its config.toml, name pools.
+        """
         self.say(f"{len(self.swarms)} swarms make their homes and meet on {self._network.name}")
+        self.shared.mkdir()
         first, *others = self.swarms
         for number, swarm in enumerate(self.swarms):
             swarm.zenmesh("init", "--swarm", swarm.name, "--project", "chaos")
-            if agents:
-                swarm.lend(worker.TYPE, (sys.executable, "-I", "-S", worker.__file__), agents)
+            config = swarm.path / "config.toml"
+            changes = {"agents": [built_in_pool(agents)] if agents else [], **(settings or {}).get(swarm.name, {})}
+            config.write_text(render_config(merged(read_fields(config), changes)), "utf-8")
             self._network.settle(number, swarm)
             swarm.arguments += ("--trace", str(self.trace_file(swarm.name)))
             swarm.launch = self._network.launch(number)
@@ -70,6 +79,7 @@ class LiveCluster:
             swarm.zenmesh("join", first.zenmesh("invite"))
             self._start(swarm)
         self.agree()
+        self.until(lambda looks: all(map(_has_its_agents, self.swarms)), "all agents are ready")
 
     def write(self, pause_s: float) -> None:
         """Start a writer for each swarm. Each writes one value every `pause_s`."""
@@ -103,81 +113,50 @@ class LiveCluster:
             if not writer.wait_for(each, PATIENCE_S):
                 raise Stuck(f"no {each} writes were acknowledged within {PATIENCE_S:.0f} s by {writer.name}")
 
-    def last(self, seconds: float) -> None:
-        """Wait for `seconds`, and keep polling every node's status."""
-        end = time.monotonic() + seconds
-        while time.monotonic() < end:
-            self.look()
-            time.sleep(min(1.0, max(0.0, end - time.monotonic())))
+    # faults
 
-    def partition(self, *groups: Sequence[int]) -> None:
-        """Partition the network into groups of swarm numbers, and wait until no node reports a link across it."""
-        cut = tuple(tuple(self.swarms[number].name for number in group) for group in groups)
-        self.say(f"cut: {' | '.join(map(' '.join, cut))}", cut=cut)
-        self._network.partition(*groups)
-        sides = {self.swarms[number].name: side for side, group in enumerate(groups) for number in group}
-        self.until(lambda looks: not any(_across(name, sides, looks[name]) for name in looks), "the cut is noticed")
+    def start(self, swarm: Swarm) -> None:
+        """Start a node again, with the state on its disk."""
+        self.say(f"{swarm.name} starts again", started=(swarm.name,))
+        swarm.start()
+
+    def end(self, swarm: Swarm, how: signal.Signals) -> None:
+        """End a node with SIGKILL or SIGTERM."""
+        done = "is killed (kill -9)" if how is signal.SIGKILL else "is stopped (SIGTERM)"
+        self.say(f"{swarm.name} {done}", killed=(swarm.name,))
+        self.paused.discard(swarm.name)
+        swarm.end(how)
+
+    def freeze(self, swarm: Swarm) -> None:
+        """Stop a node with SIGSTOP. Its connections stay open, and its agents go on."""
+        self.say(f"{swarm.name} hangs (SIGSTOP)", paused=(swarm.name,))
+        self.paused.add(swarm.name)
+        swarm.send(signal.SIGSTOP)
+
+    def resume(self, swarm: Swarm) -> None:
+        self.say(f"{swarm.name} goes on (SIGCONT)", resumed=(swarm.name,))
+        self.paused.discard(swarm.name)
+        swarm.send(signal.SIGCONT)
+
+    def set_links(self, links: Mapping[tuple[str, str], LinkConditions]) -> None:
+        """Set the conditions from each source to each target. All other links become clear."""
+        number = self.evidence.swarms.index
+        self._network.set_links({(number(one), number(other)): way for (one, other), way in links.items()})
 
     def heal(self) -> None:
-        """End the partition."""
-        self.say("healed", healed=True)
+        """Make all links clear."""
+        self.say("all links are repaired", healed=True)
         self._network.heal()
-
-    def kill_all(self) -> None:
-        """End every process at once, as a power cut would."""
-        everyone = tuple(swarm.name for swarm in self.swarms)
-        self.say("all processes are killed (kill -9), in the middle of their writes", killed=everyone)
-        for swarm in self.swarms:
-            if swarm.process is not None:
-                swarm.process.kill()
-        for swarm in self.swarms:
-            swarm.end(signal.SIGKILL)
-
-    def pause(self, number: int, seconds: float) -> None:
-        """Stop a process for `seconds` with SIGSTOP. Its connections stay open."""
-        swarm = self.swarms[number]
-        self.say(f"{swarm.name} hangs for {seconds:.1f} s (SIGSTOP)", paused=(swarm.name,))
-        self._hanging = swarm
-        swarm.send(signal.SIGSTOP)
-        self.last(seconds)
-        swarm.send(signal.SIGCONT)
-        self._hanging = None
-        self.say(f"{swarm.name} goes on (SIGCONT)", resumed=(swarm.name,))
-
-    def kill(self, number: int, seconds: float) -> None:
-        """Kill a process, and restart it from its disk after `seconds`."""
-        swarm = self.swarms[number]
-        self.say(f"{swarm.name} is killed (kill -9), for {seconds:.1f} s", killed=(swarm.name,))
-        swarm.end(signal.SIGKILL)
-        self.last(seconds)
-        self._start(swarm)
-
-    def isolate(self, number: int, seconds: float) -> None:
-        """Cut a swarm off from all others for `seconds`, which may be too short to be noticed."""
-        others = [other for other in range(len(self.swarms)) if other != number]
-        sides = ([number], others)
-        cut = tuple(tuple(self.swarms[member].name for member in side) for side in sides)
-        self.say(f"{cut[0][0]} is cut off for {seconds:.1f} s", cut=cut)
-        self._network.partition(*sides)
-        self.last(seconds)
-        self.heal()
 
     def lacks(self, way: LinkConditions) -> str:
         """Return why this network cannot provide these conditions, or "" if it can."""
         return self._network.lacks(way)
 
     def leave_out(self, deeds: Mapping[str, str]) -> None:
-        """Report the faults of the plan that are skipped, and why."""
+        """Report the actions that are skipped, and why."""
         self.evidence.left_out = [f"{deed}: {why}" for deed, why in deeds.items()]
         for text in self.evidence.left_out:
             self.say(f"left out on {self._network.name}: {text}")
-
-    def worsen(self, numbers: Sequence[int], way: LinkConditions, seconds: float, text: str) -> None:
-        """Apply the link conditions `way` to all links of some swarms for `seconds`."""
-        self.say(text, worse=tuple(self.swarms[number].name for number in numbers), way=way)
-        self._network.worsen(numbers, way)
-        self.last(seconds)
-        self.heal()
 
     def find_neighbours(self, lans: Sequence[Sequence[int]]) -> None:
         """Wait until mDNS on each LAN shows exactly that LAN's swarms. A swarm of another LAN is an error."""
@@ -190,12 +169,6 @@ class LiveCluster:
                     raise Stuck(f"on LAN {number} mDNS shows {sorted(found)} and not {sorted(names)}")
         self.say("on each LAN mDNS shows the swarms that are there, and no others")
 
-    def start_all(self) -> None:
-        """Start every node again, with the state on its disk."""
-        self.say("all start again from their disks")
-        for swarm in self.swarms:
-            self._start(swarm)
-
     def corrupt(self, number: int) -> None:
         """Restart a swarm as a Byzantine node that corrupts its messages. It is exempt from the checks."""
         swarm = self.swarms[number]
@@ -205,6 +178,7 @@ class LiveCluster:
             lies=swarm.name,
             killed=(swarm.name,),
         )
+        self.paused.discard(swarm.name)
         swarm.end(signal.SIGTERM)
         swarm.command = LIAR
         self._start(swarm)
@@ -222,6 +196,11 @@ class LiveCluster:
     @property
     def honest(self) -> list[Swarm]:
         return [swarm for swarm in self.swarms if swarm.name not in self.evidence.hostile]
+
+    @property
+    def awake(self) -> list[Swarm]:
+        """The swarms that are neither down nor paused."""
+        return [swarm for swarm in self.swarms if swarm.process is not None and swarm.name not in self.paused]
 
     def finish_writing(self) -> None:
         """Stop the writers, after their current writes have been answered."""
@@ -249,7 +228,7 @@ class LiveCluster:
         """Return the status of each swarm that answers, and record it as evidence."""
         looks: dict[str, Status] = {}
         for swarm in swarms or self.swarms:
-            if swarm is not self._hanging and (status := swarm.ask("status")):
+            if swarm in self.awake and (status := swarm.ask("status")):
                 looks[swarm.name] = status
                 self.evidence.sightings.append(Sighting(swarm=swarm.name, status=status))
         return looks
@@ -275,9 +254,12 @@ class LiveCluster:
         self.evidence.stuck = [] if stuck is None else [("", stuck)]
         self.evidence.ended = self._ended()
         self.evidence.final = self.look()
-        self.evidence.tasks = [task for submitter in self.submitters for task in submitter.tasks]
+        self.evidence.tasks = [*self.evidence.tasks, *(task for one in self.submitters for task in one.tasks)]
         self.evidence.worked = [key for swarm in self.swarms for key in swarm.worked()]
-        self.evidence.written = [write for writer in self.writers for write in writer.acknowledged]
+        self.evidence.written = [
+            *self.evidence.written,
+            *(write for one in self.writers for write in one.acknowledged),
+        ]
         keys = sorted({write.key for write in self.evidence.written})
         self.evidence.read = {
             swarm.name: {key: swarm.ask("memory/get", key=key).get("values", {}) for key in keys}
@@ -285,7 +267,8 @@ class LiveCluster:
             if swarm.name in self.evidence.final
         }
         self.end_all()
-        self.evidence.traced = {name: list(_lines(self.trace_file(name))) for name in self.evidence.swarms}
+        files = {name: self.trace_file(name) for name in self.evidence.swarms}
+        self.evidence.traced = {name: list(lines_of(file)) if file.exists() else [] for name, file in files.items()}
         return self.evidence
 
     def end_all(self) -> None:
@@ -318,23 +301,18 @@ def _operational(look: Status) -> bool:
     return bool(look["lifecycle"] == "OPERATIONAL")
 
 
+def _has_its_agents(swarm: Swarm) -> bool:
+    """Return True if all agents of a swarm are ready. Raises Stuck if one cannot start."""
+    rows = swarm.ask("agents").get("agents")
+    for row in rows or ():
+        if row.get("problem"):
+            raise Stuck(f"the agent {row['agent']} of {swarm.name} does not start: {row['problem']}")
+    return rows is not None and all(row["state"] != "starting" for row in rows)
+
+
 def _agreed(looks: Mapping[str, Status], honest: Sequence[str], count: int) -> bool:
     same = {(status["state_root"], status["height"], status["lifecycle"]) for status in looks.values()}
     rows = [row for look in looks.values() for row in look["members"]]
     linked = all(row["connected"] for row in rows if row["swarm"] in honest)
     full = all(len(look["members"]) == count for look in looks.values())
     return linked and full and len(same) == 1 and next(iter(same))[2] == "OPERATIONAL"
-
-
-def _across(name: str, sides: Mapping[str, int], look: Status) -> bool:
-    """Return True if the swarm `name` still has a link across the partition."""
-    return any(row["connected"] and sides.get(row["swarm"]) != sides.get(name) for row in look["members"])
-
-
-def _lines(file: Path) -> Iterator[dict[str, Any]]:
-    """Yield the records of a trace file. Skip invalid lines: a killed process may leave a partial last line."""
-    for line in file.read_text("utf-8", errors="replace").splitlines() if file.exists() else ():
-        try:
-            yield json.loads(line)
-        except ValueError:
-            continue

@@ -17,7 +17,8 @@ data waits behind it. After too many losses the connection is reset.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from random import Random
 
 SEGMENT = 1_400  # bytes of a segment
@@ -35,9 +36,20 @@ class LinkConditions:
     bytes_per_s: int | None = None
     loss: float = 0.0
 
+    def __str__(self) -> str:
+        parts = {
+            f"{self.delay_ms} ms of delay": self.delay_ms,
+            f"{self.jitter_ms} ms of jitter": self.jitter_ms,
+            f"{self.bytes_per_s} bytes a second": self.bytes_per_s,
+            f"{self.loss * 100:g} % loss": self.loss,
+        }
+        return ", ".join(text for text, value in parts.items() if value) or ("clear" if self.is_open else "cut")
+
 
 CLEAR = LinkConditions()
 CUT = LinkConditions(is_open=False)
+
+Links = Mapping[tuple[int, int], LinkConditions]  # by the numbers of source and target
 
 
 class Line:
@@ -75,15 +87,18 @@ class Network:
 
     Links between different `sides` are cut. Links of the nodes in `worse` have the conditions `way`.
 
-    A node that is in none of the `sides` reaches all nodes.
+    A node that is in none of the `sides` reaches all nodes. `links` overrides this for single directions.
     """
 
     sides: tuple[frozenset[int], ...] = ()
     worse: frozenset[int] = frozenset()
     way: LinkConditions = CLEAR
+    links: Links = field(default_factory=dict)
 
     def between(self, one: int, other: int) -> LinkConditions:
-        """Return the conditions between two nodes."""
+        """Return the conditions from one node to another."""
+        if (one, other) in self.links:
+            return self.links[one, other]
         found = [side for side, group in enumerate(self.sides) for node in (one, other) if node in group]
         if len(set(found)) > 1:
             return CUT

@@ -2,17 +2,19 @@
 
 A batch's lag is the time from its write until the last other node has applied it. A batch that arrives in a snapshot
 counts as applied with the snapshot. All nodes share one machine's wall clock. A batch that some node never got has no
-lag; the `durability` check reports it.
+lag; the `durability` check reports it. Nodes also write by themselves, even before the others exist, so `only`
+names the batches of the run's own writes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from statistics import median
 from typing import Any
 
 Line = Mapping[str, Any]  # of a node's trace file
+Batches = Container[tuple[str, int]]  # each as its writer and its seq
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,13 +25,15 @@ class Lag:
     longest: int
 
 
-def lags(traced: Mapping[str, Sequence[Line]], swarms: Sequence[str]) -> dict[str, Lag]:
+def lags(traced: Mapping[str, Sequence[Line]], swarms: Sequence[str], only: Batches | None = None) -> dict[str, Lag]:
     """Return the median and longest lag by writer. Omit writers of which no batch reached all other swarms."""
-    found = waits(traced, swarms)
+    found = waits(traced, swarms, only)
     return {writer: Lag(median=round(median(took)), longest=max(took)) for writer, took in found.items() if took}
 
 
-def waits(traced: Mapping[str, Sequence[Line]], swarms: Sequence[str]) -> dict[str, list[int]]:
+def waits(
+    traced: Mapping[str, Sequence[Line]], swarms: Sequence[str], only: Batches | None = None
+) -> dict[str, list[int]]:
     """Return the lag of each batch, by writer."""
     had = {reader: _first_had(traced.get(reader, ())) for reader in swarms}
     found = {}
@@ -37,7 +41,7 @@ def waits(traced: Mapping[str, Sequence[Line]], swarms: Sequence[str]) -> dict[s
         written = [
             (line["term"], line["seq"], line["wall_ms"])
             for line in traced.get(writer, ())
-            if line["kind"] == "batch_written"
+            if line["kind"] == "batch_written" and (only is None or (writer, line["seq"]) in only)
         ]
         readers = [times.get(writer, {}) for reader, times in had.items() if reader != writer]
         found[writer] = [

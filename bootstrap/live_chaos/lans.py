@@ -18,7 +18,7 @@ from collections.abc import Collection, Sequence
 from typing import Any
 
 from bootstrap.live_chaos import rules
-from bootstrap.live_chaos.conditions import LinkConditions
+from bootstrap.live_chaos.conditions import LinkConditions, Links
 from bootstrap.live_chaos.netns import FIRST_SUBNET, Lan, command
 
 # Duplicate address detection would keep the router from asking for IPv6 neighbours for a second.
@@ -86,11 +86,14 @@ class Lans:
 
     def worsen(self, nodes: Collection[int], way: LinkConditions) -> None:
         """Apply the conditions `way` to all links of these nodes, replacing any earlier degradation."""
-        pairs = [pair for pair in itertools.combinations(self._places, 2) if set(pair) & set(nodes)]
+        self.set_links({ends: way for ends in itertools.permutations(self._places, 2) if set(ends) & set(nodes)})
+
+    def set_links(self, links: Links) -> None:
+        """Set the conditions of these links, replacing any earlier degradation."""
         for site, lan in enumerate(self._lans):
-            here = [pair for pair in pairs if all(self._at(node, site) for node in pair)]
-            lan.worsen([(self._places[one][1], self._places[other][1]) for one, other in here], way)
-        self._route(rules.table("inet", "worse", rules.worse(pairs, way, self._hops)))
+            here = {ends: way for ends, way in links.items() if all(self._at(node, site) for node in ends)}
+            lan.set_links({(self._places[one][1], self._places[other][1]): way for (one, other), way in here.items()})
+        self._route(rules.table("inet", "worse", rules.links(links, self._hops)))
 
     def heal(self) -> None:
         """End the partition and all degradation."""

@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Any
 
 from bootstrap.live_chaos import rules
-from bootstrap.live_chaos.conditions import LinkConditions
+from bootstrap.live_chaos.conditions import LinkConditions, Links
 
 _SERIAL = itertools.count()
 _STOP_S = 3.0
@@ -167,6 +167,10 @@ class Lan:
     def worsen(self, pairs: Iterable[tuple[int, int]], way: LinkConditions) -> None:
         """Apply the conditions `way` to the links between these pairs of nodes, replacing any earlier degradation."""
         self._nft(rules.table("bridge", "worse", rules.worse(pairs, way, rules.ports)))
+
+    def set_links(self, links: Links) -> None:
+        """Set the conditions of these links, replacing any earlier degradation."""
+        self._nft(rules.table("bridge", "worse", rules.links(links, rules.ports)))
 
     def isolate(self, index: int) -> None:
         """Cut node `index` off from all others."""

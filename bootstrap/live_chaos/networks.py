@@ -13,7 +13,7 @@ import subprocess
 from collections.abc import Collection, Sequence
 from typing import Any, Protocol
 
-from bootstrap.live_chaos.conditions import LinkConditions
+from bootstrap.live_chaos.conditions import LinkConditions, Links
 from bootstrap.live_chaos.lans import Lans
 from bootstrap.live_chaos.netns import missing, sweep
 from bootstrap.live_chaos.relays import Relays
@@ -40,6 +40,9 @@ class FaultyNetwork(Protocol):
 
     def worsen(self, nodes: Collection[int], way: LinkConditions) -> None:
         """Apply the conditions `way` to all links of these swarms, replacing any earlier degradation."""
+
+    def set_links(self, links: Links) -> None:
+        """Set the conditions of these links, replacing any earlier degradation."""
 
     def heal(self) -> None:
         """End the partition and all degradation."""
@@ -78,7 +81,7 @@ class LanNetwork:
         self._lans = Lans(lans)
         self._lans.__enter__()
         self.partition, self.worsen, self.heal = self._lans.partition, self._lans.worsen, self._lans.heal
-        self.close = self._lans.close
+        self.set_links, self.close = self._lans.set_links, self._lans.close
 
     def lacks(self, way: LinkConditions) -> str:
         """Return a reason if the conditions include a delay, else "". nftables can only drop frames."""
@@ -100,7 +103,7 @@ class LoopbackNetwork:
     def __init__(self, count: int) -> None:
         self._relays = Relays(count)
         self.partition, self.worsen, self.heal = self._relays.partition, self._relays.worsen, self._relays.heal
-        self.close = self._relays.close
+        self.set_links, self.close = self._relays.set_links, self._relays.close
 
     def lacks(self, way: LinkConditions) -> str:
         return ""

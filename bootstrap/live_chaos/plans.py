@@ -1,7 +1,6 @@
-"""The plan of a live run: the LANs, the faults and their durations, and the Byzantine swarm.
+"""The plan of a named live run: the LANs, the faults and their durations, and the Byzantine swarm.
 
-The seed determines the whole plan before anything starts. Faults that the network cannot inject are reported when the
-plan is played.
+The seed determines the whole plan. `stories` turns it into a scenario.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Runs a live plan to its verdict, and leaves no process, namespace, relay or home behind.
+"""Runs a scenario on real processes to its verdict, and leaves no process, namespace, relay or home behind.
 
-Cleanup runs after the story's end, Ctrl-C, SIGTERM or an exception, and further signals are ignored meanwhile. After
+Cleanup runs after the run's end, Ctrl-C, SIGTERM or an exception, and further signals are ignored meanwhile. After
 `kill -9` the watchdog cleans up. Homes, logs and traces are kept if a check failed or if the user asked for them.
 """
 
@@ -11,18 +11,22 @@ import os
 import shutil
 import signal
 import tempfile
+import time
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from types import FrameType
 
 from bootstrap.live_chaos.checks import Broken, Evidence, judge
 from bootstrap.live_chaos.cluster import LiveCluster, Stuck, Tell
 from bootstrap.live_chaos.networks import make_network
-from bootstrap.live_chaos.plans import Plan
-from bootstrap.live_chaos.stories import STORIES
+from bootstrap.live_chaos.own_check import run_check
+from bootstrap.live_chaos.player import Player
+from bootstrap.live_chaos.settings import settings_of
 from bootstrap.live_chaos.timeline import StoryStep
 from bootstrap.live_chaos.watchdog import kept_clean
+from chaos.scenario import Scenario
+from chaos.summary import Summary
 
 TERMINATED = 143  # as shells count it: 128 + SIGTERM
 _ENDING = (signal.SIGINT, signal.SIGTERM)
@@ -37,32 +41,37 @@ class Verdict:
     deeds: list[StoryStep]
     broken: list[Broken]
     directory: Path | None
+    summary: Summary = field(default_factory=Summary)
 
 
-def play(plan: Plan, *, root: bool | None, keep: bool, tell: Tell) -> Verdict:
-    """Run a plan's story on a new network, and check the evidence.
+def play_scenario(scenario: Scenario, folder: Path, *, root: bool | None, keep: bool, tell: Tell) -> Verdict:
+    """Run a scenario on a new network, and check the evidence. The scenario's programs are in `folder`.
 
     Raises:
         Unavailable: the network is not available, or a command failed.
-        UsageError: no available network fits this story.
+        UsageError: real processes cannot run this scenario, or no available network fits it.
     """
+    settings_of(scenario, folder)  # refuse before anything starts
     with contextlib.ExitStack() as stack:
         stack.enter_context(_terminable())
         directory = Path(tempfile.mkdtemp(prefix=f"zenmesh-live-{os.getpid()}-"))
         kept = [keep]
         stack.callback(lambda: None if kept[0] else shutil.rmtree(directory, ignore_errors=True))
         stack.enter_context(kept_clean(directory, keep=keep))
-        ground = make_network(len(plan.names), root=root, lans=plan.lans)
+        ground = make_network(scenario.swarms, root=root, lans=_lans(scenario))
         stack.callback(ground.close)
-        cluster = LiveCluster(plan.names, ground, directory, tell)
+        cluster = LiveCluster(scenario.hosts, ground, directory, tell)
         stack.callback(cluster.end_all)
         stack.callback(_hold_signals)
-        stuck = None
+        summary, stuck = Summary(), None
         try:
-            STORIES[plan.name].play(cluster, plan)
+            play_on(cluster, scenario, folder, summary)
         except Stuck as error:
             stuck = str(error)
         evidence = cluster.close(stuck)
+        for swarm, lines in evidence.traced.items():
+            for line in lines:
+                summary.note(swarm, line["kind"], line)
         broken = judge(evidence)
         kept[0] = keep or bool(broken)
         return Verdict(
@@ -71,7 +80,23 @@ def play(plan: Plan, *, root: bool | None, keep: bool, tell: Tell) -> Verdict:
             deeds=cluster.deeds,
             broken=broken,
             directory=directory if kept[0] else None,
+            summary=summary,
         )
+
+
+def play_on(cluster: LiveCluster, scenario: Scenario, folder: Path, summary: Summary) -> None:
+    """Form the federation, play the scenario, and run its check. Raises Stuck."""
+    cluster.form(settings=settings_of(scenario, folder))
+    if scenario.lans:
+        cluster.find_neighbours(_lans(scenario))
+    cluster.evidence.began_ms = time.time_ns() // 1_000_000
+    Player(cluster, scenario, summary).play()
+    if scenario.check:
+        cluster.evidence.verdict = run_check(scenario.check, folder, cluster)
+
+
+def _lans(scenario: Scenario) -> list[list[int]]:
+    return [[scenario.hosts.index(host) for host in lan] for lan in scenario.lans]
 
 
 @contextlib.contextmanager

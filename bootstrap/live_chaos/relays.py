@@ -19,7 +19,7 @@ from dataclasses import replace
 from pathlib import Path
 from random import SystemRandom
 
-from bootstrap.live_chaos.conditions import LinkConditions, Network
+from bootstrap.live_chaos.conditions import LinkConditions, Links, Network
 from bootstrap.live_chaos.links import Board, Link
 
 RELAY_HOST = "127.0.0.1"
@@ -52,6 +52,10 @@ class Relays:
     def worsen(self, nodes: Collection[int], way: LinkConditions) -> None:
         """Apply the conditions `way` to all links of these nodes, replacing any earlier degradation."""
         self._board.show(replace(self._board.network, worse=frozenset(nodes), way=way))
+
+    def set_links(self, links: Links) -> None:
+        """Set the conditions of these links, and make all others clear."""
+        self._board.show(Network(links=links))
 
     def heal(self) -> None:
         """End the partition and all degradation."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from bootstrap.live_chaos.conditions import LinkConditions
+from bootstrap.live_chaos.conditions import LinkConditions, Links
 
 BURST = 1 << 14  # the burst of a limited link, in bytes; TCP adapts to it
 _MILLION = 1_000_000
@@ -42,8 +42,15 @@ def cut(groups: Sequence[Sequence[int]], match: Match) -> Iterator[str]:
 
 def worse(pairs: Iterable[tuple[int, int]], way: LinkConditions, match: Match) -> Iterator[str]:
     """Yield the rules that apply the conditions `way` between the pairs, in both directions."""
-    for one, other in pairs:
-        for frames in [*match(one, other), *match(other, one)]:
+    return links({ends: way for one, other in pairs for ends in ((one, other), (other, one))}, match)
+
+
+def links(conditions: Links, match: Match) -> Iterator[str]:
+    """Yield the rules that give each link its conditions."""
+    for ends, way in conditions.items():
+        for frames in match(*ends):
+            if not way.is_open:
+                yield f"{frames} drop"
             if way.loss:
                 yield f"{frames} numgen random mod {_MILLION} <= {round(way.loss * _MILLION) - 1} drop"
             if way.bytes_per_s:

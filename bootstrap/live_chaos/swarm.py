@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import signal
 import subprocess
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -42,6 +43,7 @@ class Swarm:
     command: tuple[str, ...] = (*ZENMESH, "run")
     launch: Launch = subprocess.Popen
     process: subprocess.Popen[bytes] | None = None
+    environment: Mapping[str, str] = field(default_factory=dict)  # more variables for the node
 
     def zenmesh(self, *arguments: str) -> str:
         """Run a command on this home and return its output. Raises Unavailable if it fails."""
@@ -60,9 +62,10 @@ class Swarm:
     def start(self) -> None:
         """Start the node in the background. Its log file is next to the home directory."""
         command = [*self.command, "--home", str(self.path), *self.arguments]
+        env = {**os.environ, **self.environment}
         with self.path.with_suffix(".log").open("ab") as log:
             self.process = self.launch(
-                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=env, start_new_session=True
             )
 
     @contextlib.contextmanager
@@ -108,6 +111,7 @@ class Swarm:
         """Send the process the signal `how` and wait for it to exit. Kill it after `STOP_S`."""
         if self.process is not None:
             self.process.send_signal(how)
+            self.process.send_signal(signal.SIGCONT)  # or a paused process would not see SIGTERM
             try:
                 self.process.wait(STOP_S)
             except subprocess.TimeoutExpired:

@@ -1,41 +1,44 @@
-"""The agent of a live run. It sleeps for the given time, as if it waited for a model, and then answers.
+"""The built-in agent of a live run. It sleeps for the given time, as if it waited for a model, and then answers.
 
 It asks for an effect grant before each task, and logs each granted task to a file. The file shows whether a task was
-done twice.
+done twice. After a move it sleeps for the whole time again.
 """
 
 from __future__ import annotations
 
 import json
 import sys
+import threading
 import time
+from typing import Any
 
 TYPE = "chaos"
 DONE = "done.txt"  # in its working directory: the key of each task that it did
 
 
 def main() -> None:
-    """Run the node's tasks until it closes stdin."""
-    _say("ready", type=TYPE)
-    task: dict[str, object] = {}
-    for line in sys.stdin:
-        heard = json.loads(line)
+    """Run the node's tasks until it closes stdin, or tells the agent to exit."""
+    _say("ready", type=TYPE, state=True)
+    task: dict[str, Any] = {}
+    for heard in map(json.loads, sys.stdin):
         if heard["op"] == "task":
             task = {**heard, "began_ms": time.time_ns() // 1_000_000}
             _say("effect", key="work")
         elif heard["op"] == "effect":
             _work(task, granted=heard["granted"])
+        elif heard["op"] == "drain":
+            return
 
 
-def _work(task: dict[str, object], *, granted: bool) -> None:
+def _work(task: dict[str, Any], *, granted: bool) -> None:
     if granted:
         with open(DONE, "a") as file:
             file.write(f"{task['key']}\n")
         _say("done", key="work")
-    asked = task["input"]
-    assert isinstance(asked, dict), "the submitter of this run made it"
-    time.sleep(asked["nap_s"])
-    _say("result", task=task["id"], value={"number": asked["number"], "began_ms": task["began_ms"]})
+    value = {"number": task["input"]["number"], "began_ms": task["began_ms"]}
+    nap = threading.Timer(task["input"]["nap_s"], lambda: _say("result", task=task["id"], value=value))
+    nap.daemon = True
+    nap.start()
 
 
 def _say(op: str, **members: object) -> None:

@@ -44,13 +44,12 @@ class Writer(threading.Thread):
         pace = Pace(self._pause_s, time.monotonic())
         while not self._done.wait(pace.next(time.monotonic())):
             number += 1
-            write = Write(
-                swarm=self._swarm.name, key=f"live-{number:05}", value={"n": number, "by": self._swarm.name}
-            )
+            key, value = f"live-{number:05}", {"n": number, "by": self._swarm.name}
             try:
-                self._swarm.call("memory/put", key=write.key, value=write.value)
+                receipt = self._swarm.call("memory/put", key=key, value=value)
             except ZenmeshError:
                 continue
+            write = Write(swarm=self._swarm.name, key=key, value=value, seq=receipt["seq"])
             with self._grown:
                 self.acknowledged.append(write)
                 self._grown.notify_all()

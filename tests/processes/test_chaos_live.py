@@ -42,6 +42,23 @@ def test_a_partition_on_namespaces(tmp_path: Path) -> None:
     assert "cut: s2 s3 | s1" in page.read_text()
 
 
+def test_three_swarms_lend_to_each_other(tmp_path: Path) -> None:
+    told = live(tmp_path, "happy-path", "--for", "1s", "--no-root")
+    assert (told["happened"]["tasks"]["lent"] >= 3, told["happened"]["did_nothing"]) == (True, [])
+
+
+def test_three_swarms_that_are_all_apart_go_on_and_converge(tmp_path: Path) -> None:
+    told = live(tmp_path, "apart", "--for", "4s", "--no-root")
+    assert [fault["what"] for fault in told["faults"]] == ["cut: s1 | s2 s3", "cut: s2 | s3"]
+    assert told["happened"]["tasks"]["done"] > 0
+
+
+def test_a_small_high_load(tmp_path: Path) -> None:
+    told = live(tmp_path, "high-load", "--swarms", "2", "--for", "2s", "--no-root")
+    tasks = told["happened"]["tasks"]
+    assert tasks["done"] == tasks["submitted"] > 0
+
+
 def test_a_liar_without_root(tmp_path: Path) -> None:
     told = live(tmp_path, "byzantine", "--swarms", "3", "--for", "1s", "--no-root")
     assert [row["hostile"] for row in told["swarms"]].count(True) == 1
@@ -56,7 +73,7 @@ def test_bad_ways_of_all_kinds_without_root(tmp_path: Path) -> None:
 @pytest.mark.netns
 def test_bad_ways_on_namespaces_and_what_cannot_be_had_there(tmp_path: Path) -> None:
     told = live(tmp_path, "degraded", "--swarms", "2", "--for", "3s", "--root")
-    assert [text.partition(" for ")[0] for text in told["left_out"]] == ["everyone has high latency"]
+    assert [text.partition(": ")[2] for text in told["left_out"]] == ["nothing there delays frames (use --no-root)"]
 
 
 @pytest.mark.netns

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import signal
 import threading
 import time
 from collections.abc import Iterator
+from itertools import product
 from pathlib import Path
 
 import pytest
 
 from bootstrap.live_chaos.cluster import LiveCluster
+from bootstrap.live_chaos.conditions import CUT
 from bootstrap.live_chaos.networks import make_network
 from bootstrap.live_chaos.swarm import Swarm
 from tests.support.processes import patiently
@@ -69,17 +72,21 @@ def test_every_addition_counts_once(cluster: LiveCluster) -> None:
         wanted = sum(agent.counted for agent in agents) + more
         assert any(sum(agent.counted for agent in agents) >= wanted for _ in patiently(PATIENCE_S))
 
+    def kill(name: str) -> None:
+        cluster.end(cluster.swarm(name), signal.SIGKILL)
+        counted(15)
+        cluster.start(cluster.swarm(name))
+        counted(30)
+
     for agent in agents:
         agent.start()
     counted(30)
-    cluster.partition([0, 1], [2, 3])
+    cluster.set_links({ends: CUT for pair in product(NAMES[:2], NAMES[2:]) for ends in (pair, pair[::-1])})
     counted(60)
-    cluster.kill(1, 0.5)
-    counted(30)
+    kill("beta")
     cluster.heal()
     counted(30)
-    cluster.kill(2, 0.5)
-    counted(30)
+    kill("gamma")
     over.set()
     for agent in agents:
         agent.join(PATIENCE_S)

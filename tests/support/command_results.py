@@ -7,7 +7,7 @@ from msgspec import Meta
 from frontends.cli.maintenance.doctor_checks import State
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.lifecycle import Lifecycle
-from zenmesh.results import Backup, Ballot, Hash, Id, PeerId, Subject, Tally
+from zenmesh.results import Attempt, Backup, Ballot, Hash, Id, PeerId, Subject, Tally, TaskState
 
 
 def _object(name: str, /, *bases: Any, **fields: Any) -> Any:
@@ -261,16 +261,32 @@ _LiveSwarm = _object(
     rss_bytes=(int, "the most memory that its node was seen to take"),
     cpu=(float | None, "how many cores its node kept busy since its last start"),
 )
+_LiveTask = _object(
+    "LiveTask",
+    id=str,
+    host=(str, "that submitted it"),
+    type=str,
+    input=Any,
+    state=(TaskState | None, "null if its node did not answer"),
+    result=Any,
+    error=str | None,
+    reason=(str | None, "why it waits, or why it began again"),
+    attempts=list[Attempt],
+)
 _Live = _object(
     "Live",
     scenario=str,
     seed=int,
     ground=Literal["network namespaces", "loopback relays"],
-    for_s=(float, "seconds that the cut, or the writing, went on"),
-    left_out=(list[str], "the parts of the plan that this network cannot do, and why"),
+    for_s=(float, "seconds that the faults and the load went on"),
+    left_out=(list[str], "the actions that real processes or this network cannot do, and why"),
     writes_per_minute=(int, "acknowledged by all swarms together"),
     tasks_per_minute=(int, "done by all swarms together"),
     tasks_lent=(int, "tasks that agents of another swarm had"),
+    faults=(list[_object("LiveFault", at_ms=int, what=str)], "as they were injected, with hosts in place of roles"),
+    happened=_Happened,
+    results=(list[_LiveTask], "the tasks for the scenario's own pools"),
+    file=(str | None, "where --save wrote the scenario"),
     latency_ms=_Latencies,
     swarms=list[_LiveSwarm],
     violations=list[_object("LiveViolation", checker=str, swarm=(str | None, "null: no single swarm"), what=str)],

@@ -4,11 +4,12 @@
 |---|---|
 | 0 | everything held |
 | 1 | something broke; homes, logs and traces are kept, and the directory is named |
-| 2 | the scenario does not exist, or cannot run with this number of swarms or on this machine's network |
+| 2 | the scenario does not exist, is not valid, or cannot run on real processes or on this machine's network |
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -16,15 +17,19 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from frontends.cli.asking import Result, hand_over
+from frontends.cli.chaos.files import command, read, write_new
 from frontends.cli.chaos.scenarios import BROKEN, SwarmsOption, TraceOption
 from frontends.cli.chaos.screen import meter
+from frontends.cli.chaos.summary_text import summary_facts
 from frontends.cli.console import facts, say, table
 from frontends.cli.options import JsonOption, between
 from wire.errors import UsageError
 
 if TYPE_CHECKING:
-    from bootstrap.live_chaos.plans import Plan
     from bootstrap.live_chaos.play import Verdict
+    from chaos.scenario import Scenario
+
+MAX_FAULTS = 8  # that are printed
 
 
 def live(
@@ -32,13 +37,18 @@ def live(
         str,
         typer.Argument(
             metavar="NAME",
-            help="happy-path, partition, byzantine, recovery, high-load, degraded, lans or random.",
+            help="A scenario file, or one of happy-path, partition, apart, byzantine, recovery, high-load, leader, "
+            "degraded, lans and random.",
             show_default=False,
         ),
     ],
     swarms: SwarmsOption = None,
-    seed: Annotated[int, typer.Option("--seed", metavar="SEED", help="The seed that chooses the faults.")] = 1,
-    lasting: Annotated[str, typer.Option("--for", metavar="DURATION", help="The duration of the run.")] = "30s",
+    seed: Annotated[
+        int | None, typer.Option("--seed", metavar="SEED", help="The seed that chooses the faults. Default: 1.")
+    ] = None,
+    lasting: Annotated[
+        str | None, typer.Option("--for", metavar="DURATION", help="The duration of the run. Default: 30s.")
+    ] = None,
     root: Annotated[
         bool | None,
         typer.Option(
@@ -48,66 +58,95 @@ def live(
     trace: TraceOption = None,
     keep: Annotated[bool, typer.Option("--keep", help="Keep the homes, logs and traces.")] = False,
     as_json: JsonOption = False,
+    save: Annotated[
+        Path | None, typer.Option("--save", metavar="FILE", help="Save the scenario in this file, to edit and run.")
+    ] = None,
 ) -> int:
-    """Test real node processes on a faulty network."""
-    from bootstrap.live_chaos.play import play
-    from bootstrap.live_chaos.stories import make_plan
+    """Test real nodes, and your own agents, under faults."""
+    from bootstrap.live_chaos.play import play_scenario
 
-    plan = make_plan(name, seed=seed, swarms=swarms, seconds=between("--for", lasting, "1s", "24h"))
-    if trace is not None and not trace.parent.is_dir():
-        raise UsageError(f"--trace {trace}: there is no directory {trace.parent}")
+    scenario, folder, again = _chosen(name, swarms, seed, lasting)
+    for option, file in (("--trace", trace), ("--save", save)):
+        if file is not None and not file.parent.is_dir():
+            raise UsageError(f"{option} {file}: there is no directory {file.parent}")
+    saved = None if save is None else str(write_new(save, scenario))
     with meter(None, as_json) as show:
-        verdict = play(plan, root=root, keep=keep, tell=lambda text: show(0, text))
+        verdict = play_scenario(scenario, folder, root=root, keep=keep, tell=lambda text: show(0, text))
     if trace is not None:
-        _write_page(trace, plan, verdict)
-    result = {**_result(plan, verdict), "page": None if trace is None else str(trace)}
+        _write_page(trace, scenario, verdict, again)
+    result = {**_result(scenario, verdict), "page": None if trace is None else str(trace), "file": saved}
     hand_over(result, as_json, _show)
     return BROKEN if result["violations"] else 0
 
 
-def _write_page(file: Path, plan: Plan, verdict: Verdict) -> None:
+def _chosen(name: str, swarms: int | None, seed: int | None, lasting: str | None) -> tuple[Scenario, Path, str]:
+    """Return the scenario, the folder of its programs, and the command that runs it again."""
+    from bootstrap.live_chaos.stories import STORIES, make_plan, scenario_of
+
+    file = Path(name)
+    if name not in STORIES and (file.suffix or os.path.exists(name)):
+        if (swarms, seed, lasting) != (None, None, None):
+            raise UsageError(
+                "--swarms, --seed and --for are for named scenarios: a file has swarms, seed and faults_s"
+            )
+        return read(file), file.absolute().parent, command("live", file)
+    seconds = between("--for", lasting or "30s", "1s", "24h")
+    plan = make_plan(name, seed=1 if seed is None else seed, swarms=swarms, seconds=seconds)
+    again = f"zenmesh chaos live {name} --swarms {len(plan.names)} --seed {plan.seed} --for {seconds:g}s"
+    return scenario_of(plan), Path.cwd(), again
+
+
+def _write_page(file: Path, scenario: Scenario, verdict: Verdict, again: str) -> None:
     from bootstrap.live_chaos.timeline import live_page
 
-    count, evidence = len(plan.names), verdict.evidence
+    evidence = verdict.evidence
     text = live_page(
-        plan.name,
-        plan.seed,
-        count,
+        scenario.name,
+        scenario.seed,
+        scenario.swarms,
         deeds=verdict.deeds,
         traced=evidence.traced,
         peers={row["peer_id"]: row["swarm"] for status in evidence.final.values() for row in status["members"]},
         violations=[(one.check, one.swarm, one.what) for one in verdict.broken],
-        command=f"zenmesh chaos live {plan.name} --swarms {count} --seed {plan.seed} --for {plan.seconds:g}s",
+        command=again,
         ground=verdict.ground,
     )
     file.write_text(text, "utf-8")
 
 
-def _result(plan: Plan, verdict: Verdict) -> dict[str, Any]:
+def _result(scenario: Scenario, verdict: Verdict) -> dict[str, Any]:
     from bootstrap.live_chaos.lag import lags, waits
 
     evidence = verdict.evidence
     ended = [task.row for task in evidence.tasks if task.row.get("state") == "DONE"]
+    own = {(write.swarm, write.seq) for write in evidence.written}
     took = {
-        "writes": [ms for each in waits(evidence.traced, evidence.honest).values() for ms in each],
+        "writes": [ms for each in waits(evidence.traced, evidence.honest, own).values() for ms in each],
         "allocation": [task["result"]["began_ms"] - task["submitted_ms"] for task in ended],
         "tasks": [task["ended_ms"] - task["submitted_ms"] for task in ended],
     }
-    lag = lags(evidence.traced, evidence.honest)
+    lag = lags(evidence.traced, evidence.honest, own)
     unlike = {one.swarm for one in verdict.broken if one.check in ("alive", "convergence", "durability")}
     most = {
         name: max((seen.status["rss_bytes"] for seen in evidence.sightings if seen.swarm == name), default=0)
-        for name in plan.names
+        for name in scenario.hosts
     }
     return {
-        "scenario": plan.name,
-        "seed": plan.seed,
+        "scenario": scenario.name,
+        "seed": scenario.seed,
         "ground": verdict.ground,
-        "for_s": plan.seconds,
+        "for_s": scenario.faults_s,
         "left_out": list(evidence.left_out),
         "writes_per_minute": round(60 * len(evidence.written) / evidence.writing_s) if evidence.writing_s else 0,
         "tasks_per_minute": round(60 * len(ended) / evidence.working_s) if evidence.working_s else 0,
         "tasks_lent": sum(task.row.get("swarm") != task.swarm for task in evidence.tasks),
+        "faults": [
+            {"at_ms": step.wall_ms - evidence.began_ms, "what": step.text}
+            for step in verdict.deeds
+            if step.cut or step.worse or step.killed or step.paused
+        ],
+        "happened": verdict.summary.as_json(),
+        "results": list(evidence.own_tasks),
         "latency_ms": {name: _spread(times) for name, times in took.items()},
         "swarms": [
             {
@@ -122,7 +161,7 @@ def _result(plan: Plan, verdict: Verdict) -> dict[str, Any]:
                 "rss_bytes": most[name],
                 "cpu": _cores(evidence.final[name]) if name in evidence.final else None,
             }
-            for name in plan.names
+            for name in scenario.hosts
         ],
         "violations": [
             {"checker": one.check, "swarm": one.swarm or None, "what": one.what} for one in verdict.broken
@@ -152,22 +191,27 @@ def _show(result: Result) -> None:
     )
     say("")
     broken = [f"{one['checker']}: {one['what']} ({one['swarm'] or 'all'})" for one in result["violations"]]
+    rates = {"writes": result["writes_per_minute"], "tasks": result["tasks_per_minute"]}
     facts(
         {
             "scenario": f"{result['scenario']}, seed {result['seed']}, {result['for_s']:g} s, on {result['ground']}",
-            "writes": f"{result['writes_per_minute']} a minute in all",
-            "tasks": f"{result['tasks_per_minute']} a minute in all, {result['tasks_lent']} by agents of other swarms"
-            if result["tasks_per_minute"]
-            else None,
+            "faults": _faults(result["faults"]) or None,
+            **summary_facts(result["happened"]),
+            "a minute": ", ".join(f"{rate} {what}" for what, rate in rates.items() if rate) or None,
             "half of them": _latencies(result, "p50") or None,
             "99 of 100": _latencies(result, "p99") or None,
-            "left out": result["left_out"] or None,
             "held": None if broken else "everything",
             "broken": broken or None,
+            "file": result["file"],
             "page": result["page"],
             "kept": result["directory"],
         }
     )
+
+
+def _faults(faults: list[dict[str, Any]]) -> list[str]:
+    lines = [f"at {fault['at_ms'] / 1_000:.1f} s: {fault['what']}" for fault in faults[:MAX_FAULTS]]
+    return lines + ([f"and {len(faults) - MAX_FAULTS} more"] if len(faults) > MAX_FAULTS else [])
 
 
 def _cores(status: Mapping[str, Any]) -> float:

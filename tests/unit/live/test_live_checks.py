@@ -40,6 +40,9 @@ def task(swarm: str, **changed: object) -> Task:
     return Task(swarm=swarm, number=7, row={"state": "DONE", "swarm": "a", "result": {"number": 7}, **changed})
 
 
+FAILED = {"id": "1", "host": "a", "state": "FAILED", "error": "oops", "reason": None}
+
+
 def good() -> Evidence:
     """Return fault-free evidence of two swarms. The first wrote once, and each had a task."""
     memory = {"k": {"a": 1}}
@@ -112,6 +115,8 @@ BAD: dict[str, tuple[str, str, str, Callable[[Evidence], object]]] = {
         lambda e: e.traced.update(b=[{"at_us": 1, "wall_ms": 1, "kind": "banned", "peer": "x"}]),
     ),
     "a liar goes unnoticed": ("blame", "a", "never caught b", lambda e: setattr(e, "hostile", ("b",))),
+    "a user's task fails": ("finished", "a", "FAILED, oops", lambda e: setattr(e, "own_tasks", [FAILED])),
+    "a user's check fails": ("check", "", "twice", lambda e: setattr(e, "verdict", [("", "twice")])),
     "memory": ("memory", "b", "100 MB", lambda e: e.sightings.append(seen("b", rss_bytes=MAX_RSS))),
 }
 
@@ -163,6 +168,14 @@ def test_an_honest_one_is_not_banned_because_another_lies() -> None:
     evidence = with_liar()
     evidence.traced = {"a": [{"kind": "banned", "peer": "12D3a"}]}
     assert [one.check for one in judge(evidence)] == ["honour"]
+
+
+def test_a_users_check_may_accept_a_failed_task_but_no_unfinished_one() -> None:
+    evidence = good()
+    evidence.own_tasks, evidence.verdict = [FAILED], []
+    assert judge(evidence) == []
+    evidence.own_tasks = [FAILED | {"state": "RUNNING"}]
+    assert [broken.check for broken in judge(evidence)] == ["finished"]
 
 
 def test_every_check_is_shown_failing() -> None:

@@ -36,5 +36,10 @@ def test_others_than_those_asked_for_do_not_count() -> None:
     assert lags(traced, "ab") == {"a": Lag(median=1, longest=1)}
 
 
+def test_what_a_node_wrote_before_the_run_does_not_count() -> None:
+    traced = {"a": [written(10, 1), written(9000, 2)], "b": [had(8000, 1), had(9003, 2)]}
+    assert lags(traced, "ab", only={("a", 2)}) == {"a": Lag(median=3, longest=3)}
+
+
 def test_a_node_that_is_alone_has_no_lag() -> None:
     assert lags({"a": [written(10, 1)]}, "a") == {}

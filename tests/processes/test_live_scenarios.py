@@ -1,0 +1,84 @@
+"""Scenario files on real nodes: the guide's example through `zenmesh.testing`, and the actions of the format."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.commands import conforms
+from tests.support.documents import ROOT
+from zenmesh import UsageError
+from zenmesh.testing import ScenarioFailed, run_scenario
+
+pytestmark = pytest.mark.processes
+
+EXAMPLE = ROOT / "examples/testing"
+MENDED = '    task.once("charge", lambda: charge(order), happened=lambda: is_charged(order))\n'
+
+
+@pytest.fixture(autouse=True)
+def own_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    monkeypatch.setenv("ZENMESH_NO_FORKS", "1")  # a run limits the nodes' memory, and forks are larger
+
+
+def test_the_example_finds_its_planted_bug() -> None:
+    with pytest.raises(ScenarioFailed, match=r"check: order A was charged [2-9] times") as failed:
+        run_scenario(EXAMPLE / "billing.json")
+    run = failed.value.run
+    conforms(run, "chaos-live")
+    first = run["results"][0]
+    assert run["faults"][0]["what"] == f"{first['attempts'][0]['swarm']} is killed (kill -9)"
+    assert run["faults"][1]["what"].startswith("cut: ")
+    assert [task["result"] for task in run["results"]] == ["receipt for A", "receipt for B"]
+    assert {one["checker"] for one in run["violations"]} == {"check"}
+
+
+@pytest.mark.soak
+def test_the_example_holds_once_it_is_mended_as_the_guide_says(tmp_path: Path) -> None:
+    folder = Path(shutil.copytree(EXAMPLE, tmp_path / "mended"))
+    assert MENDED.strip() in (ROOT / "docs/guides/testing.md").read_text()
+    (folder / "billing.py").write_text((EXAMPLE / "billing.py").read_text().replace("    charge(order)\n", MENDED))
+    assert run_scenario(folder / "billing.json")["happened"]["tasks"]["retried"] >= 1
+
+
+def test_a_run_tells_of_its_moves_decisions_leaders_and_idle_actions(tmp_path: Path) -> None:
+    actions = [
+        {"do": "start", "at_ms": 0, "host": "s1"},
+        {"do": "twin", "at_ms": 1, "host": "s1"},
+        {"do": "write", "at_ms": 2, "host": "s1", "key": "plan"},
+        {"do": "task", "at_ms": 3, "host": "s1", "type": "upper", "text": "hello"},
+        {"do": "task", "at_ms": 4, "host": "s1", "type": "slow"},
+        {"do": "move", "at_ms": 1000, "host": "lender"},
+        {"do": "pause", "at_ms": 4000, "host": "leader", "for_ms": 60_000},
+        *({"do": "decide", "at_ms": 4100, "host": host, "for_ms": 120_000} for host in ("s1", "s2")),
+    ]
+    (tmp_path / "slow.py").write_text(
+        "from zenmesh.agent import agent\nagent()(lambda task: task.resumed or task.sleep(600)).run()\n"
+    )
+    pools = [
+        {"hosts": ["s1"], "type": "upper", "command": ["tr", "a-z", "A-Z"]},
+        {"hosts": ["s2", "s3"], "type": "slow", "mode": "lines", "command": [sys.executable, "slow.py"]},
+    ]
+    file = tmp_path / "mine.json"
+    file.write_text(json.dumps({"seed": 1, "swarms": 3, "faults_s": 12, "pools": pools, "actions": actions}))
+    run = run_scenario(file, strict=False)
+    happened = run["happened"]
+    assert [(one["do"], one["why"]) for one in happened["did_nothing"]] == [
+        ("start", "s1 is running"),
+        ("twin", "only a simulated run can do it"),
+    ]
+    assert [task["result"] for task in run["results"]] == ["HELLO", True]
+    assert (happened["moves"]["done"], happened["decisions"]["approved"] >= 2) == (1, True)
+    first, *later = (leader["swarm"] for leader in happened["leaders"])
+    assert (run["faults"][0]["what"], bool(later)) == (f"{first} hangs (SIGSTOP)", True)
+    assert run["swarms"][0]["acknowledged"] == 1
+
+
+def test_a_file_that_is_no_scenario_is_a_usage_error(tmp_path: Path) -> None:
+    with pytest.raises(UsageError, match="No such file"):
+        run_scenario(tmp_path / "missing.json")

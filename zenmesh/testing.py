@@ -1,0 +1,63 @@
+"""Test your own agents on real nodes under faults, from pytest or any other test runner.
+
+from zenmesh.testing import run_scenario
+
+def test_billing():
+    run = run_scenario("billing.json")
+    assert [task["state"] for task in run["results"]] == ["DONE"]
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+from typing import Any
+
+from zenmesh.common import launch
+from zenmesh.common.text import clean
+from zenmesh.errors import Unavailable, UsageError
+
+__all__ = ["ScenarioFailed", "run_scenario"]
+
+
+class ScenarioFailed(AssertionError):
+    """A check broke, or an action did nothing. `run` is the whole result."""
+
+    def __init__(self, message: str, run: dict[str, Any]) -> None:
+        super().__init__(message)
+        self.run = run
+
+
+def run_scenario(
+    file: str | os.PathLike[str], *, strict: bool = True, trace: str | os.PathLike[str] | None = None
+) -> dict[str, Any]:
+    """Run a scenario as `zenmesh chaos live FILE --no-root --json` does, and return that JSON.
+
+    With `strict`, an action that did nothing fails the run, because it has tested nothing. `trace` names an HTML
+    file for the timeline.
+
+    Raises:
+        ScenarioFailed: a check broke, or with `strict` an action did nothing.
+        UsageError: the file is no valid scenario.
+        Unavailable: the run could not take place.
+    """
+    __tracebackhide__ = True  # pytest then shows the caller's line
+    page = () if trace is None else ("--trace", os.fspath(trace))
+    arguments = ("chaos", "live", "--no-root", "--json", *page, "--", os.fspath(file))
+    done = subprocess.run(launch.command("frontends.cli", *arguments), stdin=subprocess.DEVNULL, capture_output=True)
+    try:
+        run: dict[str, Any] = json.loads(done.stdout)
+    except ValueError:
+        raise Unavailable(f"the run ended without a result: {done.stderr.decode(errors='replace')}") from None
+    if error := run.get("error"):
+        raise (UsageError if error["kind"] == "usage" else Unavailable)(error["message"])
+    problems = [f"{one['checker']}: {one['what']} ({one['swarm'] or 'all'})" for one in run["violations"]]
+    if strict:
+        skipped = run["happened"]["did_nothing"]
+        problems += [f"{one['do']} at {one['at_ms']} ms did nothing: {one['why']}" for one in skipped]
+    if problems:
+        faults = [f"at {fault['at_ms']} ms: {fault['what']}" for fault in run["faults"]]
+        kept = [f"homes and logs: {run['directory']}"] if run["directory"] else []
+        raise ScenarioFailed("\n".join(map(clean, [*problems, *faults, *kept])), run)
+    return run
