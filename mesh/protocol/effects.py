@@ -63,6 +63,7 @@ class RecordKind(IntEnum):
     LENT_ACTIVITY = 51
     BLOCKED = 55
     RESTORED = 56
+    TRUSTED = 57
     BASES = 60
     TICKET = 70
     FOUNDER = 61

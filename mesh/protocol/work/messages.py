@@ -85,6 +85,8 @@ BranchName = Annotated[str, Meta(max_length=255)]
 ProjectName = Annotated[str, Meta(max_length=MAX_NAME, pattern=rf"^[{LETTERS}]*\Z")]
 Commit = Annotated[str, Meta(max_length=70, pattern=r"^(?:[0-9a-f]+(?:-dirty)?)?\Z")]  # empty: not known
 Ahead = Annotated[int, Meta(ge=0, le=BOOKING_AHEAD_MS)]  # milliseconds from now
+MAX_TRUSTED = 256
+Trusted = Annotated[tuple[Bytes16, ...], Meta(max_length=MAX_TRUSTED)] | None  # not blocked by a borrower; None: all
 SealedPermit = Annotated[bytes, Meta(max_length=MAX_PERMIT)]  # see `mesh.protocol.work.permits`
 
 
@@ -129,9 +131,12 @@ class MoveOffer(Struct, frozen=True, array_like=True):
 
 
 class MoveOffers(Struct, frozen=True, array_like=True):
-    """The swarms whose work may move to the sender. Replaces its earlier list."""
+    """The swarms whose work may move to the sender, and those to which its own may move. Replaces its last one."""
+
+    EARLIER_FIELDS = 1
 
     offers: Annotated[tuple[MoveOffer, ...], Meta(max_length=64)]
+    trusted: Trusted = None
 
 
 class LeaseRequest(Struct, frozen=True, array_like=True):

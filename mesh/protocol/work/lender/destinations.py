@@ -2,29 +2,50 @@
 
 Alice and Carol both lend to Bob alone. AGENT_OFFERS tell Alice nothing of Carol's pool, yet his work may move there.
 So each node tells the members which pools it lends to named swarms, and to which.
+
+A permit cannot know of a later block. So a swarm that blocks others also tells the members whom it still trusts. They
+store that, because its work may move while it sleeps. A swarm without blocks says nothing, as older nodes do. So its
+list ends when its queen is silent about it on a new link.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from functools import partial
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from mesh.protocol.agent_io import Pool
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
-from mesh.protocol.core.service import Inbound, Service
+from mesh.protocol.core.service import Inbound, OnNotice, Service
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.messages import Bytes16
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.work.lender.entitlement import Entitlement
+from mesh.protocol.work.lender.notices import Reconfigured
 from mesh.protocol.work.lender.roster import Roster
-from mesh.protocol.work.messages import MoveOffer, MoveOffers, Offer
+from mesh.protocol.work.messages import MAX_TRUSTED, MoveOffer, MoveOffers, Offer, Trusted
 from mesh.protocol.work.senders import guarded
+from wire import cbor
 from wire.ids import PeerId
-from wire.time import Instant
+from wire.time import Instant, seconds
 from wire.types import MessageType
+
+SILENCE = seconds(30)  # on a new link; then a borrower has no blocks
+
+
+class Trust(Struct, frozen=True, array_like=True):
+    """The body of a TRUSTED record."""
+
+    borrower: Bytes16
+    trusted: Trusted
 
 
 class Destinations(Service):
-    """The pools that this node and others lend to named swarms."""
+    """The pools that this node and others lend to named swarms, and the swarms that each borrower trusts."""
 
     name = "destinations"
 
@@ -35,10 +56,22 @@ class Destinations(Service):
         self._entitlement = entitlement
         self._own = MoveOffers(())
         self._heard: dict[PeerId, MoveOffers] = {}
+        self._trusted: dict[bytes, tuple[bytes, ...]] = {}  # by the borrower's swarm
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         heard = {MessageType.MOVE_OFFERS: Heard(MoveOffers, self._on_offers)}
         return self._direct.table(guarded(self._context, heard, {}))
+
+    def notices(self) -> Mapping[type[Struct], OnNotice]:
+        return {Reconfigured: lambda notice, now, out: self.publish(now, out)}
+
+    def restore(self, kind: RecordKind, body: bytes) -> bool:
+        if kind is RecordKind.TRUSTED:
+            self._keep(cbor.decode_as(body, Trust))
+        return kind is RecordKind.TRUSTED
+
+    def records(self) -> Iterable[tuple[RecordKind, bytes]]:
+        return [(RecordKind.TRUSTED, cbor.encode_struct(Trust(*row))) for row in self._trusted.items()]
 
     def begin(self, now: Instant, out: Outbox) -> None:
         self.publish(now, out)
@@ -47,20 +80,38 @@ class Destinations(Service):
         self.publish(now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        if self._own.offers:
-            self._direct.send(link.peer, MessageType.MOVE_OFFERS, self._own, now, out)
+        """This is called again once both sides of a link know of a takeover."""
+        if self._own != MoveOffers(()):
+            self._tell(link.peer, now, out)
+        if link.peer in self._heard:
+            self._follow(link.peer, now, out)
+        elif self._context.swarm_of(link.peer) in self._trusted:
+            self._context.timers.set(("trusted", link.peer), now + SILENCE, partial(self._follow, link.peer))
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
         self._heard.pop(link.peer, None)
+        self._context.timers.cancel(("trusted", link.peer))
 
     def publish(self, now: Instant, out: Outbox) -> None:
-        """Tell the members if pools or their borrowers have changed."""
+        """Tell the members if pools, their borrowers or this swarm's blocks have changed."""
         offers = [self._offer(pool) for pool in self._roster.pools.values() if "*" not in pool.lend_to]
-        own = MoveOffers(tuple(offer for offer in offers if offer.borrowers))
+        members = self._context.me.swarm, *self._context.others()
+        trusted = tuple(swarm for swarm in members if not self._entitlement.blocks.why_distrusted(swarm))
+        own = MoveOffers(tuple(offer for offer in offers if offer.borrowers), None if trusted == members else trusted)
         if own != self._own:
             self._own = own
             for link in self._context.links.members():
-                self._direct.send(link.peer, MessageType.MOVE_OFFERS, own, now, out)
+                self._tell(link.peer, now, out)
+
+    def trusted_by(self, borrower: PeerId) -> Trusted:
+        """Return the swarms to which a borrower's blocks let its work move."""
+        return self._trusted.get(self._context.swarm_behind(borrower) or b"")
+
+    def inherit(self, borrower: PeerId, trusted: Trusted, out: Outbox) -> None:
+        """Follow what the source of a move knows of a sleeping borrower's blocks. It can only narrow the list."""
+        swarm, known = self._context.swarm_behind(borrower), self.trusted_by(borrower)
+        if swarm is not None and trusted is not None and not self._direct.reaches(self._context.heir_of(borrower)):
+            self._write(Trust(swarm, tuple(one for one in trusted if known is None or one in known)), out)
 
     def lending_to(self, borrower: PeerId, type_: str) -> dict[PeerId, Offer]:
         """Return the nodes that lend this type to the borrower by name. Their number of free agents is unknown."""
@@ -89,3 +140,29 @@ class Destinations(Service):
 
     def _on_offers(self, peer: PeerId, offers: MoveOffers, now: Instant, out: Outbox) -> None:
         self._heard[peer] = offers
+        self._follow(peer, now, out)
+
+    def _tell(self, peer: PeerId, now: Instant, out: Outbox) -> None:
+        """A blocked swarm finds itself in the list, and gets none if it is the only one."""
+        trusted, swarm = self._own.trusted, self._context.swarm_of(peer)
+        if trusted is not None:
+            trusted = tuple(dict.fromkeys((*filter(None, [swarm]), *trusted)))
+            trusted = None if set(trusted) >= set(self._context.others()) else trusted[:MAX_TRUSTED]
+        self._direct.send(peer, MessageType.MOVE_OFFERS, replace(self._own, trusted=trusted), now, out)
+
+    def _follow(self, peer: PeerId, now: Instant, out: Outbox) -> None:
+        """Store what a queen has said of her blocks on her link, or that she has said nothing."""
+        member = self._context.chain.member_by_peer(peer)
+        if member is not None and member.peer == peer and (peer in self._heard or self._direct.reaches(peer)):
+            self._write(Trust(member.swarm, self._heard.get(peer, MoveOffers(())).trusted), out)
+
+    def _write(self, trust: Trust, out: Outbox) -> None:
+        if self._trusted.get(trust.borrower) != trust.trusted:
+            self._keep(trust)
+            out.persist(RecordKind.TRUSTED, cbor.encode_struct(trust))
+
+    def _keep(self, trust: Trust) -> None:
+        if trust.trusted is None:
+            self._trusted.pop(trust.borrower, None)
+        else:
+            self._trusted[trust.borrower] = trust.trusted

@@ -1,7 +1,7 @@
 """Decides which work may leave this node, and for which destinations.
 
-MOVE_REQUEST holds the task's input, so the source judges a destination before it asks: by the borrower's permit, the
-lender's `move_to`, and the destination's features.
+MOVE_REQUEST holds the task's input, so the source judges a destination before it asks: by the borrower's permit and
+blocks, the lender's `move_to`, and the destination's features.
 """
 
 from __future__ import annotations
@@ -40,6 +40,7 @@ class Departures:
         self._roster = parts.roster
         self._entitlement = parts.entitlement
         self._conversations = parts.conversations
+        self._destinations = parts.destinations
 
     def find(self, name: str) -> Work | Failure:
         """Resolve `migrate NAME`: an agent's run, else its last conversation; or a conversation by its id."""
@@ -83,7 +84,14 @@ class Departures:
     def request(self, move: bytes, work: Work, now: Instant, *, asleep: bool = False) -> MoveRequest:
         """Describe the work for a destination."""
         request = self._of_run(move, work, now) if isinstance(work, Run) else self._of_conversation(move, work, now)
-        return replace(request, asleep=asleep)
+        return replace(request, asleep=asleep, trusted=self._destinations.trusted_by(work.borrower))
+
+    def why_blocked(self, borrower: PeerId, peer: PeerId) -> str:
+        """Say whose block keeps a borrower's work from this node; empty if none does."""
+        swarm, trusted = self._context.swarm_of(peer), self._destinations.trusted_by(borrower)
+        if self._entitlement.blocks.why_distrusted(swarm):
+            return f"the lender has blocked {'it' if self._entitlement.is_blocked(swarm) else 'its inviter'}"
+        return "" if trusted is None or swarm in trusted else "the borrower does not let its work go there"
 
     def choose(
         self, request: MoveRequest, offers: Iterable[tuple[PeerId, Offer]], tried: Mapping[PeerId, str], now: Instant
@@ -92,7 +100,8 @@ class Departures:
         reasons = list(tried.values())
         for peer, offer in sorted(offers, key=lambda row: -row[1].free):
             if peer != self._context.me.peer and peer not in tried and self._direct.reaches(peer):
-                why = self._lender_objects(request, peer) or self._borrower_objects(request, peer, offer, now)
+                why = self.why_blocked(PeerId(request.borrower), peer) or self._lender_objects(request, peer)
+                why = why or self._borrower_objects(request, peer, offer, now)
                 if not why and offer.total:
                     return peer, ""
                 reasons.append(f"{self._context.name_of_peer(peer)}: {why or DRAINS}")
@@ -100,8 +109,6 @@ class Departures:
 
     def _lender_objects(self, request: MoveRequest, peer: PeerId) -> str:
         pool, swarm = self._roster.pools.get(request.type), self._context.swarm_of(peer)
-        if self._entitlement.blocks.why_distrusted(swarm):
-            return f"the lender has blocked {'it' if self._entitlement.is_blocked(swarm) else 'its inviter'}"
         names = None if pool is None else pool.move_to
         if names is None:
             return "the agent has read a lender's project; name the swarm in move_to" if request.confined else ""

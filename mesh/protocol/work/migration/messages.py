@@ -21,11 +21,13 @@ from msgspec import Meta, Struct
 
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
 from mesh.protocol.spending import NO_USAGE, Usage
-from mesh.protocol.work.messages import Delay, Lease, RunToken, Sentence, TaskOrder
+from mesh.protocol.work.messages import Delay, Lease, RunToken, Sentence, TaskOrder, Trusted
 
 
 class MoveRequest(Struct, frozen=True, array_like=True):
     """Asks the receiver to take over a run. Names its task, borrower and lease."""
+
+    EARLIER_FIELDS = 14
 
     move: Bytes16
     type: Annotated[str, Meta(min_length=1, max_length=64)]
@@ -41,6 +43,7 @@ class MoveRequest(Struct, frozen=True, array_like=True):
     confined: bool = False  # it may quote a lender's project, so it moves only to swarms that `move_to` names
     asleep: bool = False  # the source does not reach the borrower either
     budget_milli: Natural | None = None  # of the lease's request, for a run without a permit
+    trusted: Trusted = None  # as the source has last heard from the borrower
 
     def directories(self) -> list[bytes]:
         """Return the directories that the destination fetches beside the copies."""

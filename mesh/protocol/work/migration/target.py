@@ -254,6 +254,7 @@ class Arrivals(Service):
             self._answer(peer, request, agent, now, out)
             return
         arrival = self._arrivals[request.move] = Arrival(peer, request)
+        self._lender.destinations.inherit(arrival.borrower, request.trusted, out)
         self._enter(arrival, Stage.RESERVED, out)
         self._expect(arrival, now)
         self._ask_later(arrival, now)

@@ -1,0 +1,67 @@
+"""No lender moves a task or a conversation to a swarm that its borrower has blocked since she sent it."""
+
+import pytest
+
+from mesh.protocol.agent_io import PoolsChanged
+from mesh.protocol.work.commands import GetMoves, MoveAgent
+from mesh.protocol.work.migration.messages import MoveRequest
+from tests.support.lenders import Tap, ask, coder, ended, lenders, pool, restart, start_at, tell
+from wire.time import SECOND
+from wire.types import MessageType
+
+BLOCK, REFUSAL = PoolsChanged(pools=(), blocked=("gamma",)), "gamma: the borrower does not let its work go there"
+
+
+def move(sim, source, to):
+    return ask(sim, source, MoveAgent(agent="indexer-1", swarm=to, wait=True))
+
+
+def with_conversation(**pools):
+    """Return a federation in which beta has a conversation of alpha between two turns."""
+    sim, _ = lenders(beta=coder(), gamma=coder(), **pools)
+    assert ended(sim, start_at(sim, "beta", input="hi"))["state"] == "DONE"
+    return sim
+
+
+def test_a_running_task_is_not_even_shown_to_it():
+    sim, _ = lenders(beta=pool(), gamma=pool())
+    task, tap = start_at(sim, "beta"), Tap(sim)
+    tell(sim, "alpha", BLOCK)
+    assert move(sim, "beta", "gamma")["cause"] == REFUSAL
+    assert not tap.to("gamma", MessageType.MOVE_REQUEST, MoveRequest)
+    assert ended(sim, task)["result"] == {"by": "beta"}
+
+
+@pytest.mark.long
+def test_a_move_that_is_under_way_ends():
+    sim, _ = lenders(beta=pool(), gamma=pool())
+    task = start_at(sim, "beta")
+    ask(sim, "beta", MoveAgent(agent="indexer-1", swarm="gamma"))
+    tell(sim, "alpha", BLOCK)
+    assert ended(sim, task)["result"] == {"by": "beta"}
+    assert [one["state"] for one in ask(sim, "beta", GetMoves())["moves"]] == ["ABORTED"]
+
+
+@pytest.mark.long
+def test_the_block_holds_while_she_sleeps_and_ends_if_she_wakes_without_it():
+    sim = with_conversation()
+    tell(sim, "alpha", BLOCK)
+    sim.world.crash(sim["alpha"])
+    restart(sim, "beta")
+    sim.world.run(60 * SECOND)
+    assert move(sim, "beta", "gamma")["cause"] == REFUSAL
+    sim.world.start(sim["alpha"])  # her configuration has no block
+    sim.world.run(90 * SECOND)
+    assert move(sim, "beta", "gamma")["state"] == "DONE"
+
+
+@pytest.mark.long
+def test_a_lender_that_was_away_learns_of_the_block_with_the_work():
+    sim = with_conversation(delta=coder())
+    sim.world.crash(sim["delta"])
+    tell(sim, "alpha", BLOCK)
+    sim.world.crash(sim["alpha"])
+    sim.world.start(sim["delta"])
+    sim.world.run(60 * SECOND)
+    assert move(sim, "beta", "delta")["state"] == "DONE"
+    assert move(sim, "delta", "gamma")["cause"] == REFUSAL
