@@ -22,6 +22,7 @@ from mesh.protocol.core.service import OnCommand, Service, at_once
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import Bytes16
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.lender.notices import Reconfigured
 from mesh.protocol.work.lender.roster import Roster
 from wire import cbor
 from wire.ids import SwarmId
@@ -100,6 +101,7 @@ class Blocks(Service):
         lifted = [name for name in self._inherited() if name == asked.swarm or self._means(name, swarm)]
         for name in lifted:
             self._write(Blocked(name), out)
+        out.notify(Reconfigured())
         return Success(result=results.Unblocked(lifted=bool(lifted)))
 
     def _inherited(self) -> list[str]:

@@ -310,9 +310,12 @@ class Moves(Service):
             move.state = then
 
     def _work_or_abort(self, move: Move, now: Instant, out: Outbox) -> Work | None:
-        if move.work is not None and self._departures.is_current(move.work):
+        if move.work is None or not self._departures.is_current(move.work):
+            self._abort(move, CONTINUED if move.conversation else OVER, now, out)
+        elif move.destination and (why := self._departures.why_blocked(move.work.borrower, move.destination)):
+            self._abort(move, f"{move.to}: {why}", now, out)
+        else:
             return move.work
-        self._abort(move, CONTINUED if move.conversation else OVER, now, out)
         return None
 
     def _choose(

@@ -135,5 +135,5 @@ def test_no_lender_moves_a_task_to_a_swarm_that_its_borrower_has_blocked():
     sim, _ = lenders(beta=pool(), gamma=pool())
     tell(sim, "alpha", PoolsChanged(pools=(), blocked=("gamma",)))
     task = submit(sim)
-    assert "did not name it" in ask(sim, "beta", MoveAgent(agent="indexer-1", swarm="gamma", wait=True))["cause"]
+    assert "does not let" in ask(sim, "beta", MoveAgent(agent="indexer-1", swarm="gamma", wait=True))["cause"]
     assert ended(sim, task)["result"] == {"by": "beta"}
