@@ -12,17 +12,17 @@ from wire.types import MessageType
 BLOCK, REFUSAL = PoolsChanged(pools=(), blocked=("gamma",)), "gamma: the borrower does not let its work go there"
 
 
-def move(sim, source, to):
-    return ask(sim, source, MoveAgent(agent="indexer-1", swarm=to, wait=True))
+def move(sim, source, to, work="indexer-1"):
+    return ask(sim, source, MoveAgent(agent=work, swarm=to, wait=True))
 
 
 def with_conversation(**pools):
-    """Return a federation in which beta has a conversation of alpha between two turns."""
+    """Return a federation in which beta has a conversation of alpha between two turns, and its id."""
     sim, _ = lenders(beta=coder(), gamma=coder(), **pools)
-    assert ended(sim, start_at(sim, "beta", input="hi"))["state"] == "DONE"
-    return sim
+    return sim, ended(sim, start_at(sim, "beta", input="hi"))["conversation"]
 
 
+@pytest.mark.long
 def test_a_running_task_is_not_even_shown_to_it():
     sim, _ = lenders(beta=pool(), gamma=pool())
     task, tap = start_at(sim, "beta"), Tap(sim)
@@ -32,19 +32,18 @@ def test_a_running_task_is_not_even_shown_to_it():
     assert ended(sim, task)["result"] == {"by": "beta"}
 
 
-@pytest.mark.long
 def test_a_move_that_is_under_way_ends():
     sim, _ = lenders(beta=pool(), gamma=pool())
     task = start_at(sim, "beta")
     ask(sim, "beta", MoveAgent(agent="indexer-1", swarm="gamma"))
     tell(sim, "alpha", BLOCK)
     assert ended(sim, task)["result"] == {"by": "beta"}
-    assert [one["state"] for one in ask(sim, "beta", GetMoves())["moves"]] == ["ABORTED"]
+    assert [one["state"] for one in ask(sim, "beta", GetMoves())["migrations"]] == ["ABORTED"]
 
 
 @pytest.mark.long
 def test_the_block_holds_while_she_sleeps_and_ends_if_she_wakes_without_it():
-    sim = with_conversation()
+    sim, _ = with_conversation()
     tell(sim, "alpha", BLOCK)
     sim.world.crash(sim["alpha"])
     restart(sim, "beta")
@@ -57,11 +56,11 @@ def test_the_block_holds_while_she_sleeps_and_ends_if_she_wakes_without_it():
 
 @pytest.mark.long
 def test_a_lender_that_was_away_learns_of_the_block_with_the_work():
-    sim = with_conversation(delta=coder())
+    sim, conversation = with_conversation(delta=coder())
     sim.world.crash(sim["delta"])
     tell(sim, "alpha", BLOCK)
     sim.world.crash(sim["alpha"])
     sim.world.start(sim["delta"])
     sim.world.run(60 * SECOND)
     assert move(sim, "beta", "delta")["state"] == "DONE"
-    assert move(sim, "delta", "gamma")["cause"] == REFUSAL
+    assert move(sim, "delta", "gamma", conversation)["cause"] == REFUSAL
