@@ -717,3 +717,4 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     changed: tuple[str, ...] = ()  # with a gateway: the first `MAX_RECORDED` paths that this run has changed
     changed_count: int = 0
     lack: Lack | None = None  # why it has not begun
+    never_passes: bool = False  # the `trouble` lasts until the lender mends it

@@ -42,6 +42,7 @@ PRESET = Preset(
     apis=("gemini",),
     choose=_choose,
     aliases=("auto", "pro", "flash", "flash-lite", "auto-gemini-3", "auto-gemini-2.5"),
+    trial_model="pro",  # a free key has no quota for it
     abilities=(Ability.PLAN, Ability.MODEL, Ability.IMAGES, Ability.DOCUMENTS),
     mode="default",  # an earlier turn may have entered plan mode, which Gemini CLI does not report
     dialect=Dialect(

@@ -133,6 +133,7 @@ class Preset:
     needs_model: bool = False  # it has no default
     takes_window: bool = False  # `choose` tells it the context window
     aliases: Collection[str] = ()  # patterns of its own names for models, which the vendor's server does not know
+    trial_model: str = ""  # the model that it chooses for hard work, if it takes another for a tiny prompt
     # Its shell tools, unless it has the usual `bash`: the arguments that run a command. A scripted model needs them.
     shell_tools: Mapping[str, Callable[[str], Json]] = field(default_factory=dict)
 

@@ -33,6 +33,7 @@ from mesh.protocol.agent_io import AgentGone, AgentReady, Engine, Mode, Pool, Ru
 from mesh.protocol.spending import NO_USAGE, Usage, dollars
 from mesh.storage.chunks import ChunkStore
 from zenmesh import files
+from zenmesh.presets import PRESETS
 
 PROMPT = "This is a test of the connection. Use no tools. Answer with the word OK."
 TURN_S = 300  # a model on a CPU needs minutes to read an agent's instructions
@@ -146,6 +147,7 @@ async def _take_turn(pool: Pool, sandbox: Sandbox, scratch: Path) -> Tried:
         input=json.dumps(PROMPT).encode(),
         duration_s=TURN_S,
         max_tokens=MAX_TOKENS,
+        model=PRESETS[pool.preset].trial_model if pool.preset and not pool.models else "",
     )
     tried, usage, begun = Tried(problem="the agent did not start"), NO_USAGE, False
     async with trio.open_nursery() as nursery:

@@ -41,6 +41,7 @@ NO_BUDGET = UpstreamError(
 NO_QUOTA = UpstreamError(
     reason="the lender's key has no quota for this model",
     retry_after_s=LONGEST_WAIT_S,
+    never_passes=True,
     remedy="name a model that the key may use with --model; or pay for this one, and run `zenmesh reload`",
 )
 DAILY_QUOTA = UpstreamError(
@@ -159,7 +160,9 @@ def upstream_error_of(status: int, error: Mapping[str, Any], headers: Mapping[st
             reason=f"the lender's model server does not have this model or API (HTTP {status})",
             retry_after_s=REPAIR_S,
             of_one_model=True,
-            remedy="name a model that the key may use with --model, and check --model-url and --model-api",
+            never_passes=not 300 <= status < 400,  # a network's login page redirects too
+            remedy="name a model that the key may use with --model, and check --model-url and --model-api; "
+            "or give the server this model, and run `zenmesh reload`",
         )
     if status in (401, 403) or any(detail.get("reason") == "API_KEY_INVALID" for detail in details):
         return BAD_VENDOR_KEY if error.get(OF_VENDOR) else BAD_KEY

@@ -23,6 +23,7 @@ class UpstreamError(msgspec.Struct, frozen=True, kw_only=True):
     remedy: str = ""
     rate_limit: bool = False
     of_one_model: bool = False  # the run goes on despite `retry_after_s`, since its agent may have another model
+    never_passes: bool = False  # this key does not get this model, however long one waits
 
     @property
     def told(self) -> str:

@@ -393,8 +393,7 @@ class Run:
         # A run that has moved here may load its baseline only later.
         untouched = self._context.workspace.untouched() if self.order.checkpoint is None else None
         if (failure := self._upstream_error) is not None:  # some agents report a refusal of their model as success
-            ended = replace(ended, value=None, error=failure.reason, retry_after_s=failure.retry_after_s)
-            ended = replace(ended, lost=not failure.limit, trouble=not failure.limit, out_of_tokens=failure.limit)
+            ended = self._failed_upstream(ended, failure)
         elif not ended.lost and (excess := await self._disk_excess(untouched)):
             self.aborted = True
             ended = replace(ended, value=None, error=excess, lost=True)
@@ -650,6 +649,16 @@ class Run:
     def _on_spent(self, report: RunUsage) -> None:
         self._spent = report.usage
         self._context.report(report)
+
+    def _failed_upstream(self, ended: RunEnded, failure: UpstreamError) -> RunEnded:
+        """Return the outcome after an upstream error. A model that the task may have chosen pauses no pool."""
+        order, pool = self.order, self._context.pool
+        ended = replace(ended, value=None, error=failure.reason)
+        is_lenders_choice = not order.model and (pool.models or (pool.preset and order.state is None))
+        if failure.never_passes and not is_lenders_choice:
+            return replace(ended, lost=False)
+        ended = replace(ended, retry_after_s=failure.retry_after_s, never_passes=failure.never_passes)
+        return replace(ended, lost=not failure.limit, trouble=not failure.limit, out_of_tokens=failure.limit)
 
     def _on_upstream_error(self, failure: UpstreamError) -> None:
         if not failure.of_task:

@@ -15,6 +15,7 @@ from wire.time import Instant
 
 DRAINS = "it drains, and takes no new work"
 
+_NEVER_MS = 1 << 62
 _WEEKDAYS = ("Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed")  # 1970 began on a Thursday
 
 
@@ -23,6 +24,11 @@ class Pause(NamedTuple):
 
     reason: str
     until_ms: int
+
+    @property
+    def resumes_ms(self) -> int:
+        """The end that borrowers are told; 0 if the pause has none."""
+        return 0 if self.until_ms == _NEVER_MS else self.until_ms
 
 
 class Availability:
@@ -99,6 +105,11 @@ class Availability:
     def pause_after_error(self, peer: PeerId, pool: Pool, why: str, wait_s: int, now: Instant) -> Pause:
         """Pause this borrower's use of the pool after an upstream error, which is not the task's fault."""
         pause = self._pauses[peer, pool.type] = Pause(clipped(why, 512), self._context.wall_ms(now) + wait_s * 1000)
+        return pause
+
+    def pause_until_mended(self, peer: PeerId, pool: Pool, why: str) -> Pause:
+        """Pause this borrower's use of the pool after an upstream error that no waiting ends."""
+        pause = self._pauses[peer, pool.type] = Pause(f"{clipped(why, 480)}; the lender must mend that", _NEVER_MS)
         return pause
 
     def reconfigured(self) -> None:

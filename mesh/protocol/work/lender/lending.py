@@ -270,7 +270,7 @@ class Lending(Service):
         if room <= 0 and not booked:
             return later(busy=False, reason="you have as many agents of this swarm as one member may have at once")
         if (pause := self._lender.availability.pause(peer, pool, now)) is not None:
-            return later(busy=False, reason=pause.reason, resumes_ms=pause.until_ms)
+            return later(busy=False, reason=pause.reason, resumes_ms=pause.resumes_ms)
         agents = booked + self._roster.free(request.type, peer, request.conversation)[: max(0, room)]
         if not agents or self.draining:
             self._offers.waits(peer, request)

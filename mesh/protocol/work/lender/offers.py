@@ -93,17 +93,17 @@ class OwnOffers:
 
     def _offer(self, peer: PeerId, pool: Pool, now: Instant) -> Offer:
         agents = [] if self._availability.draining else self._roster.of_type(pool.type)
-        paused, resumes_ms = self._availability.pause(peer, pool, now) or ("", 0)
+        pause = self._availability.pause(peer, pool, now)
         room = LISTINGS_BYTES // (4 * max(1, len(self._roster.pools)))
         return Offer(
             type=pool.type,
             total=len(agents),
-            free=0 if paused else sum(agent.free for agent in agents),
+            free=0 if pause else sum(agent.free for agent in agents),
             cost_milli=self._entitlement.cost_milli(peer, pool),
             max_duration_s=pool.max_duration_s,
             tags=pool.tags,
-            paused=paused,
-            resumes_ms=resumes_ms,
+            paused=pause.reason if pause else "",
+            resumes_ms=pause.resumes_ms if pause else 0,
             coding_agent=pool.coding_agent,
             hosts=_listing(pool.allow_hosts, room) if pool.confined else ("*",),
             tools=_listing([tool.rpartition("/")[2] for tool in pool.tools], room),
@@ -129,7 +129,7 @@ class OwnOffers:
 
     def _tell(self, peer: PeerId, now: Instant, out: Outbox) -> None:
         offers, again = self.of(peer, now), partial(self._tell, peer)
-        if resumes := [offer.resumes_ms for offer in offers.offers if offer.paused]:
+        if resumes := [offer.resumes_ms for offer in offers.offers if offer.resumes_ms]:
             wait = min(LOOK_AT_CLOCK, (min(resumes) - self._context.wall_ms(now)) * MILLISECOND)
             self._context.timers.set(("offers resume", peer), now + wait, again)
         at, last = self._told.get(peer, (0, AgentOffers(offers=())))

@@ -663,6 +663,8 @@ class Runs(Service):
             )
         if ended.out_of_tokens:
             error, pause = _own_limit(run), self._lender.metering.ran_out(run, now)
+        elif ended.never_passes:
+            pause = availability.pause_until_mended(run.borrower, run.pool, error)
         elif ended.trouble:
             pause = availability.pause_after_error(run.borrower, run.pool, error, wait_s or UPSTREAM_PAUSE_S, now)
         result = TaskResult(run.order.run, None, log=ended.log, usage=run.usage, retry_after_s=wait_s)

@@ -77,7 +77,7 @@ class Forecast:
     def _times(self, want: Requirements) -> list[int]:
         lenders = {peer: offer for peer, offer in self._offers.matching(want) if offer.total}
         times = [self._free_ms.get(peer, {}).get(want.type, 0) for peer, offer in lenders.items() if not offer.paused]
-        times += [self._by_own_clock(peer, offer.resumes_ms) for peer, offer in lenders.items() if offer.paused]
+        times += [self._by_own_clock(peer, one.resumes_ms) for peer, one in lenders.items() if one.resumes_ms]
         booked = (one for one in self.bookings.values() if one.type == want.type and not one.ended)
         return [*times, *(one.starts_ms for one in booked if one.lender in lenders)] if want.lease is None else []
 

@@ -147,6 +147,18 @@ def test_trouble_with_the_model_pauses_the_pool_until_a_reload() -> None:
     assert ended(sim, task)["state"] == "DONE"
 
 
+def test_trouble_that_never_passes_is_not_tried_again_until_a_reload() -> None:
+    sim, agents = lenders(beta=METERED)
+    agents.ends = lambda run: {"trouble": True, "never_passes": True, "error": "no such model", "retry_after_s": 5}
+    task = submit(sim)
+    sim.world.run(60 * SECOND)
+    assert (shown(sim, task)["state"], len(agents.runs)) == ("QUEUED", 1)
+    assert "no such model; the lender must mend that" in shown(sim, task)["reason"]
+    agents.ends = lambda run: {}
+    tell(sim, "beta", PoolsChanged(pools=(METERED,)))
+    assert ended(sim, task)["state"] == "DONE"
+
+
 def test_a_snapshot_holds_all_that_the_journal_did() -> None:
     sim, agents = lenders(beta=METERED)
     agents.ends = lambda run: {"state": bytes(32)}

@@ -1,0 +1,31 @@
+"""A model that the key does not get is not tried again: the pool pauses, or the task that has chosen it fails."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from dataclasses import replace
+
+import pytest
+
+from tests.support.agents import bubblewrap, shell, working
+from tests.support.scripted_model import Raw, ScriptedModel
+
+pytestmark = [pytest.mark.long, pytest.mark.sandbox]
+
+ASK = f"""{shlex.quote(sys.executable)} -S -c '
+import json, os, urllib.request
+body = json.dumps(dict(model="small", messages=[dict(role="user", content="hi")])).encode()
+urllib.request.urlopen(os.environ["ZENMESH_MODEL_URL"] + "/v1/chat/completions", body)'
+"""
+
+
+async def test_only_the_lenders_own_choice_pauses_her_pool(tmp_path):
+    with ScriptedModel() as model:
+        pool = shell(closed=True, model_api="openai", model_url=model.url, models=("small",))
+        model.queue.extend([Raw(404), Raw(404), Raw(302)])
+        async with working(tmp_path, pool, replace(pool, type="any", models=()), sandbox=bubblewrap()) as driver:
+            ends = [await driver.script(ASK, agent) for agent in ("test-1", "any-1", "test-1")]
+    assert all("does not have this model" in one.error for one in ends)
+    flags = [(one.lost, one.trouble, one.never_passes) for one in ends]
+    assert flags == [(True, True, True), (False, False, False), (True, True, False)]
