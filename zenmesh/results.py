@@ -266,6 +266,8 @@ class TaskInfo(TypedDict):
     dismissed: NotRequired[Annotated[bool, _doc("see `conversation/dismiss`")]]
     read_only: NotRequired[Annotated[bool, _doc("it is a question, and changes nothing")]]
     commit: NotRequired[Annotated[str | None, _doc("of the lender's project, as its agent had it")]]
+    requests: NotRequired[Annotated[list[str], _doc("the tasks with which its agent has requested changes")]]
+    requested_from: NotRequired[Annotated[str | None, _doc("the project, if an agent has requested this task")]]
 
 
 class TaskReview(TypedDict):
@@ -389,6 +391,7 @@ class ConversationTurns(ConversationInfo):
     """A conversation with its turns."""
 
     turns: Annotated[list[Turn], _doc("the oldest first; the newest that fit into 16 MiB")]
+    requested: NotRequired[Annotated[list[TaskInfo], _doc("all turns of the changes that its agent has requested")]]
     features: NotRequired[Annotated[list[str], _doc("as in `status`")]]
 
 
@@ -697,6 +700,23 @@ class ProjectAnswer(TypedDict):
     task: Annotated[str | None, _doc("of the question, once it has ended")]
     commit: Annotated[str | None, _doc("that the answer is about")]
     cost: ModelCost | None
+
+
+class RequestedChange(TypedDict):
+    """A request for a change to a project. Its owner or her agent wrote `comment`, `answer` and `diff`."""
+
+    project: str
+    request: Annotated[str, _doc("its words; those of an earlier request, if that one stands for this")]
+    state: Annotated[str, _doc("unapproved, queued, running, failed, cancelled, unchanged, or that of its review")]
+    question: NotRequired[Annotated[str, _doc("for the user, while it is unapproved")]]
+    task: NotRequired[Annotated[str, _doc("its first turn")]]
+    reason: NotRequired[Annotated[str | None, _doc("why it is queued")]]
+    comment: NotRequired[str]
+    branch: NotRequired[str]
+    commit: NotRequired[str]
+    answer: NotRequired[str]
+    error: NotRequired[str]
+    diff: NotRequired[Annotated[str, _doc("its beginning")]]
 
 
 class Agents(TypedDict):
@@ -1665,6 +1685,7 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "conversation/rewind": (TaskInfo,),
     "project/askable": (AskableProjects,),
     "project/ask": (ProjectAnswer,),
+    "project/request": (RequestedChange,),
     "conversation/dismiss": (ConversationInfo,),
     "conversation/rm": (Removed,),
     "agents": (Agents,),

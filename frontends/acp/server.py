@@ -162,7 +162,9 @@ class Agent:
         editor = Editor(self._connection, id_, has_forms=self._has_forms, has_labels=self._has_labels)
         session = Session(id_, Path(cwd), note, editor, self._connect, self._no_settings)
         options = await session.open()
-        if (earlier := self._sessions.get(id_)) is None or not earlier.is_busy:  # else a cancel would miss its prompt
+        if (earlier := self._sessions.get(id_)) is not None:
+            (session if earlier.is_busy else earlier).close()
+        if earlier is None or not earlier.is_busy:  # else a cancel would miss its prompt
             self._sessions[id_] = session
         self._start(_send_menu(editor))
         return {"config_options": options, "modes": session.options.modes()}

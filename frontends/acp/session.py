@@ -18,19 +18,22 @@ from frontends.acp.editor import Editor
 from frontends.acp.options import CAPS, DEFAULT, PLAN, Options
 from frontends.acp.turns import Turns
 from frontends.acp.user import EditorUser
-from frontends.text.turns import review_lines
+from frontends.text.turns import has_decision, request_lines, review_lines
 from zenmesh import Client, Conversation, Task, TaskFailed, UsageError, ZenmeshError
 from zenmesh.client.async_client import in_thread
 from zenmesh.client.submission import TaskOptions
 from zenmesh.conversation.conversation import limits_after
 from zenmesh.conversation.mentions import offer_instructions
 from zenmesh.conversation.opening import Wishes
+from zenmesh.conversation.requested import RequestWatch
 from zenmesh.conversation.settings import user_settings
 from zenmesh.conversation.words import Words
 from zenmesh.files.git import git
 from zenmesh.personal.settings_file import UserSettings
 
 Connect = Callable[..., Client]  # takes `on_warning`
+
+LOOK_S = 2.0  # between two looks at the changes that wait at other projects
 
 
 class Session:
@@ -52,6 +55,8 @@ class Session:
         self._sent: asyncio.Future[Task] | None = None  # the last send; a cancel must wait for it
         self._stopping: asyncio.Task[None] | None = None  # the last cancel; later messages must wait for it
         self._listed: list[Any] = []  # the options as the editor has them
+        self._requests = RequestWatch(self._client)
+        self._watching: asyncio.Task[None] | None = None  # while a requested change is open
 
     @property
     def is_busy(self) -> bool:
@@ -101,6 +106,11 @@ class Session:
         if self._prompts:
             self._stopping = asyncio.create_task(self._stop(set(self._prompts)))
 
+    def close(self) -> None:
+        """Stop telling the editor of requested changes."""
+        if self._watching is not None:
+            self._watching.cancel()
+
     async def steer(self, blocks: list[object]) -> bool:
         """Send the user's message to the running turn. Return False if no turn runs."""
         await self._stopped()
@@ -126,6 +136,7 @@ class Session:
         for turn in found["turns"]:
             self.editor.user_said(turn["prompt"])
             await self._turns.replay(await in_thread(partial(self._client.task, turn["id"])))
+        await self._show_requests(last["id"])
         if last["id"] not in self._turns.shown:
             self.editor.note("This turn still runs. `/follow` shows the rest, and any other message steers it.")
         elif found.get("applied") is False:
@@ -238,7 +249,22 @@ class Session:
                     return await self._conclude(turn)
             turn = later
 
+    async def _show_requests(self, turn: str) -> None:
+        """Show what has become of the changes that the agent has requested, and go on while one is open."""
+        with suppress(ZenmeshError):  # the next prompt tells of a node that is down
+            for row in await in_thread(partial(self._requests.news, turn)):
+                diff = [f"`zenmesh task diff {row['id'][:8]}` shows the change."] * has_decision(row)
+                self.editor.note("\n\n".join([*request_lines(row), *diff]))
+        if self._requests.has_open and (self._watching is None or self._watching.done()):
+            self._watching = asyncio.create_task(self._watch_requests(turn))
+
+    async def _watch_requests(self, turn: str) -> None:
+        while self._requests.has_open:
+            await asyncio.sleep(LOOK_S)
+            await self._show_requests(turn)
+
     async def _conclude(self, turn: Task) -> None:
+        await self._show_requests(turn.id)
         if turn.info["state"] == "FAILED":
             kept = "\n\nIts work is kept: `/diff` shows it, and your next message goes on with it."
             raise TaskFailed(f"the turn failed: {turn.info['error']}{kept * bool(turn.info['files'])}")

@@ -51,6 +51,7 @@ async def show_status(talk: Talk, _: str) -> None:
         "mode": "plan: the agent changes nothing until you approve" * talk.plans,
         "memory": conversation.options.get("memory_prefix"),
         "may ask": ", ".join(several(conversation.options.get("ask"))),
+        "may request": ", ".join(several(conversation.options.get("request_changes"))),
         "attached": ", ".join(path.name for path in talk.wishes.attach),
         "to apply": counted(len(follower.changes), "file") if follower.changes else info and "nothing",
         "cost": info and _spent(info),

@@ -9,21 +9,24 @@ import asyncio
 import json
 import time
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 from rich.text import Text
 
 from frontends.chat.drawing import BLANK, Marked, note, plain, prompt
 from frontends.chat.markdown import Markdown
+from frontends.chat.patches import show_patch
 from frontends.chat.questions import ask
 from frontends.chat.slash import as_words
 from frontends.chat.transcript import Transcript
 from frontends.chat.view import View
-from frontends.text.turns import answered_text, review_lines
+from frontends.text.turns import answered_text, has_decision, request_lines, review_lines
 from zenmesh import Busy, Client, Conversation, NotRunning, Task, ZenmeshError
 from zenmesh.client.async_client import in_thread
 from zenmesh.client.submission import is_rewind
 from zenmesh.conversation.conversation import has_own_check
+from zenmesh.conversation.requested import OPEN, RequestWatch, stage_of
 
 if TYPE_CHECKING:
     from zenmesh.files import Change
@@ -77,6 +80,7 @@ class Follower:
 
     async def run(self) -> None:
         """Show each turn. If the node is down, wait until it is back."""
+        requests = asyncio.create_task(self._follow_requests())
         try:
             while True:
                 self._news.clear()
@@ -92,7 +96,32 @@ class Follower:
                 with suppress(TimeoutError):
                     await asyncio.wait_for(self._news.wait(), pause)
         finally:
+            requests.cancel()
             self._stop_asking()
+
+    async def _follow_requests(self) -> None:
+        """Show what becomes of the changes that the agent has requested, also while a turn runs."""
+        watch, seen, is_old = RequestWatch(self._client), None, self._resumes
+        while True:
+            await asyncio.sleep(LOOK_S)
+            if (turn := self.turn) is None or (seen == (turn["id"], turn.get("requests")) and not watch.has_open):
+                continue
+            with suppress(ZenmeshError):  # `run` tells of a node that is down
+                for row in await in_thread(partial(watch.news, turn["id"])):
+                    await self._show_request(row, is_news=not is_old)
+                seen, is_old = (turn["id"], turn.get("requests")), False
+
+    async def _show_request(self, turn: TaskInfo, *, is_news: bool) -> None:
+        view, short, state = self._view, turn["id"][:8], stage_of(turn)
+        view.print(
+            BLANK, Marked("◆ ", plain("\n".join(request_lines(turn))), "green" if state == "accepted" else "yellow")
+        )
+        if has_decision(turn) and is_news:
+            view.print(*show_patch(await in_thread(lambda: self._client.task(turn["id"]).diff()), task=short))
+        elif has_decision(turn):
+            view.print(note(f"`zenmesh task diff {short}` shows the change"))
+        if is_news and state not in OPEN and not turn.get("next_turn"):
+            view.print(BLANK, note("The agent gets this with your next message"))
 
     async def look_at_changes(self) -> None:
         """Refresh the list of unapplied changes. Ignore errors here: `/diff` reports them."""

@@ -25,7 +25,7 @@ OPTION_GROUPS: dict[str, dict[str, str]] = {
         "Files to send": f"--repo {_FILES} --no-settings",
         "Set-up and check": "--setup --check",
         "Limits": "--max-usd --conversation-usd --max-tokens",
-        "Calls to your node": "--ask --memory-prefix",
+        "Calls to your node": "--ask --request-changes --memory-prefix",
         "In scripts": "--print --apply",
     },
     "task submit": {
@@ -38,7 +38,7 @@ OPTION_GROUPS: dict[str, dict[str, str]] = {
         "Limits": f"{_LIMITS} --conversation-usd",
         "Other input and output": "--input --input-file --out --files --raw --quiet",
         "Order": "--after --before-acceptance --priority --key",
-        "Calls to your node": "--ask --memory-prefix --subtask-depth",
+        "Calls to your node": "--ask --request-changes --memory-prefix --subtask-depth",
     },
     "task map": {
         "Everyday options": "--type --text --key",

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import functools
 import inspect
+import os
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
+from hashlib import sha256
 from pathlib import Path
 
 from mcp.server.mcpserver import MCPServer
@@ -14,6 +16,7 @@ from mcp.types import ToolAnnotations
 
 from bootstrap.system import git_variables
 from bootstrap.version import VERSION
+from frontends.mcp.requesting import request_change
 from frontends.mcp.tools import Tools
 from mesh.agents.acp.project_tools import Json, ProjectTools, tools_of
 from zenmesh import Client, ZenmeshError
@@ -21,7 +24,7 @@ from zenmesh.client.async_client import in_thread
 from zenmesh.client.submission import new_key
 from zenmesh.client.target import home_named, is_home
 from zenmesh.common.quoting import quoted
-from zenmesh.conversation.settings import CAPS, askable, restrictions
+from zenmesh.conversation.settings import CAPS, askable, changeable, restrictions
 
 _INSTRUCTIONS = (
     "zenmesh lets you give tasks to AI agents and programs of other teams (swarms). Call find_agents, then "
@@ -58,16 +61,23 @@ def make_server(target: str | None, credentials: str | None, root: Path, no_sett
         git_variables.restore(home_named(target))
     tools = Tools(node, root)
     server = MCPServer("zenmesh", version=VERSION, instructions=_INSTRUCTIONS, log_level="WARNING")
-    of_projects = ProjectTools(functools.partial(_call_for_user, node, new_key(), no_settings))
-    for name, method in (tools_of(tools) | tools_of(of_projects)).items():
+    call = functools.partial(_call_for_user, node, new_key(), no_settings)
+    place = sha256(
+        os.fsencode(root.resolve())
+    ).hexdigest()  # a request outlives this server, so the next must find it
+    of_requests = functools.partial(_call_for_user, node, place, no_settings)
+    for name, method in (tools_of(tools) | tools_of(ProjectTools(call))).items():
+        tool = request_change(of_requests, _tool) if name == "request_change" else _tool(method)
         hints = ToolAnnotations(read_only_hint=name in _READ_ONLY, open_world_hint=True)
-        server.add_tool(_tool(method), description=inspect.getdoc(method), annotations=hints, structured_output=False)
+        server.add_tool(tool, name, description=inspect.getdoc(method), annotations=hints, structured_output=False)
     return server
 
 
 def _call_for_user(node: Client, conversation: str, no_settings: bool, operation: str, fields: Json) -> Json:
     """Send a call of `ProjectTools`, within the user's settings. A lent agent has those of its task instead."""
-    if (only := askable(ignored=no_settings)) is not None:
+    if operation == "project/request":
+        fields = fields | {"allowed": changeable(ignored=no_settings)}
+    elif (only := askable(ignored=no_settings)) is not None:
         fields = fields | {"only": only}
     if "project" in fields:
         caps = {name: most for name, most in restrictions(ignored=no_settings).items() if name in CAPS}

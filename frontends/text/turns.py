@@ -80,3 +80,22 @@ def answered_text(task: Mapping[str, Any]) -> str:
 def commit_text(commit: str) -> str:
     """Shorten the commit of a project."""
     return commit[:8] + " with uncommitted changes" * commit.endswith("-dirty")
+
+
+def request_lines(turn: Mapping[str, Any]) -> list[str]:
+    """Describe one turn of a change that the user's agent has requested from another project."""
+    short, head = turn["id"][:8], f"The request to {turn['requested_from']}"
+    if lines := review_lines(turn):
+        return [f"{head}: {lines[0]}", *lines[1:]]
+    return [
+        {
+            "DONE": f"{head} has led to no change: `zenmesh task wait {short}` shows the answer",
+            "FAILED": f"{head} has failed: {' '.join(str(turn['error']).split())}",
+            "CANCELLED": f"{head} is cancelled",
+        }.get(turn["state"], f"{head} is task {short}{': ' * bool(turn['reason'])}{turn['reason'] or ''}")
+    ]
+
+
+def has_decision(turn: Mapping[str, Any]) -> bool:
+    """Return True if the owner of a project has judged the change of this turn."""
+    return (turn.get("review") or {}).get("state") in ("accepted", "rejected", "sent_back")

@@ -72,6 +72,7 @@ SCOPES: Mapping[str, Scope] = {
     "conversation/rewind": Scope.TASKS,
     "project/askable": Scope.TASKS,
     "project/ask": Scope.TASKS,
+    "project/request": Scope.TASKS,
     "conversation/dismiss": Scope.TASKS,
     "conversation/rm": Scope.TASKS,
     "files/missing": Scope.TASKS,

@@ -49,6 +49,7 @@ VALUES = {
     "checks": "changes",
     "ask": ("api",),
     "read_only": True,
+    "request_changes": ("alice/api",),
 }
 LEFT = {
     "max_tokens": 900,

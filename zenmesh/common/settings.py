@@ -53,6 +53,7 @@ class TaskOptions(TypedDict, total=False):
     despite_block: Sequence[str] | None
     read_only: bool
     ask: str | Sequence[str]
+    request_changes: str | Sequence[str]
     project_tools: bool
 
 
@@ -208,6 +209,10 @@ _ROWS = (
     Setting(
         "ask", list, "--ask PROJECT", "Let the agent ask this project, in words only. Repeatable.",
         _ASKING, "submit map chat user", stored="ask",
+    ),
+    Setting(
+        "request_changes", list, "--request-changes PROJECT", "Let it request changes there, unasked. Repeatable.",
+        _ASKING, "submit chat plan user", stored="request_changes",
     ),
     Setting(
         "project_tools", bool, "", "The agent has tools for other projects. Your node sets it as needed.",

@@ -62,7 +62,12 @@ def askable(*, ignored: bool = False) -> list[str] | None:
     """Return the projects that her own agent may ask: those of `ask`, and of the swarms of `to`. None means all."""
     values = settings.values if (settings := user_settings(ignored=ignored)) else {}
     names = [*several(values.get("ask")), *(f"{swarm}/*" for swarm in several(values.get("to")))]
-    return names if names or "ask" in values else None
+    return [*names, *changeable(ignored=ignored)] if names or "ask" in values else None
+
+
+def changeable(*, ignored: bool = False) -> list[str]:
+    """Return the projects at which her own agent may request changes without her yes."""
+    return several(settings.values.get("request_changes")) if (settings := user_settings(ignored=ignored)) else []
 
 
 def restricted(

@@ -472,6 +472,8 @@ def _deliver(task: Task, delivery: _Delivery, bar: Bar, sent_from: str | None, *
     else:
         shown = delivery.raw or _on_screen(task.info.get("output"), last_words)
         task_text.show_failure(task.info, with_output=not shown)
+    for request in () if delivery.as_json else task.info.get("requests", ()):
+        warn(f"its agent has requested a change: `zenmesh task wait {request[:8]} --review` waits for the decision")
     return 0 if done else int(FailureKind.REJECTED)
 
 

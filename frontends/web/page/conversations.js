@@ -7,7 +7,7 @@ import { cached, h } from "./dom.js";
 import { ago, cost, number, plural, shortId, sum, tokens, visible } from "./format.js";
 import { parsed } from "./markdown.js";
 import { lateVerdict } from "./questions.js";
-import { askedReview } from "./reviews.js";
+import { askedReview, requestedChange } from "./reviews.js";
 import { Thread } from "./thread.js";
 import { blocksOf, markdownOf, turnContent } from "./turn.js";
 import { badge, button, empty, heading, notice, withQuery } from "./widgets.js";
@@ -60,6 +60,7 @@ export async function conversation({ id, memo, signal, redraw }) {
         {},
         turns.length < thread.turns.length && button("Show earlier turns", earlier, "earlier"),
         turns.map(draw),
+        info.requested?.map(requestedChange),
         thread.last.state === "DONE" && hasPlan(thread.last) && lateVerdict(thread.last, act),
     );
     const problem = h("div", { role: "alert" }, memo.problem && notice("bad", "That did not work.", memo.problem));

@@ -75,7 +75,7 @@ const changesOf = (review) =>
     });
 
 /** Shows the borrower the state of a task's review. */
-export function askedReview({ review, swarm, next_turn }) {
+export function askedReview({ id, review, swarm, next_turn, requested_from: project }) {
     if (!review) return null;
     const text = {
         accepted: `${swarm} has accepted the change, as the branch ${review.branch}.`,
@@ -86,7 +86,7 @@ export function askedReview({ review, swarm, next_turn }) {
     }[review.state];
     const waits = `The change waits for ${swarm}, for up to ${duration(review.expires_ms - Date.now())}.`;
     return card(
-        "Review",
+        project ? requestTitle(id, project) : "Review",
         h("span.row", {}, size(review.files_changed, review), stateBadge(review)),
         h(
             "div.stack.padded",
@@ -98,6 +98,7 @@ export function askedReview({ review, swarm, next_turn }) {
                 " ",
                 next_turn && h("a", { href: `#/tasks/${next_turn}` }, "Next turn"),
             ),
+            project && h("a", { href: `#/tasks/${id}` }, "Show the change"),
             review.comment && words(`${swarm} wrote`, review.comment, "own"),
             review.note && h("p.problem", {}, visible(review.note)),
             warnings(review.warnings ?? []),
@@ -211,4 +212,12 @@ function details(review) {
         Expires: review.state === "waiting" && `in ${duration(review.expires_ms - Date.now())}`,
     });
     return card("Details", null, rows);
+}
+
+const requestTitle = (id, project) => visible(`Request to ${project}, task ${id.slice(0, 8)}`);
+
+/** One turn of a change that the agent has requested from another project. */
+export function requestedChange(task) {
+    const text = h("p.padded.wrapped", {}, visible(task.error ?? task.reason ?? task.summary));
+    return askedReview(task) ?? card(requestTitle(task.id, task.requested_from), badge(task.state), text);
 }

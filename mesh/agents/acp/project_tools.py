@@ -12,6 +12,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from mesh.protocol.task_events import escaped
 from zenmesh.common.quoting import quoted
 
 WAIT_S = 40  # agents give up on a tool after 45 to 60 s
@@ -22,6 +23,10 @@ Json = dict[str, Any]
 _SHOWN = ("name", "owner", "about", "commit", "takes_changes", "unavailable")
 _COMMIT = re.compile(r"[0-9a-f]{7,64}(-dirty)?")
 _REASON_BYTES = 2000
+_AWAIT = (
+    "The request is made. Do not wait for the owner's decision, and do not assume that she accepts. Do the work that "
+    "does not depend on it, tell the user what is left, and end your turn."
+)
 
 
 class ProjectTools:
@@ -59,6 +64,22 @@ class ProjectTools:
         if asked["state"] == "waiting":
             return f"There is no answer yet. Call ask again with exactly the same words, which is free.\n{why}"
         return f"The project has not answered. Go on without it, and tell the user what you could not check.\n{why}"
+
+    def request_change(self, project: str, request: str) -> str:
+        """Request a change to another team's project that your work needs, such as a new field in its API.
+
+        The user must agree first. Then the project's agent makes the change, and its owner reviews it, which can take
+        days. That agent sees neither your files nor this conversation: say what must change and why, in at most 4000
+        characters, and send no secrets. Put all that you need from one project into one request. To learn its state,
+        call again with exactly the same words, which is free and sends nothing.
+        """
+        row = self._poll("project/request", {"project": project, "text": request})
+        if row["state"] == "unapproved":
+            return "The user has not answered yet. Call request_change again with exactly the same words."
+        advice = _AWAIT if row["state"] in ("queued", "running", "waiting") else "The request has ended."
+        if row["request"] != escaped(request.strip()):
+            advice = f"These words were not sent, since your earlier request below stands for them. {advice}"
+        return f"{advice}\n{quoted({name: value for name, value in row.items() if value})}"
 
     def _poll(self, operation: str, fields: Json) -> Mapping[str, Any]:
         return self._call(operation, fields | {"wait_s": WAIT_S})

@@ -47,7 +47,8 @@ NOT_APPROVED = "the answer is a plan that nobody has approved yet"
 NO_TOOLS = "this agent has no tools for the shared memory, because it cannot use an MCP server over HTTP"
 PROJECTS = (
     "If your work depends on a project of another team, do not guess how it works: the tools projects and ask of the "
-    "MCP server zenmesh list such projects, and put a question to an agent that reads their code."
+    "MCP server zenmesh list such projects, and put a question to an agent that reads their code. If you need "
+    "a change there, request_change asks its owner. Her decision comes with a later message."
 )
 _UNFINISHED = {
     "max_tokens": "the model's answer reached its length limit",

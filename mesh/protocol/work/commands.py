@@ -107,6 +107,7 @@ class TaskOptions(AgentOptions, ServiceOperation):
     despite_block: tuple[str, ...] | None = None
     read_only: bool = False  # a question: it sends only words, and changes nothing. It holds for the conversation
     ask: ProjectNames = ()  # the projects that its agent may ask. They stay at this node, and hold for later turns
+    request_changes: ProjectNames = ()  # like `ask`, and the agent may request changes there without the user's yes
 
 
 class AgentHistory(Struct, frozen=True, forbid_unknown_fields=True):

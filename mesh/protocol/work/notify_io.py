@@ -9,7 +9,7 @@ import msgspec
 
 from wire.text import clean
 
-Occasion = Literal["turn", "question", "approval", "plan", "review", "vote", "test"]
+Occasion = Literal["turn", "question", "approval", "plan", "review", "decision", "vote", "test"]
 PLACEHOLDERS = ("{title}", "{message}")
 
 

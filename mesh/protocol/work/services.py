@@ -47,6 +47,7 @@ from mesh.protocol.work.directory.asking import Asking, AskProject, ListAskable
 from mesh.protocol.work.directory.known_pools import KnownPools
 from mesh.protocol.work.directory.own_agents import OwnAgents
 from mesh.protocol.work.directory.projects import Projects
+from mesh.protocol.work.directory.requesting import RequestChange, Requesting
 from mesh.protocol.work.files import Files
 from mesh.protocol.work.lender.lending import Lending
 from mesh.protocol.work.lender.runs import Runs
@@ -148,7 +149,12 @@ def borrower_services(
     reports = Reports(context, direct, files, ledger, store, tasks)
     deadlocks = Deadlocks(context, offers, tasks)
     asking = Asking(context, store, offers, tasks, answers, submission, projects, deadlocks, consents)
-    of_projects: dict[type, OnCall] = {ListAskable: asking.list_projects, AskProject: asking.ask}
+    requesting = Requesting(store, offers, answers, submission, projects, consents)
+    of_projects: dict[type, OnCall] = {
+        ListAskable: asking.list_projects,
+        AskProject: asking.ask,
+        RequestChange: requesting.request,
+    }
     calls = Calls(context, direct, store, submission, operations, deadlocks, memory, offers.why_blocked, of_projects)
     status = WorkStatus(context, lending, offers, reservations, projects), known
     talks = ConversationList(store, answers), Rewinding(context, store, tasks, answers)
@@ -163,4 +169,16 @@ def borrower_services(
     orders = BookingOrders(context, direct, offers, borrowing)
     of_agents = requests, reservations, borrowing.bookings, orders, WaitingTasks(context, store, tasks)
     of_tasks = store, tasks, reports, submission, steering, operations, checks, best_of, dependencies, plans, reviews
-    return borrowing, *of_agents, *of_tasks, calls, asking, *status, *talks, deletions, removals, notifications
+    return (
+        borrowing,
+        *of_agents,
+        *of_tasks,
+        calls,
+        asking,
+        requesting,
+        *status,
+        *talks,
+        deletions,
+        removals,
+        notifications,
+    )

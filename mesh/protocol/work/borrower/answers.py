@@ -181,6 +181,8 @@ class Answers:
             "dismissed": task.dismissed,
             "read_only": task.read_only,
             "commit": task.commit or None,
+            "requests": list(task.requests),
+            "requested_from": task.requested or None,
         }
 
     def _expected_ms(self, task: Task, now: Instant) -> int | None:

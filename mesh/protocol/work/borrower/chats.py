@@ -30,7 +30,7 @@ def chat_of(task: Task, checked_tree: str | None, store: TaskStore, now: Instant
     unheard = list(islice(_unheard(last, store, now), _SEARCHED))[::-1]
     del unheard[1 : 1 - MAX_UNHEARD]  # the first is the request, and the others mostly say "try again"
     chat = replace(plain, unheard=tuple(unheard), passed=_passed(last, task, checked_tree))
-    size = len(task.input) + sum(len(cbor.encode_struct(one)) for one in (chat, *task.remarks))
+    size = len(task.input + task.news) + sum(len(cbor.encode_struct(one)) for one in (chat, *task.remarks))
     if size > MAX_VALUE or len(chat.attachments) + len(task.order(0).attachments) > MAX_ATTACHED:
         if unheard:
             task.warn(Code.PROMPTS_LOST, "this turn has no room for your earlier prompts that reached no agent")

@@ -33,6 +33,7 @@ def derive(kind: Derived, task: Task, parent: Task, among: int = 1) -> None:
     if kind is Derived.SEND_BACK:
         _check_send_back(parent)
         task.in_plan, task.sent_back = parent.in_plan, parent.sent_back + 1
+        task.charged_to = parent.charged_to
     if kind is Derived.SUBTASK:
         _check_subtask(task, parent)
         task.parent = parent.id
@@ -53,12 +54,17 @@ def derive_question(question: Task, asker: Task) -> None:
 
     Raises Refused.
     """
+    charge_to(question, asker)
+    question.parent = asker.id
+
+
+def charge_to(task: Task, asker: Task) -> None:
+    """Let the turn `asker` pay for a task at another project, with what is left of its limits. Raises Refused."""
     free = asker.free
     if 0 in (free.tokens, free.micro_usd):
-        raise Refused(FailureKind.REJECTED, "nothing is left of this turn's limit for a question")
-    question.parent = question.charged_to = asker.id
-    question.max_tokens, question.max_micro_usd = free.tokens, free.micro_usd
-    question.priority, question.budget_milli = asker.priority, asker.budget_milli
+        raise Refused(FailureKind.REJECTED, "nothing is left of this turn's limit for another project")
+    task.charged_to, task.max_tokens, task.max_micro_usd = asker.id, free.tokens, free.micro_usd
+    task.priority, task.budget_milli = asker.priority, asker.budget_milli
 
 
 def _inherit(kind: Derived, task: Task, parent: Task, among: int = 1) -> None:
@@ -107,7 +113,7 @@ def _join_conversation(task: Task, last: Task) -> None:
         raise Refused(FailureKind.USAGE, f"this conversation works on a project of {last.at}, and stays there")
     if task.read_only and not last.read_only:
         raise Refused(FailureKind.USAGE, "--read-only holds for a whole conversation: begin a new one")
-    task.works_on, task.builds_on = last.works_on, last.builds_on
+    task.works_on, task.builds_on, task.requested = last.works_on, last.builds_on, last.requested
     task.type, task.continues, task.conversation = last.type, last.id, last.conversation or last.id
     task.consents = tuple((id_, yes) for id_, yes in last.consents if yes)
     task.origin, task.repository = task.origin or last.origin, task.repository or last.repository

@@ -84,6 +84,7 @@ class TaskReviewed(Struct, frozen=True):
     """The review of a task's change has ended. The task may have been removed."""
 
     task: str
+    is_new: bool = False  # the task has just got this decision
 
 
 class LeaseLost(Struct, frozen=True):

@@ -1,4 +1,4 @@
-"""Notifies the node's owner when a turn or a plan has ended, and when an agent or a proposal waits.
+"""Notifies the node's owner when a turn, a plan or a review has ended, and when an agent or a proposal waits.
 
 An agent asks only while a client is attached. A user who gets notified can come back to answer. So on a node with a
 notify command, a turn that has had a client stays attached until it ends. The lender limits how long its agent waits.
@@ -21,10 +21,11 @@ from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.task_events import Plan
 from mesh.protocol.work.borrower.answers import Answers, Refused
-from mesh.protocol.work.borrower.notices import Attached, PlanEnded, TaskAsks, TaskEnded
+from mesh.protocol.work.borrower.notices import Attached, PlanEnded, TaskAsks, TaskEnded, TaskReviewed
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.commands import TaskState
+from mesh.protocol.work.messages import ReviewState
 from mesh.protocol.work.notify_io import Notify, NotifyConfigured, Occasion, notification
 from wire.errors import StoreError
 from wire.text import shortened
@@ -35,6 +36,12 @@ STAY_S = 20  # between two renewals of a turn's attachment
 PROMPT = 80  # characters of a conversation's first prompt, by which a message names it
 
 _ENDS = {TaskState.DONE: "is done", TaskState.FAILED: "has failed"}  # the owner knows of a cancel
+_DECISIONS = {
+    ReviewState.ACCEPTED: "has accepted the change",
+    ReviewState.REJECTED: "has rejected the change",
+    ReviewState.SENT_BACK: "has sent the change back",
+    ReviewState.EXPIRED: "has not reviewed the change in time",
+}
 # A desktop may drop a message that is no valid markup, and notify-send takes a backslash for an escape.
 _NO_MARKUP = str.maketrans("<>&\\", "\uff1c\uff1e\uff06\uff3c")  # their wide forms
 
@@ -55,6 +62,7 @@ class Notifications(Service):
             Attached: self._on_attached,
             TaskAsks: self._on_asks,
             TaskEnded: self._on_task_ended,
+            TaskReviewed: self._on_reviewed,
             PlanEnded: self._on_plan_ended,
             VotesWait: self._on_votes_wait,
         }
@@ -91,10 +99,19 @@ class Notifications(Service):
         is_turn = (task.conversation_id or task.works_on) and not (task.in_plan or task.parent or task.batch)
         if not (self._notifies and is_turn and task.state in _ENDS) or task.next_turn or task.asked:
             return
+        if task.requested and task.review:  # the owner's decision follows
+            return
         if task.state is TaskState.DONE and task.plan:
             self._about(task, "approval", "has ended its turn, and its plan is not approved", now, out)
         else:
             self._about(task, "turn", _ENDS[task.state], now, out)
+
+    def _on_reviewed(self, notice: TaskReviewed, now: Instant, out: Outbox) -> None:
+        with suppress(StoreError, Refused):
+            task = self._answers.whole(self._answers.find(notice.task)) if self._notifies and notice.is_new else None
+            if task and task.review and task.review.state in _DECISIONS and task.lender != self._context.me.peer:
+                title, row = f"{task.at} {_DECISIONS[task.review.state]}", self._answers.row(task, now)
+                self._order(notification("decision", title, self._message(task), row | {"diff": task.diff}), now, out)
 
     def _on_plan_ended(self, notice: PlanEnded, now: Instant, out: Outbox) -> None:
         name, state = notice.summary["name"], TaskState(notice.summary["state"])
@@ -110,18 +127,26 @@ class Notifications(Service):
             self._order(notification("vote", "a proposal waits for your vote", message, first), now, out)
 
     def _about(self, task: Task, event: Occasion, what: str, now: Instant, out: Outbox) -> None:
-        """Notify of a task. Only the first prompt is quoted: a later one may repeat the text of a lender."""
-        first, row = None, self._answers.row(task, now, results=False)
+        row = self._answers.row(task, now, results=False)
         with suppress(StoreError, Refused):
             row = self._answers.row(self._answers.whole(task), now)
+        agent = f"{task.type} at {task.at}" if task.at else task.type
+        self._order(notification(event, f"{agent} {what}", self._message(task), row), now, out)
+
+    def _message(self, task: Task) -> str:
+        """Name a task, and the command that opens it. A request leads to the chat whose agent has made it.
+
+        Only the user's first prompt is quoted: a later one may repeat the text of a lender.
+        """
+        first = None
+        with suppress(StoreError):
+            task = (self._store.get(task.charged_to) if task.requested else None) or task
             first = self._store.get(task.conversation or task.id)
-        is_own = first is not None and not (first.continues or first.parent)
+        is_own = first is not None and not (first.continues or first.parent or first.requested)
         subject = f'"{shortened(" ".join(first.summary.split()), PROMPT)}"' if first and is_own else "Your task"
-        subject = subject.translate(_NO_MARKUP)
         is_chat = task.conversation_id and not task.comparison
         command = f"chat --resume {task.conversation_id[:8]}" if is_chat else f"task show {task.id[:8]}"
-        agent = f"{task.type} at {task.at}" if task.at else task.type
-        self._order(notification(event, f"{agent} {what}", f"{subject}: zenmesh {command}", row), now, out)
+        return f"{subject.translate(_NO_MARKUP)}: zenmesh {command}"
 
     def _order(self, order: Notify, now: Instant, out: Outbox) -> None:
         self._store.commit(now, out)

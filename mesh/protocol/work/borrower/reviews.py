@@ -154,7 +154,7 @@ class AskedReviews(Service):
         if turn is not None:
             self._link(task, turn, now)
         self._tasks.changed(task, now, out)
-        out.notify(TaskReviewed(task.id))
+        out.notify(TaskReviewed(task.id, is_new=True))
 
     def _link(self, task: Task, turn: Task, now: Instant) -> None:
         """Make `turn` the successor of the task's last turn. It is checked, since a lender could name any task."""

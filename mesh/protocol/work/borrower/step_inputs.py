@@ -36,6 +36,7 @@ def changed_inputs(old: Task, new: Task) -> list[str]:
         "services": was.services != now.services,
         "env": was.env != now.env,
         "image": was.image.partition("@")[0] != now.image.partition("@")[0],  # a tag that moves repeats no step
+        "read_only": old.read_only != new.read_only,
         "before_acceptance": old.before_acceptance != new.before_acceptance,
     }
     differs |= {name: getattr(old.options, name) != getattr(new.options, name) for name in agent_options.NAMES}

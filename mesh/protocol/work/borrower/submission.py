@@ -18,7 +18,8 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import dollars, micro_usd
 from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
 from mesh.protocol.work.borrower.chats import chat_of
-from mesh.protocol.work.borrower.derivation import derive, derive_anew, derive_question
+from mesh.protocol.work.borrower.conversations.requested import add_news
+from mesh.protocol.work.borrower.derivation import charge_to, derive, derive_anew, derive_question
 from mesh.protocol.work.borrower.notices import Attached, CheckSubmitted
 from mesh.protocol.work.borrower.offers import ReceivedOffers, Requirements, milli, unknown_swarm
 from mesh.protocol.work.borrower.queue import requirements_of
@@ -137,6 +138,22 @@ class Submission(Service):
         self._count_subtasks(task, 1, now)
         self._tasks.add(task, now, out)
         self._store.commit(now, out)  # else a crash could forget a question that is being paid for
+        self._tasks.may_begin(now, out)
+        return task
+
+    def request(self, options: TaskSubmit, project: str, asker: Task | None, now: Instant, out: Outbox) -> Task:
+        """Queue a request for a change to a project. It waits there while the owner is away. Raises Refused."""
+        task = self._task(self._draft(options, None, now), TaskItem(data=options.data, key=options.key), None)
+        task.requested, task.works_on, task.conversation = project, True, task.id
+        task.reuses_key = self._store.with_key(task.key) is not None
+        if asker is not None:
+            charge_to(task, asker)
+        self._admit(options, [task], now)
+        self._tasks.add(task, now, out)
+        if asker is not None:
+            asker.requests = (*asker.requests, task.id)
+            self._store.save(asker, now)
+            self._tasks.changed(asker, now, out)
         self._tasks.may_begin(now, out)
         return task
 
@@ -263,7 +280,8 @@ class Submission(Service):
             before_acceptance=options.before_acceptance,
             personal=_root(options.personal),
             read_only=options.read_only,
-            ask=options.ask,
+            ask=tuple(dict.fromkeys((*options.ask, *options.request_changes))),
+            request_changes=options.request_changes,
         )
         draft.options = options
         if len(draft.packed_options) > MAX_PACKED:
@@ -395,7 +413,7 @@ class Submission(Service):
             self._check_room(tasks)
             return
         want = requirements_of(first)
-        if not (first.keeper or first.sent_back):  # else only the conversation's lender knows where it can continue
+        if not (first.keeper or first.sent_back or first.requested):  # else it has a lender, and waits for that one
             _refuse(self._offers.refusal(want, now))
         elif unmet := self._offers.why_unmet(
             requirements_of(replace(first, keeper="")) if first.has_history else want
@@ -431,6 +449,7 @@ class Submission(Service):
         if newest is not last:
             raise Refused(FailureKind.REJECTED, f"this conversation has a later turn: use --continue {short}")
         self._tasks.count_turns(task)
+        add_news(task, turns, self._store)
         origin = self._tasks.origin(last)
         task.keeper = (later[0] if later else last).keeper or origin.keeper
         if self._store.has_files(origin, now):

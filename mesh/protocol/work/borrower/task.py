@@ -297,6 +297,13 @@ class Task(Struct, array_like=True, kw_only=True):
     consents: tuple[tuple[str, bool], ...] = ()  # the user's answers to the questions of this node, by id
     asked: str = ""  # the project, if this task is a question from `project/ask`
 
+    # requests for changes to other projects
+    request_changes: tuple[str, ...] = ()  # the projects at which its agent needs no yes of the user
+    requests: tuple[str, ...] = ()  # the tasks that its agent has requested
+    requested: str = ""  # the project, if this task is a turn of a request from `project/request`
+    told: tuple[str, ...] = ()  # the turns of requests whose outcomes its agent gets, or has got before
+    news: bytes = b""  # the new outcomes, which follow its input, until it ends
+
     @property
     def true_end_ms(self) -> int:
         """When it ended for its user. `ended_ms` is when this node knew, and decides how long it is kept."""
@@ -702,7 +709,7 @@ class Task(Struct, array_like=True, kw_only=True):
             run=self.run,
             task=self.id,
             key=self.key,
-            input=self.input,
+            input=self.input + self.news,
             duration_s=left_s,  # rounded up, so that the borrower's deadline expires first
             files=self.files,
             want_files=self.want_files,

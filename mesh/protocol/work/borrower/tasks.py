@@ -848,6 +848,7 @@ class Tasks(Service):
         task.prompt = task.whole_prompt if task.conversation_id else ""
         task.error, task.error_code = str(error), code_in(error)
         task.ended_ms, task.input, task.given, task.chat = wall_ms, b"", None, None
+        task.news = b""
         task.revision += 1
         self._context.timers.cancel(("deadline", task.id))
         self._context.counters[f"tasks_{state.lower()}"] += 1

@@ -128,7 +128,7 @@ class Asking(Service):
         self, request_id: int, operation: ListAskable, now: Instant, out: Outbox, asker: Task | None = None
     ) -> None:
         def is_askable(project: OfferedProject) -> bool:
-            if self._is_named(project, operation.only if asker is None else asker.ask):
+            if self._projects.is_named(project, operation.only if asker is None else asker.ask):
                 return True
             if asker is None:
                 return False
@@ -139,13 +139,6 @@ class Asking(Service):
         rows = [one.row() for one in usable if is_askable(one)]
         self._answers.reply(request_id, results.AskableProjects(projects=rows), now, out)
 
-    def _is_named(self, project: OfferedProject, names: Sequence[str] | None) -> bool:
-        """Return True if a right names the project. A name without its owner counts only while it is unique."""
-        if names is None or project.name in names or f"{project.owner}/*" in names:
-            return True
-        short = _short(project)
-        return short in names and [_short(one) for one in self._projects.all()].count(short) == 1
-
     def _why_blocked(self, project: OfferedProject) -> str:
         return self._offers.why_distrusted(project.swarm)
 
@@ -153,7 +146,7 @@ class Asking(Service):
         """Return False while the user is being asked. Raises Refused."""
         if blocked := self._why_blocked(project):
             raise Refused(FailureKind.REJECTED, f"{blocked}, so its projects get no questions")
-        if self._is_named(project, call.asked.only if call.asker is None else call.asker.ask):
+        if self._projects.is_named(project, call.asked.only if call.asker is None else call.asker.ask):
             return True
         allowed: bool | None = False
         if call.asker is not None:
@@ -305,12 +298,7 @@ def _conversation(call: _Call, project: OfferedProject) -> str:
 
 
 def _subject(project: OfferedProject) -> str:
-    """Name a project by the id of its owner, since a newcomer may take her name."""
-    return f"ask {project.swarm.hex()}/{_short(project)}"
-
-
-def _short(project: OfferedProject) -> str:
-    return project.name.rpartition("/")[2]
+    return f"ask {project.identity}"
 
 
 def _waiting(project: OfferedProject, why: str) -> results.ProjectAnswer:

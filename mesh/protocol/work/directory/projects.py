@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from consensus.membership import Member
@@ -32,6 +33,15 @@ class OfferedProject(NamedTuple):
     takes_changes: bool
     answers: bool  # False: the owner's node is too old for questions
     unavailable: str  # why it takes no task now
+
+    @property
+    def short_name(self) -> str:
+        return self.name.partition("/")[2]
+
+    @property
+    def identity(self) -> str:
+        """Names it by the id of its owner, since a newcomer may take her name."""
+        return f"{self.swarm.hex()}/{self.short_name}"
 
     def row(self) -> results.OfferedProject:
         return {
@@ -74,6 +84,12 @@ class Projects:
             raise Refused(FailureKind.USAGE, str(error)) from None
         except Rejected as error:
             raise Refused(FailureKind.REJECTED, str(error)) from None
+
+    def is_named(self, project: OfferedProject, names: Sequence[str] | None) -> bool:
+        """Return True if a right names the project. A name without its owner counts only while it is unique."""
+        if names is None or project.name in names or f"{project.owner}/*" in names:
+            return True
+        return project.short_name in names and [one.short_name for one in self.all()].count(project.short_name) == 1
 
     def _project(self, member: Member, pool: ListedPool) -> OfferedProject:
         offer = self._known.offers_of(member).get(pool.type)

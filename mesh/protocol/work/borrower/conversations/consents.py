@@ -8,6 +8,8 @@ A yes holds for the conversation, and a no for the turn.
 
 from __future__ import annotations
 
+from msgspec import Struct
+
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.timers import Call
@@ -25,6 +27,14 @@ from wire.time import Instant
 MAX_CONSENTS = 100  # the newest answers that a conversation keeps
 
 _FIELD = Field(name="allow", text="", options=(Option(label="No"), Option(label="Yes")))  # a stray Enter says no
+
+
+class Consented(Struct, frozen=True):
+    """The user has answered the question `text`."""
+
+    task: Task
+    text: str
+    yes: bool
 
 
 class Consents:
@@ -84,6 +94,7 @@ class Consents:
         if asked is not None and asked.id == id_:
             task.consents = (*task.consents, (id_, yes))[-MAX_CONSENTS:]
             self._show(task, Answered(id=id_, text="Yes" if yes else "No"), now, out)
+            out.notify(Consented(task, asked.text, yes))
         elif (id_, yes) not in task.consents:
             raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} has no longer that question open")
 

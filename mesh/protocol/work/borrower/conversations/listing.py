@@ -18,6 +18,7 @@ from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import NO_USAGE
 from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
+from mesh.protocol.work.borrower.conversations.requested import requests_of
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.commands import Cursor, Id
@@ -103,6 +104,8 @@ class ConversationList(Service):
             room -= len(whole.value or b"") + len(turn.whole_prompt)
         result = cast(results.ConversationTurns, self._row(turns, now))
         result["turns"] = rows[::-1]
+        requested = (turn for one in requests_of(self._store, turns) for turn in self._store.with_next_turns(one))
+        result["requested"] = [self._answers.row(turn, now, results=False) for turn in requested]
         self._answers.reply(request_id, result, now, out)
 
     def _dismiss(self, request_id: int, operation: DismissConversation, now: Instant, out: Outbox) -> None:

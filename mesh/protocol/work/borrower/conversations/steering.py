@@ -190,7 +190,7 @@ class Steering(Service):
     def _check(self, task: Task, remark: Remark) -> None:
         """Raise Refused if the remark exceeds a limit, or if the task's agent cannot receive it."""
         short, size = task.id[:8], sum(len(cbor.encode_struct(one)) for one in (*task.remarks, remark))
-        room = MAX_VALUE - len(task.input) - (len(cbor.encode_struct(task.chat)) if task.chat else 0)
+        room = MAX_VALUE - len(task.input + task.news) - (len(cbor.encode_struct(task.chat)) if task.chat else 0)
         later = f"wait for its end, then use `zenmesh task submit --continue {short}`"
         if blocked := self._why_blocked(task):
             cancel = f"`zenmesh task cancel {short}` ends it"

@@ -1,0 +1,56 @@
+"""The tool `request_change` for the user's own agent. This server asks for her yes, by MCP's elicitation."""
+
+# The package `mcp` reads the annotations of local functions here, so they must not be postponed.
+
+from collections.abc import Awaitable, Callable
+from typing import Annotated
+
+from mcp.server.elicitation import AcceptedElicitation, ElicitationResult
+from mcp.server.mcpserver import Context, Elicit, Resolve
+from pydantic import BaseModel, Field
+
+from mesh.agents.acp.project_tools import Json, ProjectTools
+from zenmesh import Rejected
+
+Call = Callable[[str, Json], Json]
+AsTool = Callable[[Callable[..., str]], Callable[..., Awaitable[str]]]
+
+NO_YES = (
+    "the request was not sent: the user has not said yes. If her client cannot ask her, she can name the project "
+    "under `request_changes` in her zenmesh settings"
+)
+
+
+class Consent(BaseModel):
+    """The user's answer."""
+
+    send: bool = Field(default=False, title="Send this request")
+
+
+def request_change(call: Call, as_tool: AsTool) -> Callable[..., Awaitable[str]]:
+    """Return the tool. `call` sends an operation for the user, and `as_tool` runs a blocking function as a tool."""
+
+    def question_for(project: str, request: str) -> str:
+        return str(call("project/request", {"project": project, "text": request}).get("question", ""))
+
+    async def ask_user(project: str, request: str, context: Context) -> Elicit[Consent] | Consent:
+        can = context.client_capabilities.elicitation if context.client_capabilities else None
+        has_forms = can is not None and (can.form is not None or can.url is None)
+        question = has_forms and await as_tool(question_for)(project=project, request=request)
+        return Elicit(question, Consent) if question else Consent()
+
+    def send(project: str, request: str, approved: bool) -> str:
+        def with_answer(operation: str, fields: Json) -> Json:
+            if (row := call(operation, fields | {"approved": approved}))["state"] == "unapproved":
+                raise Rejected(NO_YES)
+            return row
+
+        return ProjectTools(with_answer).request_change(project, request)
+
+    async def tool(
+        project: str, request: str, answer: Annotated[ElicitationResult[Consent], Resolve(ask_user)]
+    ) -> str:
+        approved = isinstance(answer, AcceptedElicitation) and answer.data.send
+        return await as_tool(send)(project=project, request=request, approved=approved)
+
+    return tool
