@@ -26,6 +26,7 @@ class Code(StrEnum):
     UNKNOWN_OPERATION = auto()
     UNKNOWN_FIELD = auto()
     UNKNOWN_TASK = auto()
+    UNKNOWN_PROJECT = auto()
     BAD_SETTING = auto()
     UNKNOWN_SETTING = auto()
     NODE_TOO_OLD = auto()

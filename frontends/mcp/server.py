@@ -62,9 +62,7 @@ def make_server(target: str | None, credentials: str | None, root: Path, no_sett
     tools = Tools(node, root)
     server = MCPServer("zenmesh", version=VERSION, instructions=_INSTRUCTIONS, log_level="WARNING")
     call = functools.partial(_call_for_user, node, new_key(), no_settings)
-    place = sha256(
-        os.fsencode(root.resolve())
-    ).hexdigest()  # a request outlives this server, so the next must find it
+    place = sha256(os.fsencode(root.resolve())).hexdigest()  # a request outlives this server
     of_requests = functools.partial(_call_for_user, node, place, no_settings)
     for name, method in (tools_of(tools) | tools_of(ProjectTools(call))).items():
         tool = request_change(of_requests, _tool) if name == "request_change" else _tool(method)

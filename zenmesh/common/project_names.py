@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection
 
+from zenmesh.codes import Code, Coded
 from zenmesh.errors import Rejected, UsageError
 
 MAX_NAME = 32  # characters, without the owner
@@ -26,5 +27,5 @@ def full_name(name: str, offered: Collection[str]) -> str:
     if not found:
         there = ", ".join(sorted(offered)[:_LISTED]) + " and more" * (len(offered) > _LISTED)
         advice = f"there are: {there}" if offered else "an owner offers one with `zenmesh lend --works-on`"
-        raise Rejected(f"no project {name!r} is on offer to this swarm; {advice}")
+        raise Rejected(Coded(Code.UNKNOWN_PROJECT, f"no project {name!r} is on offer to this swarm; {advice}"))
     return found[0]

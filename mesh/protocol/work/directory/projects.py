@@ -83,7 +83,7 @@ class Projects:
         except UsageError as error:
             raise Refused(FailureKind.USAGE, str(error)) from None
         except Rejected as error:
-            raise Refused(FailureKind.REJECTED, str(error)) from None
+            raise Refused(FailureKind.REJECTED, error.coded_message) from None
 
     def is_named(self, project: OfferedProject, names: Sequence[str] | None) -> bool:
         """Return True if a right names the project. A name without its owner counts only while it is unique."""
@@ -102,7 +102,7 @@ class Projects:
             commit="" if offer is None else offer.commit,
             takes_changes=pool.works_on,
             answers=bool(pool.project),
-            unavailable=self._why_unavailable(member, pool, offer),
+            unavailable=str(self._why_unavailable(member, pool, offer)),
         )
 
     def _why_unavailable(self, member: Member, pool: ListedPool, offer: Offer | None) -> str:

@@ -125,10 +125,8 @@ class Requesting(Service):
             task = self._submit(request, now, out)
         if task is not None:
             turn = self._answers.whole(last_turn(self._store, task))
-            row = outcome_of(task, turn) | {
-                "task": task.id,
-                "reason": None if turn.ended else self._answers.reason(turn),
-            }
+            reason = None if turn.ended else self._answers.reason(turn)
+            row = outcome_of(task, turn) | {"task": task.id, "reason": reason and str(reason)}
             self._answers.reply(request_id, row, now, out)
         elif request.asker is not None and now < until:
             again = partial(refusable(partial(self._proceed, until)), request_id, request)

@@ -1,0 +1,59 @@
+"""The user's own agent requests a change through `zenmesh mcp`, which asks her by elicitation."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import anyio
+import pytest
+
+import zenmesh
+from tests.support.coding import git, typed
+from tests.support.processes import Federation
+from tests.support.trees import write
+
+pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
+WORDS = "echo currency >> fields"
+
+
+def test_a_request_needs_her_yes_and_a_later_session_learns_the_decision(tmp_path: Path) -> None:
+    from mcp import Client  # slow to import, and every worker collects this file
+    from mcp.types import ElicitResult
+
+    from frontends.mcp.server import make_server
+
+    api, asked = write(tmp_path / "api", {"fields": "id\n"}), []
+    for command in ("init", "-b", "main"), ("add", "-A"), ("commit", "-m", "Add orders"):
+        git(api, *command)
+
+    async def request(answer: ElicitResult | None, mode: str = "auto") -> tuple[bool, str]:
+        async def user(context: object, question: object) -> ElicitResult | None:
+            asked.append(question.message)
+            return answer
+
+        server = make_server(str(home.directory), None, tmp_path)
+        async with Client(server, elicitation_callback=answer and user, mode=mode) as client:
+            result = await client.call_tool("request_change", {"project": "api", "request": WORDS})
+            return result.is_error, result.content[0].text
+
+    with Federation(tmp_path / "homes") as federation:
+        home = federation.home("alice").init()
+        home.create_federation()
+        home.run().wait_ready(60)
+        typed(home, "lend", "api-dev", "--works-on", api, "--", "sh")
+        node = zenmesh.Client(home.directory)
+        for no in None, ElicitResult(action="decline"), ElicitResult(action="accept", content={"send": False}):
+            failed, text = anyio.run(request, no, "legacy" if no and no.content else "auto")
+            assert failed
+            assert "has not said yes" in text
+        assert not list(node.tasks())
+        assert "Do not wait" in anyio.run(request, ElicitResult(action="accept", content={"send": True}))[1]
+        assert [question.endswith(f"\n> {WORDS}") for question in asked] == [True] * 3
+        (task,) = node.tasks()
+        review = node.task(task["id"]).wait(60)["review"]
+        typed(home, "review", "accept", review["id"], "--branch", "currency")
+        node.task(task["id"]).review(60)
+        failed, text = anyio.run(request, None)
+        assert not failed
+        assert all(part in text for part in ('"accepted"', '"branch": "currency"', "+currency"))
+        assert len(list(node.tasks())) == 1
