@@ -744,6 +744,7 @@ class Lease(TypedDict):
     cost: Cost
     ends_ms: int | None
     priority: NotRequired[Annotated[Priority | None, _doc("as the queens have decided it")]]
+    context: NotRequired[Annotated[str | None, _doc("what its borrower wants it for; only its lender shows it")]]
 
 
 class _Window(TypedDict):
@@ -769,6 +770,7 @@ class Booking(_Window):
     booking: Annotated[str, _doc("its id")]
     state: Literal["booked", "open", "ended"]
     reason: Annotated[str | None, _doc("why it has ended early")]
+    context: NotRequired[Annotated[str | None, _doc("what its borrower wants it for; only its lender shows it")]]
 
 
 class BookingRefusal(TypedDict):

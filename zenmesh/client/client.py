@@ -394,10 +394,17 @@ class Client:
         return list(self._session.retry("federation/agents", {"wait_s": wait_s})["members"])
 
     def lease(
-        self, type: str, count: int = 1, *, duration_s: int = 7200, budget: float | None = None, to: str | None = None
+        self,
+        type: str,
+        count: int = 1,
+        *,
+        duration_s: int = 7200,
+        budget: float | None = None,
+        to: str | None = None,
+        context: str | None = None,
     ) -> list[results.Lease]:
-        """Hold agents for your tasks. You may get fewer than `count`."""
-        fields = given(type=type, count=count, duration_s=duration_s, budget=budget, swarm=to)
+        """Hold agents for your tasks. You may get fewer than `count`. The lender reads `context`."""
+        fields = given(type=type, count=count, duration_s=duration_s, budget=budget, swarm=to, context=context)
         return list(self.call("lease/request", fields)["leases"])
 
     def release(self, lease: str) -> results.Lease:
@@ -419,6 +426,7 @@ class Client:
         budget: float | None = None,
         to: str | None = None,
         dry_run: bool = False,
+        context: str | None = None,
     ) -> results.Negotiation:
         """Book the best offer that starts at `at` (default: now), or up to `within_s` later.
 
@@ -428,7 +436,7 @@ class Client:
 
         at_s = parse_time(at, time.time()) if isinstance(at, str) else at.timestamp() if at else None
         fields = given(type=type, count=count, duration_s=duration_s, within_s=within_s, budget=budget, swarm=to)
-        fields |= given(at_ms=None if at_s is None else max(0, round(at_s * 1000)), book=not dry_run)
+        fields |= given(at_ms=None if at_s is None else max(0, round(at_s * 1000)), book=not dry_run, context=context)
         return cast("results.Negotiation", self.call("booking/request", fields))
 
     def release_booking(self, booking: str) -> results.Booking:

@@ -64,17 +64,28 @@ def request(
         typer.Option("--within", metavar="DURATION", help="Book a window that starts within this time, after --at."),
     ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show the lenders' offers.")] = False,
+    context: Annotated[
+        str | None, typer.Option("--context", metavar="TEXT", help="What the agents are for. Their lender reads it.")
+    ] = None,
 ) -> None:
     """Hold agents now, or book them for later. Your tasks of this type run on them; `release` gives them back."""
     duration_s = round(between("--for", duration, "1s", "30d"))
     within_s = 0 if within is None else round(between("--within", within, "0s", "30d"))
     node = node_of(home, credentials)
     if at is None and within is None and not dry_run:
-        held = node.lease(type_, count, duration_s=duration_s, budget=budget, to=to)
+        held = node.lease(type_, count, duration_s=duration_s, budget=budget, to=to, context=context)
         hand_over({"leases": held}, as_json, lambda result: _show_held(result["leases"]))
         return
     answers = node.book(
-        type_, count, at=at, within_s=within_s, duration_s=duration_s, budget=budget, to=to, dry_run=dry_run
+        type_,
+        count,
+        at=at,
+        within_s=within_s,
+        duration_s=duration_s,
+        budget=budget,
+        to=to,
+        dry_run=dry_run,
+        context=context,
     )
     hand_over(answers, as_json, lambda result: show_negotiation(result, count, duration_s))
 
@@ -216,9 +227,17 @@ def _show_leases(result: Result) -> None:
     if result["lent"]:
         say("lent to others:")
         _show_held(result["lent"])
+        _show_contexts(result["lent"], "lease")
     if result.get("promised"):
         say("booked by others:")
         show_bookings(result["promised"])
+        _show_contexts(result["promised"], "booking")
+
+
+def _show_contexts(rows: list[dict[str, Any]], id_: str) -> None:
+    for row in rows:
+        if row.get("context"):
+            say(f"{row[id_][:8]} is for: {row['context']}")
 
 
 def _show_held(rows: list[dict[str, Any]]) -> None:

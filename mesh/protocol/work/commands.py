@@ -13,7 +13,7 @@ from mesh.protocol.agent_io import MAX_AFTER, Command, Hosts, Image, Patterns, R
 from mesh.protocol.agent_options import AgentOptions
 from mesh.protocol.commands import ServiceOperation, at_most, operation, rule
 from mesh.protocol.task_events import MAX_FIELDS, MAX_OPTIONS
-from mesh.protocol.work.messages import MAX_ATTACHMENTS, MAX_VALUE, Choice, Presence
+from mesh.protocol.work.messages import MAX_ATTACHMENTS, MAX_CONTEXT, MAX_VALUE, Choice, Presence
 from zenmesh.project.services import MAX_SERVICES
 
 MAX_WAIT_S = 60
@@ -319,6 +319,11 @@ class GetLeases(ServiceOperation):
     """Agents that this node holds for longer work or has booked, and those that it lent or has promised."""
 
 
+def _check_context(context: str) -> None:
+    if len(context.encode()) > MAX_CONTEXT:
+        raise ValueError(f"the context has over {MAX_CONTEXT} bytes")
+
+
 @operation("lease/request")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequestAgents(ServiceOperation):
@@ -329,6 +334,10 @@ class RequestAgents(ServiceOperation):
     duration_s: Period = 2 * 3600
     budget: Cost | None = None
     swarm: str | None = None
+    context: str = ""  # what the agents are for. Their lender reads it
+
+    def __post_init__(self) -> None:
+        _check_context(self.context)
 
 
 @operation("lease/release")
@@ -353,6 +362,10 @@ class BookAgents(ServiceOperation):
     budget: Cost | None = None
     swarm: str | None = None
     book: bool = True  # false: only list the offers
+    context: str = ""  # what the agents are for. Their lender reads it
+
+    def __post_init__(self) -> None:
+        _check_context(self.context)
 
     def patience_s(self) -> float:
         return float(MAX_WAIT_S)

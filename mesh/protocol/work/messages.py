@@ -56,6 +56,7 @@ LEASE_TTL = seconds(30)  # a lease ends this long after its last renewal
 CONVERSATION_S = 7 * 24 * 3600  # a lender keeps a conversation this long after its last turn
 RESULT_S = 30 * 24 * 3600  # and a result that was not fetched this long: a laptop may be closed for a holiday
 MAX_ABOUT = 200  # characters
+MAX_CONTEXT = 512  # bytes of UTF-8, so that a request stays within the size that all versions accept
 MAX_BUILDS_ON = 1000  # conversations that one task builds on
 MAX_WARNINGS = 10  # of one proposal
 MAX_DELETED = 2000  # tasks of one DELETE_COPIES
@@ -68,6 +69,7 @@ ONLY_WORDS = "works on its lender's own project, and takes only words: no files,
 
 Seconds = Annotated[int, Meta(ge=1, le=366 * 24 * 3600)]
 Value = Annotated[bytes, Meta(max_length=MAX_VALUE)]
+Purpose = Annotated[bytes, Meta(max_length=MAX_CONTEXT)]  # UTF-8: what agents are wanted for, for their lender
 Sentence = Annotated[str, Meta(max_length=512)]
 ErrorCode = Annotated[str, Meta(max_length=32)]  # of `zenmesh.codes`, or of a later version
 Listing = Annotated[tuple[Sentence, ...], Meta(max_length=65)]  # for people; it ends with "..." if it is cut
@@ -152,6 +154,7 @@ class LeaseRequest(Struct, frozen=True, array_like=True):
     decision: Bytes16 | None = None  # the proposal by which the queens gave them to the sender
     priority: Annotated[int, Meta(ge=0, le=255)] = 1  # of the task, as an index into PRIORITIES
     conversation: Conversation = ""  # the agent is for the next turn of this conversation
+    context: Purpose = b""
 
 
 class Lease(Struct, frozen=True, array_like=True):
@@ -236,6 +239,7 @@ class BookingRequest(Struct, frozen=True, array_like=True):
     latest_ms: Ahead
     budget_milli: Natural | None = None
     binding: bool = False
+    context: Purpose = b""
 
     def allows(self, window: Window) -> bool:
         """Return True if a window is not earlier, larger or dearer than this request says."""

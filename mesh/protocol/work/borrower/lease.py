@@ -47,6 +47,7 @@ class Request:
     command: int | None = None  # the request id of the `zenmesh request` that it serves
     decision: ProposalId | None = None  # the decision that allocated these agents to this swarm
     booked: bool = False  # it asks for an agent of an open booking
+    context: str = ""
 
     @property
     def for_task(self) -> bool:

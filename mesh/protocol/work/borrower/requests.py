@@ -153,6 +153,7 @@ class LeaseRequests(Service):
             decision=request.decision,
             priority=want.priority,
             conversation=want.conversation,
+            context=request.context.encode(),
         )
         self._direct.send(request.peer, MessageType.LEASE_REQUEST, message, now, out)
 

@@ -174,9 +174,8 @@ class Reservations(Service):
             )
             order.asked.append(peer)
             self._orders[order.request_id] = order
-            self._requests.send(
-                Request(peer, order.want, now, missing, order.request_id), wanted.duration_s, now, out
-            )
+            request = Request(peer, order.want, now, missing, order.request_id, context=wanted.context)
+            self._requests.send(request, wanted.duration_s, now, out)
             return
         outcome: Outcome = Success(result=results.HeldLeases(leases=list(map(self._row, order.got))))
         if not order.got:

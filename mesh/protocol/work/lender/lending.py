@@ -232,6 +232,7 @@ class Lending(Service):
             "cost": lent.lease.cost_milli / 1000,
             "ends_ms": self._context.wall_ms(now) + (lent.promised - now) // 1000,
             "priority": None if priority is None else priority.value,
+            "context": lent.context or None,
         }
 
     # granting a lease
@@ -299,6 +300,7 @@ class Lending(Service):
         )
         lent = self._lent(lease, agent, peer, now)
         lent.decision, lent.budget_milli = request.decision, request.budget_milli
+        lent.context = request.context.decode(errors="replace")
         if booking is not None:
             lent.booking = booking.id
             out.notify(BookingUsed(booking.id))

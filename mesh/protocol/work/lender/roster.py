@@ -102,6 +102,7 @@ class LentLease:
     waited: int = 0  # time spent waiting for the borrower's answers; `ends` was extended by it
     booking: bytes | None = None  # the booking that it was granted for
     yields: Instant | None = None  # from then on a booking may need its agent; a run goes on until it does
+    context: str = ""  # from the lease request
 
     @property
     def promised(self) -> Instant:

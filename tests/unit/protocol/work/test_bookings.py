@@ -89,6 +89,18 @@ def test_a_busy_lender_offers_a_window_and_says_when_to_try_again() -> None:
     assert starts_in_s(sim, book(sim, None, within_s=2 * HOUR_S)) == pytest.approx(HOUR_S, abs=2)
 
 
+def test_the_lender_reads_the_context_of_a_request_and_keeps_that_of_a_booking() -> None:
+    sim, _ = sim_of({"beta": (pool(count=2),)})
+    longest = "é" * 256
+    ask(sim, "alpha", RequestAgents(type="indexer", context=longest))
+    assert [row["context"] for row in ask(sim, "beta", GetLeases())["lent"]] == [longest]
+    book(sim, 600, context='{"release": "v2"}')
+    restart(sim, "beta")
+    assert [row["context"] for row in promised(sim)] == ['{"release": "v2"}']
+    with pytest.raises(ValueError, match="512 bytes"):
+        RequestAgents(type="indexer", context=longest + "!")
+
+
 def test_a_window_lies_within_the_hours_of_its_pool() -> None:
     sim, _ = sim_of({"beta": (pool(available="13:00-14:30"),)})  # it is 08:00
     assert refused(sim, "alpha", RequestAgents(type="indexer")).retry_after_s == pytest.approx(5 * HOUR_S, abs=60)

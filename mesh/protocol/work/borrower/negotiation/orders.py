@@ -130,6 +130,7 @@ class BookingOrders(Service):
             latest_ms=max(0, min(latest_ms - wall_ms, BOOKING_AHEAD_MS)),
             budget_milli=milli(wanted.budget) if quote is None else quote.window.cost_milli,
             binding=quote is not None,
+            context=b"" if quote is None else wanted.context.encode(),  # only the chosen lender needs it
         )
         self._asked[request.id] = _Asked(order, lender, request, wall_ms)
         self._direct.send(lender, MessageType.BOOKING_REQUEST, request, now, out)

@@ -179,6 +179,7 @@ class LentBookings(Service):
             "cost": booking.cost_milli / 1000,
             "state": "ended" if booking.ended else "open" if booking.id in self._open else "booked",
             "reason": booking.ended or None,
+            "context": booking.context or None,
         }
 
     # messages
@@ -200,6 +201,7 @@ class LentBookings(Service):
                 starts_ms=starts_ms,
                 ends_ms=starts_ms + window.duration_ms,
                 cost_milli=window.cost_milli,
+                context=request.context.decode(errors="replace"),
             )
             self._save(booking, out)
             answer = replace(answer, booked=True)

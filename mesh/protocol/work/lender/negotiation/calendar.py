@@ -39,6 +39,7 @@ class Booking(Struct, frozen=True, array_like=True, kw_only=True):
     cost_milli: Natural
     used: bool = False
     ended: str = ""  # why it has ended early. It is kept until its borrower knows that
+    context: str = ""  # from the request
 
     def is_open(self, wall_ms: int) -> bool:
         return not self.ended and self.starts_ms <= wall_ms < self.ends_ms
