@@ -38,7 +38,7 @@ class ToolCall:
     def __init__(self, name: str, work: str, emit: Callable[[Event], None]) -> None:
         self._name, self._work, self._emit = name, work, emit
         self._title, self._command, self._path = "tool", "", ""
-        self._own_title = ""  # for a tool of zenmesh: the agent's own title names no key and no project
+        self._own_title = ""  # for a tool of zenmesh: the agent's own title names no key
         self._of_projects = False  # the borrower's node shows questions and answers, so this shows only an error
         self._action: Action = "other"
         self._start: ToolStart | None = None
@@ -94,8 +94,7 @@ class ToolCall:
             key = _field(update.raw_input, "key") or _field(update.raw_input, "arguments", "key") or ""
             self._own_title = f"{tool[1].capitalize()} shared memory {key}"
         elif tool := _OF_PROJECTS.fullmatch(self._title):
-            name = _field(update.raw_input, "project") or _field(update.raw_input, "arguments", "project")
-            self._own_title = "List projects" if tool[1] == "projects" else f"Ask {name or 'a project'}"
+            self._own_title = "List projects" if tool[1] == "projects" else "Ask a project"
             self._of_projects = True
         if update.kind in get_args(Action):
             self._action = cast(Action, update.kind)
