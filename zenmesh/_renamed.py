@@ -529,6 +529,13 @@ NAMES = {
     "mesh.protocol.work.borrower.submission": {
         "MAX_SENT_BACK": "mesh.protocol.work.borrower.derivation.MAX_SENT_BACK",
     },
+    "mesh.protocol.work.borrower.task": {
+        "LAST": "mesh.protocol.work.borrower.attempt.LAST",
+        "MAX_PROMPT": "mesh.protocol.work.borrower.views.conversation.MAX_PROMPT",
+        "judged_turn": "mesh.protocol.work.borrower.views.review.judged_turn",
+        "no_history": "mesh.protocol.work.borrower.views.conversation.no_history",
+        "task_of": "mesh.protocol.work.borrower.attempt.task_of",
+    },
     "mesh.protocol.work.borrower.tasks": {
         "KEEPER_GONE": "LENDER_GONE",
         "KEEP_FILES_MS": "mesh.protocol.work.borrower.store.KEEP_FILES_MS",
@@ -656,7 +663,23 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
         "Borrowing.loans_of": attrgetter("leases_of"),
         **{f"Borrowing.{name}": attrgetter(f"requests.{name}") for name in ("asked_for", "look_again", "wait")},
     },
-    "mesh.protocol.work.borrower.task": {"Task.stay_of": attrgetter("attempt_of")},
+    "mesh.protocol.work.borrower.task": {
+        "Task.stay_of": attrgetter("attempt_of"),
+        **{f"Task.{name}": attrgetter(f"budget.{name}") for name in ("micro_usd_left", "tokens_left", "used_up")},
+        **{
+            f"Task.{name}": attrgetter(f"turn.{name}")
+            for name in (
+                "conversation_id",
+                "has_history",
+                "keep_checkpoint",
+                "keep_work",
+                "remark",
+                "start_from",
+                "takes",
+                "whole_prompt",
+            )
+        },
+    },
     "mesh.protocol.work.lender.availability": {"Availability.troubled": attrgetter("pause_after_error")},
     "mesh.protocol.work.lender.lending": {"Lending.loans": attrgetter("lease_rows")},
     "mesh.protocol.work.lender.roster": {"Roster.loans": attrgetter("leases")},

@@ -8,9 +8,10 @@ from chaos.host import Running
 from chaos.planting import plant
 from chaos.rules import Rules
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.attempt import Attempt
 from mesh.protocol.work.borrower.borrowing import Borrowing
 from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import Attempt, Task
+from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.lender.lending import Lending
@@ -59,7 +60,7 @@ class LateCheckpointWins(Rules):
 
     def booted(self, process: Running) -> None:
         def finish(tasks: Tasks, task: Task, attempt: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
-            task.keep_work(result)
+            task.turn.keep_work(result)
             tasks._store.save(task, now)
             Tasks.finish(tasks, task, attempt, result, now, out)
 

@@ -28,7 +28,7 @@ class NothingReserved(Rules):
 
     def booted(self, process: Running) -> None:
         def give_up(tasks: Tasks, task: Task, why: str, now: Instant, out: Outbox) -> None:
-            task.release(task.run)
+            task.budget.release(task.run)
             Tasks.give_up(tasks, task, why, now, out)
 
         plant(process.node.services.find(Tasks).give_up, give_up)

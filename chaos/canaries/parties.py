@@ -6,8 +6,9 @@ from typing import Any
 
 from chaos.host import Running
 from chaos.rules import Rules
+from mesh.protocol.work.borrower.attempt import task_of
 from mesh.protocol.work.borrower.reports import Reports
-from mesh.protocol.work.borrower.task import Task, task_of
+from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.lender.runs import Runs
 from mesh.protocol.work.migration.target import Arrivals

@@ -86,7 +86,7 @@ def lenders_of(world: World, host: Host, core: Sequence[Host], task: Task | None
     lenders = [one for one in lenders if one is host or banned.isdisjoint((one.home.swarm, host.home.swarm))]
     if task is not None and task.keeper:
         hostile = any(one.byzantine for one in world.instances(PeerId(task.keeper)))
-        if hostile or not task.has_history:
+        if hostile or not task.turn.has_history:
             lenders = [one for one in lenders if one.peer == task.keeper]
     agent = (POOL if type_ == POOL.type else CODER).coding_agent
     if task is not None and task.checkpoint and task.checkpoint.coding_agent not in ("", agent):

@@ -15,7 +15,8 @@ from chaos.world import World
 from mesh.protocol.agent_io import RunTask
 from mesh.protocol.effects import Effect, Instruct, Persist, RecordKind, Send
 from mesh.protocol.events import InEvent, MessageReceived
-from mesh.protocol.work.borrower.task import Task, task_of
+from mesh.protocol.work.borrower.attempt import task_of
+from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.messages import EffectAnswer, TaskOrder
 from mesh.protocol.work.migration.messages import MoveAnswer, MoveRequest
 from wire import cbor

@@ -137,11 +137,11 @@ def _count_runs(own: Task, extra: Task) -> None:
     own.attempts = (*own.attempts[:-1], *new, *own.attempts[-1:])
     for theirs in extra.attempts:
         if (ours := own.attempt_of(theirs.run)) is not None:
-            own.count(ours, theirs.usage - ours.usage)
+            own.budget.count(ours, theirs.usage - ours.usage)
             if theirs.answered:
                 ours.answered, ours.ended_ms, ours.cause = True, theirs.ended_ms, theirs.cause
                 if all(one.run != theirs.run for one in extra.reserved):
-                    own.release(theirs.run)
+                    own.budget.release(theirs.run)
     if extra.comparison:  # once it has ended, its usage is that of its attempts
         own.usage += extra.usage - own.usage
         own.subtask_tokens, own.subtask_micro_usd = extra.subtask_tokens, extra.subtask_micro_usd

@@ -16,10 +16,12 @@ from mesh.protocol.effects import Reply
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import USD
 from mesh.protocol.task_events import encode, escaped
+from mesh.protocol.work.borrower.attempt import Attempt
 from mesh.protocol.work.borrower.live import event_rows
 from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import Attempt, Line, Review, Task
+from mesh.protocol.work.borrower.task import Line, Task
 from mesh.protocol.work.borrower.tasks import Tasks
+from mesh.protocol.work.borrower.views.review import Review
 from mesh.protocol.work.commands import PRIORITIES, TaskState
 from wire.errors import StoreError
 from wire.time import Instant
@@ -202,7 +204,7 @@ class Answers:
             return f"it waits for {task.awaits or 'the results of the tasks before it'}"
         if task.comparison:
             return task.comparison.progress
-        if task.state is TaskState.QUEUED and task.is_all_reserved:
+        if task.state is TaskState.QUEUED and task.budget.is_all_reserved:
             return Coded(
                 Code.LIMIT_RESERVED,
                 f"the rest of its limit is reserved, until {task.at} reports what its attempt has spent",

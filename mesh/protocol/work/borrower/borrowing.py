@@ -20,12 +20,12 @@ from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
+from mesh.protocol.work.borrower.attempt import task_of
 from mesh.protocol.work.borrower.lease import BorrowedLease, BorrowedState, HeldLease
 from mesh.protocol.work.borrower.negotiation.bookings import HeldBookings
 from mesh.protocol.work.borrower.notices import AgentsMayBeFree, Granted, LeaseLost, LeaseMoved
 from mesh.protocol.work.borrower.offers import ReceivedOffers, Requirements, unknown_swarm
 from mesh.protocol.work.borrower.requests import LeaseRequests
-from mesh.protocol.work.borrower.task import task_of
 from mesh.protocol.work.messages import (
     BOOKING_SLACK_MS,
     LEASE_TTL,

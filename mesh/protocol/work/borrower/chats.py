@@ -46,7 +46,7 @@ def _unheard(turn: Task | None, store: TaskStore, now: Instant) -> Iterator[Word
     """Yield the prompts that no model has answered, the newest first. The adapter drops those that its agent got."""
     if turn is not None and turn.prompt == CHECK and turn.check is not None and turn.check.exit_status:
         yield Words(turn.id, f"I have run the project's check, and it failed. Its output:\n{turn.check.output}")
-    while turn is not None and (turn.may_be_unheard or turn.prompt == CHECK):
+    while turn is not None and (turn.turn.may_be_unheard or turn.prompt == CHECK):
         if turn.prompt != CHECK:
             yield Words(turn.id, turn.prompt, turn.attachments if store.has_files(turn, now) else ())
         turn = _whole(turn.continues, store)

@@ -14,8 +14,9 @@ from functools import partial
 
 from mesh.protocol.core.timers import Call
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.attempt import LAST, task_of
 from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import LAST, Task, task_of
+from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.files import Files
 from mesh.protocol.work.messages import Checkpoint, TaskResult
@@ -40,14 +41,14 @@ class Checkpoints:
         number = min(checkpoint.number, LAST - 1)
 
         def keep(task: Task) -> None:
-            task.keep_checkpoint(checkpoint, number)
+            task.turn.keep_checkpoint(checkpoint, number)
 
         self._take(peer, run, number, checkpoint.roots, keep, None, now, out)
 
     def of_ended(self, peer: PeerId, result: TaskResult, acknowledge: Call, now: Instant, out: Outbox) -> None:
         """Fetch and save the last checkpoint of a task that was cancelled, or passed its deadline, while it ran."""
         roots = [] if result.checkpoint is None else result.checkpoint.roots
-        self._take(peer, result.run, LAST, roots, lambda task: task.keep_work(result), acknowledge, now, out)
+        self._take(peer, result.run, LAST, roots, lambda task: task.turn.keep_work(result), acknowledge, now, out)
 
     def _take(
         self,
@@ -82,4 +83,4 @@ class Checkpoints:
     def _taker(self, peer: PeerId, run: str, number: int) -> Task | None:
         """Return the task if it accepts this checkpoint. Reloads it, because it may be archived during a transfer."""
         found = self._store.get(task_of(run))
-        return self._store.whole(found) if found is not None and found.takes(peer, run, number) else None
+        return self._store.whole(found) if found is not None and found.turn.takes(peer, run, number) else None

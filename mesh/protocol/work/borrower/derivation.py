@@ -40,13 +40,13 @@ def derive(kind: Derived, task: Task, parent: Task, among: int = 1) -> None:
         task.origin = task.repository = ""  # else `last` in a directory of the user could select this subtask
     _inherit(kind, task, parent, among)
     if kind in (*TURNS, Derived.CHECK):
-        task.count_turns([parent])
+        task.budget.count_turns([parent])
 
 
 def derive_anew(task: Task, last: Task) -> None:
     """Complete the first turn of a conversation that replaces the one of `last`, with its settings and its budget."""
     _inherit(Derived.CHAT, task, last)
-    task.count_replaced(last)
+    task.budget.count_replaced(last)
 
 
 def derive_question(question: Task, asker: Task) -> None:
@@ -60,7 +60,7 @@ def derive_question(question: Task, asker: Task) -> None:
 
 def charge_to(task: Task, asker: Task) -> None:
     """Let the turn `asker` pay for a task at another project, with what is left of its limits. Raises Refused."""
-    free = asker.free
+    free = asker.budget.free
     if 0 in (free.tokens, free.micro_usd):
         raise Refused(FailureKind.REJECTED, "nothing is left of this turn's limit for another project")
     task.charged_to, task.max_tokens, task.max_micro_usd = asker.id, free.tokens, free.micro_usd
@@ -68,7 +68,7 @@ def charge_to(task: Task, asker: Task) -> None:
 
 
 def _inherit(kind: Derived, task: Task, parent: Task, among: int = 1) -> None:
-    free = parent.free
+    free = parent.budget.free
     left = {"max_tokens": free.tokens, "max_usd": free.micro_usd, "conversation_usd": free.micro_usd}
     passed = _settings_of(parent, kind)
     passed = {name: value for name, value in passed.items() if task.repo or not SETTINGS[name].of_directory}
@@ -123,8 +123,8 @@ def _check_send_back(last: Task) -> None:
     """Raise Refused unless a turn that the borrower did not ask for may follow `last`."""
     rules = {
         "the task is a subtask": last.parent,
-        f"the task has used its {last.used_up}": last.used_up,
-        "the rest of its limit is reserved for an attempt that has not reported": last.is_all_reserved,
+        f"the task has used its {last.budget.used_up}": last.budget.used_up,
+        "the rest of its limit is reserved for an attempt that has not reported": last.budget.is_all_reserved,
         f"it was sent back {MAX_SENT_BACK} times in a row": last.sent_back >= MAX_SENT_BACK,
         "the borrower has cancelled the conversation's last turn": last.state is TaskState.CANCELLED,
     }

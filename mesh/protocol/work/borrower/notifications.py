@@ -96,7 +96,7 @@ class Notifications(Service):
     def _on_task_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:
         task = notice.task
         self._asked.pop(task.id, None)
-        is_turn = (task.conversation_id or task.works_on) and not (task.in_plan or task.parent or task.batch)
+        is_turn = (task.turn.conversation_id or task.works_on) and not (task.in_plan or task.parent or task.batch)
         if not (self._notifies and is_turn and task.state in _ENDS) or task.next_turn or task.asked:
             return
         if task.requested and task.review:  # the owner's decision follows
@@ -144,8 +144,8 @@ class Notifications(Service):
             first = self._store.get(task.conversation or task.id)
         is_own = first is not None and not (first.continues or first.parent or first.requested)
         subject = f'"{shortened(" ".join(first.summary.split()), PROMPT)}"' if first and is_own else "Your task"
-        is_chat = task.conversation_id and not task.comparison
-        command = f"chat --resume {task.conversation_id[:8]}" if is_chat else f"task show {task.id[:8]}"
+        is_chat = task.turn.conversation_id and not task.comparison
+        command = f"chat --resume {task.turn.conversation_id[:8]}" if is_chat else f"task show {task.id[:8]}"
         return f"{subject.translate(_NO_MARKUP)}: zenmesh {command}"
 
     def _order(self, order: Notify, now: Instant, out: Outbox) -> None:

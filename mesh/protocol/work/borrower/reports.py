@@ -26,12 +26,13 @@ from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import MAX_TOKENS, Usage
 from mesh.protocol.task_events import TALK, Cost
+from mesh.protocol.work.borrower.attempt import Attempt, task_of
 from mesh.protocol.work.borrower.checkpoints import Checkpoints
 from mesh.protocol.work.borrower.live import next_line
 from mesh.protocol.work.borrower.notices import TaskAsks, TaskCharged
 from mesh.protocol.work.borrower.resolutions import Resolutions
 from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import Attempt, Effect, Task, task_of
+from mesh.protocol.work.borrower.task import Effect, Task
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.files import Files
@@ -124,9 +125,9 @@ class Reports(Service):
         works = task.state is TaskState.RUNNING and task.run == progress.run
         self._book(task, attempt, progress.usage, now, out, works=works)
         if works:
-            if progress.usage.total and task.allowance and self._direct.knows(peer, Feature.ALLOWANCES):
+            if progress.usage.total and task.budget.allowance and self._direct.knows(peer, Feature.ALLOWANCES):
                 self._direct.send(
-                    peer, MessageType.TASK_STEER, TaskSteer(task.run, allowance=task.allowance), now, out
+                    peer, MessageType.TASK_STEER, TaskSteer(task.run, allowance=task.budget.allowance), now, out
                 )
             live = self._store.live(task)
             live.permille, live.note = progress.permille, progress.note
@@ -150,7 +151,7 @@ class Reports(Service):
         more = usage - attempt.usage
         if not more.total:
             return
-        task.count(attempt, more)
+        task.budget.count(attempt, more)
         for ancestor in self._store.ancestors(task):
             if ancestor.id == task.charged_to:  # the cost of a question is part of its turn's own
                 continue
@@ -176,9 +177,9 @@ class Reports(Service):
     def _limit_tokens(self, task: Task, now: Instant, out: Outbox) -> None:
         """Fail tasks whose total with their subtasks has reached a limit. A lender can limit only a single run."""
         for one in (task, *self._store.ancestors(task)):
-            if one.subtasks and one.used_up and not one.comparison:  # best-of attempts have their own limits
-                why = f"it has used its {one.used_up}, together with its subtasks"
-                self._tasks.terminate(one, TaskState.FAILED, Coded(one.limit_code, why), now, out)
+            if one.subtasks and one.budget.used_up and not one.comparison:  # best-of attempts have their own limits
+                why = f"it has used its {one.budget.used_up}, together with its subtasks"
+                self._tasks.terminate(one, TaskState.FAILED, Coded(one.budget.limit_code, why), now, out)
 
     def _on_output(self, peer: PeerId, output: TaskOutput, now: Instant, out: Outbox) -> None:
         task = self._store.active(task_of(output.run))

@@ -14,12 +14,12 @@ from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, OnNotice, Service
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.attempt import task_of
 from mesh.protocol.work.borrower.borrowing import Borrowing
 from mesh.protocol.work.borrower.lease import BorrowedLease, Request
 from mesh.protocol.work.borrower.negotiation.wording import offer_text
 from mesh.protocol.work.borrower.notices import AgentsMayBeFree, Declined, Granted, LeaseLost, OffersChanged
 from mesh.protocol.work.borrower.offers import ReceivedOffers, Requirements, milli
-from mesh.protocol.work.borrower.task import task_of
 from mesh.protocol.work.commands import ReleaseAgent, RequestAgents
 from mesh.protocol.work.priorities import lease_priority
 from wire.ids import PeerId, SwarmId

@@ -54,20 +54,30 @@ class Resolutions:
         task, result, take = judged
         if error := _error(found):
             result = replace(result, error=error)
-        elif (given := task.combination) is not None and not task.ended:
-            kept = [f"its agent kept one side of the conflict in {some_paths(found.kept)}"] * bool(found.kept)
-            task.combination = replace(given, conflicts=(), warnings=(*given.warnings, *kept))
+        elif not task.ended:
+            task.step.resolve(_warnings(found))
         take(result, now, out)
+
+
+def _warnings(found: UnresolvedFound) -> list[str]:
+    if not found.kept:
+        return []
+    return [f"its agent kept one side of the conflict in {some_paths(found.kept)}"]
 
 
 def _error(found: UnresolvedFound) -> str:
     if found.error:
         return f"its result cannot be searched for conflicts: {found.error}"
-    causes = [f"git's markers remain in {some_paths(found.marked)}"] * bool(found.marked)
+    causes = []
+    if found.marked:
+        causes.append(f"git's markers remain in {some_paths(found.marked)}")
     if found.untouched:
         causes.append(f"its agent has neither changed {some_paths(found.untouched)} nor answered with `Keep: PATH`")
     return f"a conflict is not resolved: {'; '.join(causes)}" if causes else ""
 
 
 def some_paths(paths: Sequence[str]) -> str:
-    return ", ".join(paths[:NAMED]) + f" and {len(paths) - NAMED:,} more" * (len(paths) > NAMED)
+    named = ", ".join(paths[:NAMED])
+    if len(paths) <= NAMED:
+        return named
+    return f"{named} and {len(paths) - NAMED:,} more"

@@ -13,7 +13,6 @@ from contextlib import suppress
 from functools import partial
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from mesh.protocol.archive_io import Search
 from mesh.protocol.commands import FailureKind
@@ -22,13 +21,14 @@ from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.notices import Departed
 from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.task_events import Reviewed, encode, escaped
+from mesh.protocol.task_events import Reviewed, encode
 from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
 from mesh.protocol.work.borrower.conversations.steering import Steering
 from mesh.protocol.work.borrower.notices import TaskEnded, TaskReviewed, TasksHandedOver
 from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import Line, Task, judged_turn
+from mesh.protocol.work.borrower.task import Line, Task
 from mesh.protocol.work.borrower.tasks import Tasks
+from mesh.protocol.work.borrower.views.review import judged_turn
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.messages import DECIDED, ReviewAck, ReviewDecision, ReviewState
 from mesh.protocol.work.review_commands import TaskReview
@@ -126,14 +126,13 @@ class AskedReviews(Service):
         with suppress(StoreError, Refused):  # without an answer, the lender repeats it
             task = self._answers.whole(self._answers.find(decision.task))
             assert task.review is not None, "the sender has its review"
-            if task.review.state is ReviewState.WAITING:
+            if task.change.waits:
                 self._take(task, decision, now, out)
             self._store.commit(now, out)
             self._direct.send(peer, MessageType.REVIEW_ACK, ReviewAck(decision.review, task.review.note), now, out)
 
     def _take(self, task: Task, decision: ReviewDecision, now: Instant, out: Outbox, note: str = "") -> None:
         """Record the owner's decision. Raises Refused if the queue has no room for the next turn now."""
-        assert task.review is not None, "the sender has its review"
         turn = self._store.get(decision.next_task)
         if decision.state == ReviewState.SENT_BACK:
             try:
@@ -144,10 +143,7 @@ class AskedReviews(Service):
                 if refused.failure.retry_after_s is not None:
                     raise
                 turn, note = None, f"no next turn begins: {refused}"
-        texts = {name: escaped(getattr(decision, name)) for name in ("comment", "branch", "commit")}
-        warnings = (*task.review.warnings, *filter(None, [decision.warning]))
-        review = replace(task.review, state=ReviewState(decision.state), note=note, warnings=warnings, **texts)
-        task.review = review
+        review = task.change.decide(decision, note)
         event = Reviewed(state=review.state.value, text=review.comment, branch=review.branch)
         task.lines = (*task.lines, Line(task.lines[-1].seq + 1 if task.lines else 1, *encode(event)))
         self._store.save(task, now)
@@ -211,7 +207,7 @@ class AskedReviews(Service):
                 "task": self._answers.row(turn, then),
                 "open": self._may_change(turn),
                 "diff": turn.diff or None,
-                "diff_cut": turn.review is not None and turn.review.cut,
+                "diff_cut": turn.change.is_cut,
             }
 
         self._answers.later(request_id, row)(now, out)

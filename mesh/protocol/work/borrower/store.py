@@ -212,7 +212,7 @@ class TaskStore(Service):
     def question(self, task: Task) -> Question | Plan | None:
         """The question or plan that waits for an answer."""
         asked = self.live(task).question if task.state is TaskState.RUNNING and task.asked_ms else None
-        return None if asked is None or task.remark(asked.id) else asked
+        return None if asked is None or task.turn.remark(asked.id) else asked
 
     def unarchived(self) -> list[Task]:
         """The ended tasks that the archive does not have yet."""
@@ -300,10 +300,10 @@ class TaskStore(Service):
         return not task.ended or age_ms <= KEEP_FILES_MS or (age_ms <= KEEP_LAST_WORK_MS and self._is_last_work(task))
 
     def _is_last_work(self, task: Task) -> bool:
-        if not task.conversation_id:
+        if not task.turn.conversation_id:
             return False
         with suppress(StoreError):
-            done = self.search(Search(conversation=task.conversation_id, state=TaskState.DONE), 1)
+            done = self.search(Search(conversation=task.turn.conversation_id, state=TaskState.DONE), 1)
             return all(turn.number <= task.number for turn in done)
         return True
 
@@ -532,9 +532,9 @@ def _matching(tasks: Iterable[Task], search: Search) -> list[Task]:
         and search.type in (None, task.type)
         and search.swarm in (None, task.at)
         and search.parent in (None, task.parent)
-        and search.conversation in (None, task.conversation_id)
+        and search.conversation in (None, task.turn.conversation_id)
         and search.origin in (None, task.origin)
-        and (search.last_turn is None or task.conversation_id)
+        and (search.last_turn is None or task.turn.conversation_id)
         and (search.prefix is None or task.id.startswith(search.prefix))
         and (search.before is None or task.number < search.before)
     ]
@@ -568,7 +568,7 @@ def _for_archive(task: Task) -> ArchivedTask:
         state=task.state.value,
         swarm=task.at,
         parent=task.parent or None,
-        conversation=task.conversation_id or None,
+        conversation=task.turn.conversation_id or None,
         ended_ms=task.ended_ms,
         retention=Retention.FETCHED if task.state is TaskState.CANCELLED else unfetched,
         roots=b"".join(task.roots) or None,

@@ -25,8 +25,10 @@ from mesh.protocol.work.borrower.offers import ReceivedOffers, Requirements, mil
 from mesh.protocol.work.borrower.queue import requirements_of
 from mesh.protocol.work.borrower.step_inputs import changed_inputs, step_key
 from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import Task, judged_turn, no_history
+from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.tasks import CHECKPOINT_WITHIN, Tasks
+from mesh.protocol.work.borrower.views.conversation import no_history
+from mesh.protocol.work.borrower.views.review import judged_turn
 from mesh.protocol.work.check_io import CHECKER
 from mesh.protocol.work.commands import PRIORITIES, TaskItem, TaskOptions, TaskState, TaskSubmit, TaskSubmitMany
 from mesh.protocol.work.comparison import Comparison
@@ -118,8 +120,8 @@ class Submission(Service):
         draft.combination = last.combination
         draft.personal = draft.personal if self._store.has_files(last, now) else None
         draft.first_turn = (last.first_turn or last.id) if last.files else ""
-        if last.in_plan and last.remark(remarks[0].id):  # the plan's step continues, with its remaining budget
-            left = last.free.micro_usd
+        if last.in_plan and last.turn.remark(remarks[0].id):  # the plan's step continues, with its remaining budget
+            left = last.budget.free.micro_usd
             draft.in_plan, draft.name, draft.max_micro_usd = last.in_plan, last.name, 1 if left == 0 else left
         task = self._task(draft, TaskItem(data=remarks[0].text.encode(), key=remarks[0].id), None)
         self._admit(options, [task], now)
@@ -174,10 +176,11 @@ class Submission(Service):
             if step.name in tasks or not tasks.keys() >= set(step.needs):
                 raise Refused(FailureKind.USAGE, f"step {step.name} appears twice, or before a step that it needs")
             task = self._draft(step.options, None, now)
-            task.name, task.in_plan, task.merges = step.name, plan, step.merge
+            task.name, task.in_plan = step.name, plan
             task.despite_block = ()  # a file names the swarms of a plan, and may be older than a block
-            task.after = tuple(tasks[need].id for need in step.needs)
-            task.blocked = bool(task.after) or max_micro_usd is not None  # blocked until its budget share is set
+            task.step.wait_for([tasks[need].id for need in step.needs], merges=step.merge)
+            if max_micro_usd is not None:
+                task.blocked = True  # until its share of the budget is set
             task.batch = not task.repo and task.type not in coding
             task.max_micro_usd = _lower(task.max_micro_usd, max_micro_usd)
             data = step.text.encode()
@@ -301,8 +304,9 @@ class Submission(Service):
             draft.charged_to = self._answers.find(options.charge_to).id
         if isinstance(options, TaskSubmit):
             draft.made_from = _root(options.made_from)
-        draft.after = tuple(dict.fromkeys(self._answers.find(beginning).id for beginning in options.after))
-        draft.name, draft.blocked, draft.merges = options.name or "", bool(draft.after), options.merge
+        after = dict.fromkeys(self._answers.find(beginning).id for beginning in options.after)
+        draft.step.wait_for(list(after), merges=options.merge)
+        draft.name = options.name or ""
         if draft.after and draft.continues:
             raise Refused(FailureKind.USAGE, "a task cannot both continue a conversation and run after other tasks")
         if draft.merges and not (draft.after and draft.repo):
@@ -416,7 +420,7 @@ class Submission(Service):
         if not (first.keeper or first.sent_back or first.requested):  # else it has a lender, and waits for that one
             _refuse(self._offers.refusal(want, now))
         elif unmet := self._offers.why_unmet(
-            requirements_of(replace(first, keeper="")) if first.has_history else want
+            requirements_of(replace(first, keeper="")) if first.turn.has_history else want
         ):
             raise Refused(FailureKind.REJECTED, unmet)
         for type_ in options.other_types:
@@ -424,7 +428,7 @@ class Submission(Service):
         self._check_room(tasks)
         matching = self._offers.matching(want)
         if any(offer.works_on for _, offer in matching) and not (first.batch or first.parent):
-            first.conversation = first.conversation or first.id  # so that a chat can follow the queued task
+            first.turn.open_conversation()  # so that a chat can follow the queued task
         warning = self._offers.warning(first, (peer for peer, _ in matching))
         unused = self._offers.unused_rights(first, (peer for peer, _ in matching))
         for task in tasks:
@@ -453,19 +457,21 @@ class Submission(Service):
         origin = self._tasks.origin(last)
         task.keeper = (later[0] if later else last).keeper or origin.keeper
         if self._store.has_files(origin, now):
-            task.start_from(origin)
+            task.turn.start_from(origin)
         if self._tasks.awaits_checkpoint(origin, now):
             task.not_before_ms = origin.ended_ms + CHECKPOINT_WITHIN // MILLISECOND
         worked = [
-            turn for turn in later if turn.has_history and turn.checkpoint not in (turn.began_with, task.checkpoint)
+            turn
+            for turn in later
+            if turn.turn.has_history and turn.checkpoint not in (turn.began_with, task.checkpoint)
         ]
-        if task.has_history and worked:
+        if task.turn.has_history and worked:
             other = worked[0].id[:8]
             task.warn(
                 Code.LATER_WORK,
                 f"this turn starts without the work of the later task {other}: --continue {other} has it",
             )
-        elif not (task.keeper or task.has_history or task.works_on or last.may_be_unheard):
+        elif not (task.keeper or task.turn.has_history or task.works_on or last.turn.may_be_unheard):
             task.warn(Code.NO_HISTORY, no_history(last.id))
 
     def _check_room(self, tasks: Sequence[Task]) -> None:

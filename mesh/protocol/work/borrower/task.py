@@ -2,28 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator, Sequence
 from typing import Annotated
 
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from mesh.protocol.agent_io import After, Chat, Check, Project, changes_of
+from mesh.protocol.agent_io import After, Chat, Check, Project
 from mesh.protocol.agent_options import AgentOptions
 from mesh.protocol.messages import Bytes16, Bytes32, Natural
-from mesh.protocol.spending import MAX_TOKENS, NO_USAGE, Allowance, Limits, Usage, dollars
+from mesh.protocol.spending import NO_USAGE, Usage
 from mesh.protocol.trace import TraceKind
+from mesh.protocol.work.borrower.attempt import Attempt
+from mesh.protocol.work.borrower.views.best_of import BestOf
+from mesh.protocol.work.borrower.views.budget import Budget, ConversationLimit, Reservation
+from mesh.protocol.work.borrower.views.conversation import Turn
+from mesh.protocol.work.borrower.views.plan import Combination, Step
+from mesh.protocol.work.borrower.views.review import Change, Proposed, Review
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.comparison import Comparison
 from mesh.protocol.work.messages import (
-    MAX_BUILDS_ON,
     MAX_WAITING_S,
     Checkpoint,
     Choices,
     Remark,
-    ReviewState,
     TaskOrder,
-    TaskResult,
 )
 from mesh.protocol.work.packed_options import pack, unpack
 from mesh.protocol.work.transitions import Transitions
@@ -34,14 +36,11 @@ from zenmesh.common.old_sentences import frozen, recognise
 
 MAX_ATTEMPTS = 20  # the most that a task lists
 SUMMARY = 200  # characters
-MAX_PROMPT = 32_000  # bytes of its input that an ended turn keeps
-LAST = 1 << 32  # the checkpoint number of a final result: above all others
 YEAR_S = 366 * 24 * 3600
 REPLACED = Coded(
     Code.QUEEN_REPLACED, "another node took over as queen, and goes on with this task if she has a copy: ask there"
 )
 ORPHANED = frozen("error", Code.PARENT_ENDED)  # an older queen reads it in a copy of the task
-OF_LENDERS = (Code.OUT_OF_TOKENS, Code.OUT_OF_DOLLARS)  # the codes that a result may give its task
 
 ENDED = (TaskState.DONE, TaskState.FAILED, TaskState.CANCELLED)
 TASKS = Transitions[TaskState](
@@ -52,24 +51,6 @@ TASKS = Transitions[TaskState](
         TaskState.RUNNING: (TaskState.RUNNING, TaskState.QUEUED, *ENDED),  # RUNNING: its agent has moved
     },
 )
-
-
-class Attempt(Struct, array_like=True, kw_only=True):
-    """One run at one lender. A run that moves gets another entry."""
-
-    run: str
-    lender: str
-    swarm: str
-    agent: str
-    started_ms: Natural
-    ended_ms: Natural = 0
-    cause: str = ""  # why the attempt ended
-    usage: Usage = NO_USAGE  # of the run, at earlier lenders too
-    answered: bool = False  # its result has been processed
-    failed: bool = False  # the agent reported an error, or died
-    checkpoint: Natural = 0  # the number of this attempt's last checkpoint; LAST once its result is here
-    unfit: bool = False  # its pool lacks what the project needs
-    cause_code: str = ""
 
 
 class TaskWarning(Struct, frozen=True, array_like=True):
@@ -87,58 +68,8 @@ class Line(Struct, frozen=True, array_like=True):
     text: str
 
 
-class Review(Struct, frozen=True, array_like=True, kw_only=True):
-    """The borrower's record of the review of a task's change (`mesh.protocol.work.messages.Proposal`)."""
-
-    id: Bytes16
-    lender: str  # the peer that holds the review
-    expires_ms: Natural
-    files: Natural
-    added: Natural
-    removed: Natural
-    cut: bool
-    check: str
-    state: ReviewState = ReviewState.WAITING
-    comment: str = ""
-    branch: str = ""
-    commit: str = ""
-    note: str = ""  # why no new turn started after the change was sent back
-    warnings: tuple[str, ...] = ()  # of the lender's node
-
-
-class Proposed(Struct, frozen=True, array_like=True):
-    """A conversation that has proposed a change to a project of `swarm`."""
-
-    swarm: Bytes16
-    conversation: str
-
-
-class Combination(Struct, frozen=True, array_like=True, kw_only=True):
-    """The open ends of the merged changes that a task starts from."""
-
-    changes: Bytes32 | None = None
-    conflicts: tuple[str, ...] = ()  # until a result has resolved them all
-    warnings: tuple[str, ...] = ()  # the earlier changes that the task's result lacks, and why a merge has an agent
-
-
-class Reservation(Struct, frozen=True, array_like=True):
-    """The amount that a run was allowed to spend, and has not reported. It lasts until the run's final count."""
-
-    run: str
-    tokens: Natural = 0
-    micro_usd: Natural = 0
-
-
-class ConversationLimit(Struct, frozen=True, array_like=True):
-    """The limit of all turns of a conversation, and what the turns before this one have taken of it."""
-
-    micro_usd: Natural
-    spent: Natural = 0
-    reserved: Natural = 0
-
-
 class Task(Struct, array_like=True, kw_only=True):
-    """The body of a TASK record. New fields go to the end."""
+    """The body of a TASK record. New fields go to the end. Each job has its own view of them: see `views`."""
 
     id: str
     number: Natural  # in the order of submission
@@ -305,6 +236,26 @@ class Task(Struct, array_like=True, kw_only=True):
     news: bytes = b""  # the new outcomes, which follow its input, until it ends
 
     @property
+    def budget(self) -> Budget:
+        return Budget(self)
+
+    @property
+    def turn(self) -> Turn:
+        return Turn(self)
+
+    @property
+    def change(self) -> Change:
+        return Change(self)
+
+    @property
+    def step(self) -> Step:
+        return Step(self)
+
+    @property
+    def best_of(self) -> BestOf:
+        return BestOf(self)
+
+    @property
     def true_end_ms(self) -> int:
         """When it ended for its user. `ended_ms` is when this node knew, and decides how long it is kept."""
         return self.finished_ms or self.ended_ms
@@ -319,8 +270,7 @@ class Task(Struct, array_like=True, kw_only=True):
 
     @property
     def warnings(self) -> list[str]:
-        combined = self.combination.warnings if self.combination else ()
-        return [*self.own_warnings, *(Coded(Code.MERGE_NOTE, text) for text in combined), *self._budget_warnings()]
+        return [*self.own_warnings, *self.step.warnings(), *self.budget.warnings()]
 
     @property
     def own_warnings(self) -> list[Coded]:
@@ -338,43 +288,14 @@ class Task(Struct, array_like=True, kw_only=True):
         self.noted = tuple(TaskWarning(one.code, str(one)) for one in self.own_warnings if one.code != code)
         self.warning = ""
 
-    def _budget_warnings(self) -> Iterator[str]:
-        for one in self._held:
-            if (one.run == self.run or self.comparison) and self.state is TaskState.CANCELLED:
-                continue  # its final count is on the way
-            attempt = self.attempt_of(one.run)
-            where = "an attempt" if attempt is None else f"the attempt at {attempt.swarm}"
-            amounts = {f"{one.tokens:,} tokens": one.tokens, dollars(one.micro_usd): one.micro_usd}
-            more = " and ".join(text for text, amount in amounts.items() if amount)
-            yield Coded(
-                Code.LIMIT_RESERVED,
-                f"{where} may have spent {more} more than it has reported, so that stays reserved",
-            )
-        if (limit := self.conversation_limit) and self._conversation_left == 0:
-            held = f", with {dollars(limit.reserved)} reserved for an earlier turn" if limit.reserved else ""
-            yield Coded(
-                Code.CONVERSATION_LIMIT,
-                f"the conversation has used its {dollars(limit.micro_usd)}{held}: raise --conversation-usd to go on",
-            )
-
     @property
     def is_open(self) -> bool:
         """True while the task runs or waits, or while its change waits for a review."""
-        return not self.ended or (self.review is not None and self.review.state is ReviewState.WAITING)
+        return not self.ended or self.change.waits
 
     @property
     def label(self) -> str:
         return f"'{self.name}'" if self.name else f"task {self.id[:8]}"
-
-    @property
-    def conversation_id(self) -> str:
-        """The id of its conversation, if any. A task with a repository starts one, unless in a batch or a subtask."""
-        return self.conversation or (self.id if self.repo and not self.batch and not self.parent else "")
-
-    @property
-    def whole_prompt(self) -> str:
-        """The task's input as text, cut at MAX_PROMPT bytes."""
-        return self.input[:MAX_PROMPT].decode(errors="replace") or self.prompt or self.summary
 
     @property
     def ended(self) -> bool:
@@ -401,23 +322,6 @@ class Task(Struct, array_like=True, kw_only=True):
         self.deadline_ms = None if duration_ms is None else self.submitted_ms + duration_ms
 
     @property
-    def tokens_left(self) -> int | None:
-        return None if self.max_tokens is None else max(0, self.max_tokens - self.usage.total - self.subtask_tokens)
-
-    @property
-    def micro_usd_left(self) -> int | None:
-        own = None if self.max_micro_usd is None else max(0, self.max_micro_usd - self.micro_usd_spent)
-        return min((left for left in (own, self._conversation_left) if left is not None), default=None)
-
-    @property
-    def micro_usd_spent(self) -> int:
-        return self.usage.micro_usd + self.subtask_micro_usd
-
-    @property
-    def micro_usd_reserved(self) -> int:
-        return sum(one.micro_usd for one in self.reserved)
-
-    @property
     def conversation_micro_usd(self) -> int | None:
         return None if self.conversation_limit is None else self.conversation_limit.micro_usd
 
@@ -426,165 +330,26 @@ class Task(Struct, array_like=True, kw_only=True):
         self.conversation_limit = None if most is None else ConversationLimit(most)
 
     @property
-    def _conversation_left(self) -> int | None:
-        if (limit := self.conversation_limit) is None:
-            return None
-        return max(0, limit.micro_usd - limit.spent - limit.reserved - self.micro_usd_spent)
-
-    @property
-    def used_up(self) -> str:
-        """The spending limit that the task has reached, as text. Empty if it has reached none."""
-        if self.micro_usd_left == 0:
-            return dollars((self.conversation_micro_usd if self._conversation_left == 0 else self.max_micro_usd) or 0)
-        return f"{self.max_tokens} tokens" if self.tokens_left == 0 else ""
-
-    @property
-    def limit_code(self) -> Code:
-        """The code of the limit in `used_up`."""
-        if self.micro_usd_left != 0:
-            return Code.OUT_OF_TOKENS
-        return Code.CONVERSATION_LIMIT if self._conversation_left == 0 else Code.OUT_OF_DOLLARS
-
-    def explained(self, result: TaskResult) -> str:
-        """Return the error of a result with its code. The lender does not know which option has set her limit."""
-        if not result.error:
-            return ""
-        code = result.error_code or recognise("error", result.error)
-        binds = self.conversation_limit is not None and self._conversation_left == self.micro_usd_left
-        if binds and code == Code.OUT_OF_DOLLARS:
-            return Coded(
-                Code.CONVERSATION_LIMIT, "the conversation reached its limit in dollars (--conversation-usd)"
-            )
-        if code in OF_LENDERS:
-            return Coded(code, result.error)
-        if result.unfit:
-            return Coded(Code.POOL_UNFIT, result.error)
-        if result.check is not None and result.check.exit_status:
-            return Coded(Code.CHECK_FAILED, result.error)
-        return Coded(Code.RUN_FAILED, result.error)
-
-    @property
-    def _held(self) -> list[Reservation]:
-        """The reservations of all runs but the one that works now."""
-        return [one for one in self.reserved if (TaskState.RUNNING, one.run) != (self.state, self.run)]
-
-    @property
-    def free(self) -> Allowance:
-        """The part of its limits that is neither spent nor reserved for an earlier run."""
-        if not self.reserved:
-            return Allowance(self.tokens_left, self.micro_usd_left)
-        held = Usage(sum(one.tokens for one in self._held), micro_usd=sum(one.micro_usd for one in self._held))
-        free = Allowance(self.tokens_left, self.micro_usd_left).after(held)
-        return Allowance(free.tokens, free.micro_usd)
-
-    @property
-    def is_all_reserved(self) -> bool:
-        """True if no new run could spend anything before an earlier one has reported."""
-        return bool(self.reserved) and not self.used_up and 0 in (self.free.tokens, self.free.micro_usd)
-
-    @property
-    def allowance(self) -> Allowance | None:
-        """All that the current run may spend, with what it has reported. None if the task has no limit."""
-        free, own, attempt = self.free, self._reservation(self.run), self.attempt_of(self.run)
-        if free == Allowance() or attempt is None:
-            return None
-        return Allowance(
-            None if free.tokens is None else min(MAX_TOKENS, attempt.usage.total + own.tokens),
-            None if free.micro_usd is None else min(MAX_TOKENS, attempt.usage.micro_usd + own.micro_usd),
-        )
-
-    def reserve(self, *, in_parts: bool = True, shared: Sequence[Limits] = ()) -> None:
-        """Reserve half of what is free for the current run, so that another lender can go on if its own is lost.
-
-        `shared` has what other runs leave of the limits that the task shares with them. A run still gets enough to
-        start one request: a parent that only waits would otherwise starve its subtasks.
-        """
-
-        def part(free: int | None, others_leave: list[int | None]) -> int:
-            if not (free and in_parts):
-                return free or 0
-            least = min(left for left in (free, *others_leave) if left is not None)
-            return max(1, least - least // 2)
-
-        own = self._reservation(self.run)
-        tokens = part(self.free.tokens, [left.tokens for left in shared])
-        cost = part(self.free.micro_usd, [left.micro_usd for left in shared])
-        self._keep(Reservation(self.run, max(own.tokens, tokens), max(own.micro_usd, cost)))
-
-    def count(self, attempt: Attempt, more: Usage) -> None:
-        """Add newly reported usage, and take it from the run's reservation."""
-        attempt.usage, self.usage, own = attempt.usage + more, self.usage + more, self._reservation(attempt.run)
-        self._keep(Reservation(own.run, max(0, own.tokens - more.total), max(0, own.micro_usd - more.micro_usd)))
-
-    def release(self, run: str) -> bool:
-        """End the reservation of a run that has reported all. Return False if it had none."""
-        before = self.reserved
-        self._keep(Reservation(run))
-        return self.reserved != before
-
-    def reserve_for(self, attempt: Task) -> bool:
-        """Hold the reservations that an ended best-of attempt still has. Return False if nothing changes."""
-        before = self.reserved
-        self.reserved = (*(one for one in before if task_of(one.run) != attempt.id), *attempt.reserved)
-        return self.reserved != before
-
-    def _reservation(self, run: str) -> Reservation:
-        return next((one for one in self.reserved if one.run == run), Reservation(run))
-
-    def _keep(self, new: Reservation) -> None:
-        others = tuple(one for one in self.reserved if one.run != new.run)
-        self.reserved = (*others, new) if new.tokens or new.micro_usd else others
-
-    def count_turns(self, earlier: Sequence[Task]) -> None:
-        """Take the earlier turns from the conversation's limit. Turns that were removed since still count."""
-        if (limit := self.conversation_limit) is not None:
-            reserved = sum(turn.micro_usd_reserved for turn in earlier)
-            self.conversation_limit = ConversationLimit(
-                limit.micro_usd, max(limit.spent, _spent_by(earlier)), reserved
-            )
-
-    def count_replaced(self, last: Task) -> None:
-        """Count another conversation, up to its turn `last`, as spent. Its reservations are never reported here."""
-        if (limit := self.conversation_limit) is not None:
-            earlier = 0 if last.conversation_limit is None else last.conversation_limit.reserved
-            self.conversation_limit = replace(limit, spent=_spent_by([last]) + earlier + last.micro_usd_reserved)
-
-    def count_removed(self, turns: Sequence[Task], removed: Container[str]) -> None:
-        """Count all other turns as spent before this one. What removed turns have reserved is never reported."""
-        if (limit := self.conversation_limit) is not None:
-            unreported = sum(turn.micro_usd_reserved for turn in turns if turn.id in removed)
-            self.conversation_limit = replace(limit, spent=_spent_by(turns) + unreported - self.micro_usd_spent)
-
-    @property
     def sent_roots(self) -> list[bytes]:
         """The directories that a lender fetches."""
         start = [] if self.began_with is None else self.began_with.roots
         attached = (*self.attachments, *(root for remark in self.remarks for root in remark.attachments))
-        own = self.files, self.input_files, changes_of(self.given), self.personal, *(self.chat or Chat()).attachments
+        own = self.files, self.input_files, self.step.changes, self.personal, *(self.chat or Chat()).attachments
         return [root for root in (*own, *start, *attached) if root is not None]
 
     @property
     def roots(self) -> list[bytes]:
-        """The directories that this node must keep. A diff and a next turn need what was sent."""
-        sent = self.files if self.want_files or self.conversation else None
-        saved = [] if self.checkpoint is None else self.checkpoint.roots
-        start = None if self.comparison is None else self.comparison.start
-        if self.combination is not None and self.combination.conflicts:
-            saved = [*saved, *filter(None, [self.combination.changes])]
-        made = list(filter(None, (sent, start, self.result_files, self.output_files, *saved, self.personal)))
-        if self.may_be_unheard:
-            made += self.attachments
-        return made if self.ended else self.sent_roots + made
-
-    @property
-    def may_be_unheard(self) -> bool:
-        """True for a turn of a chat that has ended before any model answered it."""
-        return bool(self.checks) and self.state in (TaskState.FAILED, TaskState.CANCELLED) and not self.usage.total
-
-    @property
-    def has_history(self) -> bool:
-        """True if this node holds its agent's history, so that any lender of that agent can go on."""
-        return self.checkpoint is not None and self.checkpoint.state is not None
+        """The directories that this node must keep."""
+        roots = [] if self.ended else self.sent_roots
+        if self.files and (self.want_files or self.conversation):  # a diff and a next turn need what was sent
+            roots.append(self.files)
+        roots += filter(None, (self.best_of.start, self.result_files, self.output_files))
+        if self.checkpoint is not None:
+            roots += self.checkpoint.roots
+        roots += filter(None, (self.step.unresolved, self.personal))
+        if self.turn.may_be_unheard:
+            roots += self.attachments
+        return roots
 
     @property
     def choices(self) -> Choices | None:
@@ -601,46 +366,6 @@ class Task(Struct, array_like=True, kw_only=True):
         self.packed_options = pack(options)
         self.memory_prefix = options.memory_prefix
         self.start_in = options.start_in or ""
-
-    def remark(self, id_: str) -> Remark | None:
-        return next((remark for remark in self.remarks if remark.id == id_), None)
-
-    def takes(self, lender: str, run: str, number: int) -> bool:
-        """Return True if the task accepts this checkpoint: a newer one from its last attempt, unless it is DONE."""
-        last = self.attempts[-1] if self.attempts else None
-        is_last = last is not None and (last.run, last.lender) == (run, lender) and number > last.checkpoint
-        return is_last and self.state is not TaskState.DONE
-
-    def keep_checkpoint(self, new: Checkpoint, number: int, *, lender_has_history: bool = False) -> None:
-        """Store a checkpoint whose directories have arrived. Fill its missing parts from the previous checkpoint."""
-        old = self.checkpoint if self.checkpoint and self.checkpoint.coding_agent == new.coding_agent else new
-        state = new.state or (None if lender_has_history else old.state)
-        self.checkpoint = replace(new, changes=new.changes or old.changes, state=state)
-        self.attempts[-1].checkpoint = number
-        if self.want_files:
-            self.result_files = self.checkpoint.changes or changes_of(self.given)
-        if state is not None and not self.batch:
-            self.conversation = self.conversation or self.id
-
-    def keep_work(self, result: TaskResult) -> None:
-        """Store the checkpoint and the conversation's lender from a result, for the next attempt or turn."""
-        attempt = self.attempt_of(result.run)
-        assert attempt is not None, "its lender was given the run"
-        self.attempts[-1].checkpoint = LAST
-        if result.checkpoint is not None:
-            self.keep_checkpoint(result.checkpoint, LAST, lender_has_history=result.conversation_s > 0)
-        elif result.value is not None and not result.error:  # an old lender sends no checkpoint, so ours is stale
-            self.checkpoint = None
-        if result.conversation_s and (result.checkpoint is not None or self.ended):
-            self.conversation, self.keeper = self.conversation or self.id, attempt.lender
-
-    def start_from(self, turn: Task) -> None:
-        """Start from an earlier turn's checkpoint. Omit its changes if this task's `files` already contain them."""
-        if (last := turn.checkpoint) is not None:
-            same = self.files == turn.files and (self.files is None or bool(self.first_turn))
-            start = replace(last, changes=last.changes if same else None, number=0)
-            self.checkpoint = start if start.roots else None
-            self.result_files = start.changes if self.first_turn and self.want_files else None
 
     def left_ms(self, wall_ms: int) -> int:
         """Return the time until the task's deadline. A clock that was set back does not extend it."""
@@ -699,7 +424,7 @@ class Task(Struct, array_like=True, kw_only=True):
     def order(self, wall_ms: int, *, ahead: bool = False) -> TaskOrder:
         """Build the TASK message of the current run, without its permit."""
         left_s = YEAR_S if self.deadline_ms is None else max(1, -(-self.left_ms(wall_ms) // 1000))
-        free, project = self.free, self.project
+        free, project = self.budget.free, self.project
         if project and self.chat and self.chat.checks == "only":
             project = replace(project, check_rounds=0)
         elif project and self.checks == "never":
@@ -728,9 +453,9 @@ class Task(Struct, array_like=True, kw_only=True):
             project=project,
             choices=self.choices,
             remarks=self.remarks,
-            after=(self.given or After()) if self.after else None,
+            after=self.step.outcomes,
             works_on=self.works_on,
-            builds_on=tuple(one.conversation for one in self.builds_on if self.works_on and self.admits(one.swarm)),
+            builds_on=self.change.bases,
             personal=self.personal,
             memory_prefix=self.memory_prefix,
             chat=self.chat,
@@ -746,33 +471,3 @@ class Effect(Struct, frozen=True, array_like=True, kw_only=True):
     run: str
     number: Natural
     done: bool = False
-
-
-def judged_turn(turns: Sequence[Task]) -> Task:
-    """Return the turn whose outcome counts: the last one or, once that is done, the last one with a review."""
-    last = turns[-1]
-    changes = [turn for turn in turns if turn.review is not None]
-    return changes[-1] if changes and last.state is TaskState.DONE and not last.next_turn else last
-
-
-def proposed_by(turns: Sequence[Task]) -> tuple[Proposed, ...]:
-    """Return the conversations with a change to a lender's project among `turns` and the tasks before them."""
-    earlier = [one for turn in turns for one in turn.builds_on]
-    own = [Proposed(turn.swarms[0], turn.conversation) for turn in turns if turn.review is not None]
-    return tuple(dict.fromkeys(earlier + own))[-MAX_BUILDS_ON:]
-
-
-def no_history(turn: str) -> str:
-    """Return the warning for a task that continues `turn`, if that turn left no history."""
-    return f"the agent of task {turn[:8]} left no history of the conversation: it will not remember that turn"
-
-
-def _spent_by(turns: Sequence[Task]) -> int:
-    """Return the cost of these turns, and of the removed ones that they know of."""
-    known = (turn.conversation_limit.spent + turn.micro_usd_spent for turn in turns if turn.conversation_limit)
-    return max((sum(turn.micro_usd_spent for turn in turns), *known))
-
-
-def task_of(run: str) -> str:
-    """The id of the task that a run belongs to."""
-    return run.partition(".")[0]

@@ -33,6 +33,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.spending import NO_USAGE, Allowance, Limits, Usage
 from mesh.protocol.task_events import Reviewed
+from mesh.protocol.work.borrower.attempt import LAST, Attempt, task_of
 from mesh.protocol.work.borrower.borrowing import Borrowing
 from mesh.protocol.work.borrower.lease import BorrowedLease
 from mesh.protocol.work.borrower.live import missing_commands
@@ -51,24 +52,14 @@ from mesh.protocol.work.borrower.notices import (
 )
 from mesh.protocol.work.borrower.offers import NAMED_HAVE_LEFT, ONLY_OWN, ReceivedOffers, Requirements
 from mesh.protocol.work.borrower.queue import Group, Queue, requirements_of
+from mesh.protocol.work.borrower.run_results import error_of, keep_result
 from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import (
-    ENDED,
-    LAST,
-    ORPHANED,
-    SUMMARY,
-    TASKS,
-    Attempt,
-    Effect,
-    Review,
-    Task,
-    task_of,
-)
+from mesh.protocol.work.borrower.task import ENDED, ORPHANED, SUMMARY, TASKS, Effect, Task
 from mesh.protocol.work.borrower.waiters import AttachedClients, Waiters
 from mesh.protocol.work.check_io import CHECKER
 from mesh.protocol.work.commands import PRIORITIES, TaskState
 from mesh.protocol.work.files import Files
-from mesh.protocol.work.messages import MAX_AHEAD, LeaseRefusal, Proposal, ReviewState, TaskCancel, TaskResult
+from mesh.protocol.work.messages import MAX_AHEAD, LeaseRefusal, ReviewState, TaskCancel, TaskResult
 from mesh.protocol.work.permits import with_permit
 from wire import cbor
 from wire.errors import StoreError
@@ -189,7 +180,7 @@ class Tasks(Service):
             return False
         recent = 0 <= self._context.wall_ms(now) - task.ended_ms < CHECKPOINT_WITHIN // MILLISECOND
         saves = self._offers.coding_agent(PeerId(task.lender), task.type)
-        return recent and bool(saves) and task.takes(task.lender, task.run, LAST)
+        return recent and bool(saves) and task.turn.takes(task.lender, task.run, LAST)
 
     def origin(self, turn: Task) -> Task:
         """Return the turn that holds an ended turn's work: itself, or an earlier one if it never reached an agent."""
@@ -207,9 +198,9 @@ class Tasks(Service):
             self._enqueue(task, now)
         for turn in self._store.all_active() if task.ended else ():
             if turn.continues and not turn.attempts and self.origin(turn).id == task.id:
-                turn.start_from(task)
+                turn.turn.start_from(task)
                 turn.keeper = task.keeper or turn.keeper
-                if turn.keeper or turn.has_history:
+                if turn.keeper or turn.turn.has_history:
                     turn.withdraw_warning(Code.NO_HISTORY)
                 if not self.awaits_checkpoint(task, now):
                     self._enqueue(turn, now)
@@ -251,7 +242,7 @@ class Tasks(Service):
 
         if task.blocked or task.comparison:
             return
-        if task.is_all_reserved:
+        if task.budget.is_all_reserved:
             self._await_count(task, now)
             return
         if delay > 0:
@@ -279,8 +270,8 @@ class Tasks(Service):
     def reserve(self, task: Task, *, in_parts: bool = True) -> None:
         """Give a task's run its next part. A task and all its subtasks take their parts from one limit."""
         parents = (one for one in (task, *self._store.ancestors(task)) if one.subtasks and not one.comparison)
-        shared = [self._left_for(task.run, parent) for parent in parents if parent.free != Allowance()]
-        task.reserve(in_parts=in_parts, shared=shared)
+        shared = [self._left_for(task.run, parent) for parent in parents if parent.budget.free != Allowance()]
+        task.budget.reserve(in_parts=in_parts, shared=shared)
 
     def _left_for(self, run: str, parent: Task) -> Limits:
         """Return the rest of a task's limits, without the parts of its other runs and those of its subtasks."""
@@ -290,12 +281,12 @@ class Tasks(Service):
             for part in task.reserved
             if part.run != run and any(one is parent for one in (task, *self._store.ancestors(task)))
         )
-        return Allowance(parent.tokens_left, parent.micro_usd_left).after(sum(held, NO_USAGE))
+        return Allowance(parent.budget.tokens_left, parent.budget.micro_usd_left).after(sum(held, NO_USAGE))
 
     def release(self, task: Task, run: str, now: Instant, out: Outbox) -> None:
         """End the reservation of a run whose lender has reported all that it spent."""
-        waited = task.state is TaskState.QUEUED and task.is_all_reserved
-        if task.release(run):
+        waited = task.state is TaskState.QUEUED and task.budget.is_all_reserved
+        if task.budget.release(run):
             self._store.save(task, now)
             self.count_attempt(task, NO_USAGE, now)
             if waited:
@@ -314,14 +305,14 @@ class Tasks(Service):
                 return
             if task.ended:
                 task.usage += more
-            if task.reserve_for(attempt) or more.total:
+            if task.best_of.reserve_for(attempt) or more.total:
                 self._store.save(task, now)
 
     def count_turns(self, task: Task) -> None:
         """Update what the earlier turns have taken of a conversation's limit. Raises StoreError."""
         if task.conversation_limit is not None and task.continues:
             turns = self._store.search(Search(conversation=task.conversation), COUNTED_TURNS)
-            task.count_turns([turn for turn in turns if turn.id != task.id])
+            task.budget.count_turns([turn for turn in turns if turn.id != task.id])
 
     def may_begin(self, now: Instant, out: Outbox) -> None:
         """Find agents for the tasks that wait, the most urgent first."""
@@ -394,7 +385,7 @@ class Tasks(Service):
     def _why_elsewhere(self, group: Group) -> str:
         """Say why a conversation must leave the lender that has its workspace, if another lender can take it."""
         want, task, keeper = group.want, group.tasks[0], PeerId(group.want.keeper)
-        if not (keeper and task.has_history):
+        if not (keeper and task.turn.has_history):
             return ""
         if task.lease is not None:
             borrowed = self.borrowing.find(task.lease)
@@ -440,7 +431,7 @@ class Tasks(Service):
             )
         if not task.admits(swarm):
             return Coded(Code.CONVERSATION_AWAY, f"its conversation is at {name}, which --to does not name")
-        if gone and not (task.has_history and task.attempts):
+        if gone and not (task.turn.has_history and task.attempts):
             return Coded(
                 Code.CONVERSATION_AWAY,
                 f"its conversation is at {name}, which is not reachable: continue it later, or start a new one",
@@ -505,7 +496,7 @@ class Tasks(Service):
         if task is not None and waits and want.keeper and refusal is not None:
             if refusal.moved_to:
                 self.relocate(task, PeerId(refusal.moved_to), now)
-            elif refusal.gone and task.has_history:
+            elif refusal.gone and task.turn.has_history:
                 self._leave_lender(task, "no longer has it", now, out)
             elif refusal.gone:
                 name = self._context.name_of_peer(PeerId(want.keeper))
@@ -560,8 +551,9 @@ class Tasks(Service):
         swarm, wall_ms = context.name_of_peer(borrowed.lender), context.wall_ms(now)
         works_on = self._offers.works_on(borrowed.lender, task.type)
         if works_on and not borrowed.run:
-            task.works_on, task.swarms = True, (context.swarm_of(borrowed.lender) or NOBODY,)
-            task.batch, task.conversation = False, task.conversation or task.id
+            task.change.begin_at(context.swarm_of(borrowed.lender) or NOBODY)
+            task.turn.open_conversation()
+            task.batch = False
         with suppress(StoreError):  # a cancelled turn may have reported since; else the count at submission holds
             self.count_turns(task)
         if (tools := self._gets_project_tools(task, borrowed.lender, now)) != task.options.project_tools:
@@ -580,7 +572,7 @@ class Tasks(Service):
         self.borrowing.start(borrowed, task.run, out)
         self._offer_files(task)
         self.reserve(task, in_parts=(in_parts := self._direct.knows(borrowed.lender, Feature.ALLOWANCES)))
-        order = replace(order, allowance=task.allowance if in_parts else None)
+        order = replace(order, allowance=task.budget.allowance if in_parts else None)
         self._store.save(task, now)
         if task.keeper or task.checkpoint or task.reserved or task.works_on:
             self._store.commit(now, out)  # else a crash could repeat the turn, or its cost
@@ -670,8 +662,8 @@ class Tasks(Service):
     def finish(self, task: Task, stay: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
         """Process the result of a run, after its files have arrived."""
         current, good = result.run == task.run, not (result.error or result.lost)
-        if good or task.takes(stay.lender, result.run, LAST):
-            task.keep_work(result)
+        if good or task.turn.takes(stay.lender, result.run, LAST):
+            task.turn.keep_work(result)
             self._store.save(task, now)
         if result.lost and not (current and task.state is TaskState.RUNNING):
             if self.queue.group_of(task) is not None:  # it may need another lender now
@@ -700,17 +692,17 @@ class Tasks(Service):
             self._again(task, result.error, 0, now, out)
             if task.keeper and not task.ended:
                 self._leave_lender(task, "lacks what the project needs", now, out)
-        elif result.error and task.retries > 0 and not task.used_up:
+        elif result.error and task.retries > 0 and not task.budget.used_up:
             task.retries, task.lost = task.retries - 1, 0
             self._again(task, result.error, self._backoff(task, result.retry_after_s), now, out)
         else:
-            _keep_result(task, stay, result)
+            keep_result(task, stay, result)
             self._keep_for_user(task, stay, result, now)
             if good and task.works_on and result.proposal is not None:
-                _keep_proposal(task, stay, result.proposal)
+                task.change.propose(stay.lender, result.proposal)
                 self._store.save_event(task, Reviewed(state=ReviewState.WAITING.value))
             task.value_only = not self._direct.knows(PeerId(stay.lender), Feature.BYTES)
-            self._end(task, TaskState.DONE if good else TaskState.FAILED, task.explained(result), now, out)
+            self._end(task, TaskState.DONE if good else TaskState.FAILED, error_of(task, result), now, out)
         if borrowed is not None:
             self._free(borrowed, run, result if current else None, now, out)
         if borrowed is None or not borrowed.ahead or not task.ended:  # else no agent is free, and no other task waits
@@ -718,7 +710,7 @@ class Tasks(Service):
 
     def _has_other_lender(self, task: Task) -> bool:
         """Return True if another suitable lender is left. A conversation can go there only with its history."""
-        want = requirements_of(replace(task, keeper="") if task.has_history else task)
+        want = requirements_of(replace(task, keeper="") if task.turn.has_history else task)
         return task.lease is None and bool(self._offers.candidates(want).keys() - set(want.failed))
 
     def _keep_for_user(self, task: Task, attempt: Attempt, result: TaskResult, now: Instant) -> None:
@@ -727,7 +719,7 @@ class Tasks(Service):
         if attempt.started_ms <= result.ended_ms < self._context.wall_ms(now) - LATE_MS:
             task.finished_ms = result.ended_ms
         if not result.error:
-            task.decided_alone = tuple(text for id_, text in live.asked.items() if task.remark(id_) is None)
+            task.decided_alone = tuple(text for id_, text in live.asked.items() if task.turn.remark(id_) is None)
         if task.repo and task.project is None and not task.works_on and (names := missing_commands(live.lines())):
             task.warn(Code.NO_PROJECT_SETTINGS, NO_SETTINGS.format(", ".join(names[:NAMED_COMMANDS])))
 
@@ -817,9 +809,13 @@ class Tasks(Service):
             return Coded(Code.ATTEMPTS_LOST, "several attempts in a row ended without an answer, the last one")
         if task.lease is not None and self.borrowing.find(task.lease) is None:
             return LEASE_ENDED
-        if task.micro_usd_left == 0:
-            return Coded(task.limit_code, "it has no money left for another attempt")
-        return Coded(Code.OUT_OF_TOKENS, "it has no tokens left for another attempt") if task.tokens_left == 0 else ""
+        if task.budget.micro_usd_left == 0:
+            return Coded(task.budget.limit_code, "it has no money left for another attempt")
+        return (
+            Coded(Code.OUT_OF_TOKENS, "it has no tokens left for another attempt")
+            if task.budget.tokens_left == 0
+            else ""
+        )
 
     # the end of a task
 
@@ -845,7 +841,7 @@ class Tasks(Service):
             task.heard = tuple(remark.id for remark in task.remarks if remark.id in (*live.heard, *task.heard))
         self._step(task, state, out, **({"why": logged[:SUMMARY]} if error else {}))
         task.leave(error or state.lower(), task.finished_ms or wall_ms)
-        task.prompt = task.whole_prompt if task.conversation_id else ""
+        task.prompt = task.turn.whole_prompt if task.turn.conversation_id else ""
         task.error, task.error_code = str(error), code_in(error)
         task.ended_ms, task.input, task.given, task.chat = wall_ms, b"", None, None
         task.news = b""
@@ -861,21 +857,3 @@ class Tasks(Service):
             self.terminate(child, TaskState.CANCELLED, ORPHANED, now, out)
         out.notify(TaskEnded(task))
         self.waiters.changed(task, now, out)
-
-
-def _keep_proposal(task: Task, attempt: Attempt, proposal: Proposal) -> None:
-    same = {name: getattr(proposal, name) for name in ("expires_ms", "files", "added", "removed", "cut", "check")}
-    task.review = Review(id=proposal.review, lender=attempt.lender, warnings=proposal.warnings, **same)
-    task.diff = proposal.diff
-
-
-def _keep_result(task: Task, attempt: Attempt, result: TaskResult) -> None:
-    task.value, task.exit_status, task.check = result.value, result.exit_status, result.check
-    task.result_files = result.files or (task.result_files if task.checkpoint or task.given else None)
-    task.heard, task.commit = result.heard, result.commit
-    task.output, task.output_files = result.output, result.output_files
-    task.exact = result.output is None and result.output_files is None
-    if result.warning:
-        task.warn(Code.LENDER_WARNING, f"its lender says: {result.warning}")
-    if result.conversation_s:
-        task.conversation, task.keeper = task.conversation or task.id, attempt.lender

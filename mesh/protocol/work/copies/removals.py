@@ -168,7 +168,7 @@ class Removals(Service):
     def _turns(self, conversation: str) -> list[Task]:
         """Return the turns of a conversation. Its first turn may lack the conversation's id."""
         first = self._store.get(conversation)
-        is_first = first is not None and not first.conversation_id
+        is_first = first is not None and not first.turn.conversation_id
         return self._store.search(Search(conversation=conversation), ALL) + ([first] if first and is_first else [])
 
     # at this node
@@ -231,7 +231,7 @@ class Removals(Service):
             turns = self._turns(conversation)
             newest = next((turn for turn in turns if turn.id not in removed and turn.conversation_limit), None)
             if newest is not None and (whole := self._store.whole(newest)) is not None:
-                whole.count_removed(turns, removed)
+                whole.budget.count_removed(turns, removed)
                 self._store.save(whole, now)
 
     def _requests_for(self, removal: _Removal, tasks: list[Task], now: Instant) -> Iterator[Request]:

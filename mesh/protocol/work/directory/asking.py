@@ -199,7 +199,7 @@ class Asking(Service):
 
     def _known(self, earlier: Sequence[Task], text: str, asker: Task | None, project: OfferedProject) -> Task | None:
         """Return the question with these words, unless they are to be asked anew."""
-        known = next((task for task in earlier if task.whole_prompt == text), None)
+        known = next((task for task in earlier if task.turn.whole_prompt == text), None)
         if known is None or not known.ended:
             return known
         if known.state is TaskState.DONE and known.commit == project.commit and known.commit.isalnum():  # not -dirty
@@ -232,7 +232,7 @@ class Asking(Service):
             conversation_usd=asked.conversation_usd if asker is None else None,
         )
         question = self._submission.question(options, project.name, conversation, asker, now, out)
-        self._show(question, Asked(id=question.id, project=project.name, text=question.whole_prompt), now, out)
+        self._show(question, Asked(id=question.id, project=project.name, text=question.turn.whole_prompt), now, out)
         self._watch(question, now, now, out)
         return question
 

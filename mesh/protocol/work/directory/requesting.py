@@ -156,7 +156,7 @@ class Requesting(Service):
             return None
         turn = last_turn(self._store, known)
         is_judged = turn.state is TaskState.DONE and not (turn.review and turn.review.state is ReviewState.EXPIRED)
-        is_same = is_judged and known.whole_prompt == request.words
+        is_same = is_judged and known.turn.whole_prompt == request.words
         return known if turn.is_open or is_same or (request.asker and known.id in request.asker.requests) else None
 
     def _is_allowed(self, request: _Request, now: Instant, out: Outbox) -> bool:

@@ -20,13 +20,12 @@ from typing import Annotated
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from mesh.protocol.agent_io import Command, Project, changes_of
+from mesh.protocol.agent_io import Command, Project
 from mesh.protocol.commands import FailureKind, ServiceOperation, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, OnNotice, Service
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.spending import NO_USAGE
 from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
 from mesh.protocol.work.borrower.derivation import clear_settings, derive
 from mesh.protocol.work.borrower.notices import TaskCompares, TaskEnded
@@ -145,7 +144,7 @@ class BestOf(Service):
         project = task.project or Project()
         if not (project.setup or project.image or project.hosts or project.tools):
             return True
-        trial = self._checks.of(task, "the set-up", task, changes_of(task.given), now, out, only_setup=True)
+        trial = self._checks.of(task, "the set-up", task, task.step.changes, now, out, only_setup=True)
         if not trial.ended:
             self._waiting.setdefault(trial.id, {})[task.id] = task
         elif trial.state is not TaskState.DONE and trial.code != Code.NO_SANDBOX:
@@ -154,24 +153,19 @@ class BestOf(Service):
         return trial.ended and not task.ended
 
     def _make_attempts(self, task: Task, comparison: Comparison, now: Instant, out: Outbox) -> None:
-        """Create the attempts.
-
-        They share the task's limits evenly. The deadline moves to them, so that one slow attempt does not fail the
-        task.
-        """
+        """Create the attempts. They share the task's limits evenly."""
         count, attempts = comparison.best_of, []
         lenders = {type_: cycle(self._lenders(task, type_)) for type_ in comparison.types}
         for number, type_ in enumerate(islice(cycle(comparison.types), count), 1):
             id_ = self._context.rng.bytes(16).hex()
-            clear_settings(attempt := replace(task, id=id_, key=id_, type=type_, prefers=next(lenders[type_])))
-            attempt.parent, attempt.in_plan, attempt.name = task.id, "", f"{task.name[:50]} attempt {number}".strip()
-            attempt.is_attempt, attempt.reuses_key, attempt.remarks, attempt.comparison = True, False, (), None
+            attempt = replace(task, id=id_, key=id_, type=type_, reuses_key=False, remarks=())
+            clear_settings(attempt)
+            attempt.best_of.become_attempt(task, number, next(lenders[type_]))
             derive(Derived.ATTEMPT, attempt, task, count)
             attempts.append(attempt)
         for attempt in attempts:
             self._tasks.add(attempt, now, out)
-        comparison.candidates = tuple(Candidate(task=one.id, type=one.type) for one in attempts)
-        comparison.start, task.subtasks, task.deadline_ms = changes_of(task.given), task.subtasks + count, None
+        task.best_of.begin(attempts)
         self._context.timers.cancel(("deadline", task.id))
         self._store.save(task, now)
         self._tasks.may_begin(now, out)
@@ -277,7 +271,7 @@ class BestOf(Service):
         while (winner := comparison.winner) is not None:
             found = self._store.get(winner.task)
             if (attempt := found and self._store.whole(found)) is not None:
-                if not comparison.best_of:
+                if task.best_of.is_check:
                     self._follow(task, attempt)
                 for name in _RESULT:
                     setattr(task, name, getattr(attempt, name))
@@ -285,9 +279,7 @@ class BestOf(Service):
                 task.warn(Code.UNCHECKED, _doubt(comparison, winner))
                 break
             winner.verdict, winner.why = Verdict.NO_RESULT, "its task was removed"
-        if task.subtask_tokens:  # the usage of its attempts counts as its own
-            task.usage = sum((one.usage for one in comparison.candidates), NO_USAGE)
-            task.subtask_tokens = task.subtask_micro_usd = 0
+        task.best_of.take_usage()
         if winner is not None:
             self._tasks.terminate(task, TaskState.DONE, "", now, out)
         else:

@@ -34,7 +34,7 @@ class Budgets:
             if other is None or not other.is_open:  # a step in review keeps its budget, as it may be sent back
                 free, reserved = free - self.spent_by(step), reserved + self.reserved_by(step)
             elif not other.blocked:
-                free -= step.earlier_micro_usd + max(other.max_micro_usd or 0, other.micro_usd_spent)
+                free -= step.earlier_micro_usd + max(other.max_micro_usd or 0, other.budget.micro_usd_spent)
                 reserved += step.earlier_reserved_micro_usd
             elif other is task or not (later.isdisjoint(step.needs) or other.before_acceptance):
                 later.add(step.name)
@@ -50,12 +50,12 @@ class Budgets:
     def spent_by(self, step: Step) -> int:
         """Return the millionths of a dollar that all turns of a step have spent."""
         task = self._still_counting(step)
-        return step.earlier_micro_usd + (step.micro_usd if task is None else task.micro_usd_spent)
+        return step.earlier_micro_usd + (step.micro_usd if task is None else task.budget.micro_usd_spent)
 
     def reserved_by(self, step: Step) -> int:
         """Return what the attempts of a step may have spent beyond that, and have not reported."""
         task = self._still_counting(step)
-        own = step.reserved_micro_usd if task is None else task.micro_usd_reserved
+        own = step.reserved_micro_usd if task is None else task.budget.micro_usd_reserved
         return step.earlier_reserved_micro_usd + own
 
     def _still_counting(self, step: Step) -> Task | None:

@@ -26,8 +26,9 @@ from mesh.protocol.work.borrower.notices import TaskBlocked, TaskEnded, TaskRevi
 from mesh.protocol.work.borrower.resolutions import some_paths
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.submission import MAX_BYTES
-from mesh.protocol.work.borrower.task import Combination, Review, Task, judged_turn, proposed_by
+from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.tasks import Tasks
+from mesh.protocol.work.borrower.views.review import Review, judged_turn
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.messages import MAX_VALUE, ReviewState
 from mesh.protocol.work.plans.budgets import Budgets
@@ -240,10 +241,8 @@ class Dependencies(Service):
                 task.check = check.check
         if needs_agent:
             self.on_release(task)
-        task.blocked, task.given = False, After(earlier, combined.changes, conflicts)
-        task.result_files, task.builds_on = combined.changes, proposed_by(turns)
-        if combined.conflicts or warnings:
-            task.combination = Combination(changes=combined.changes, conflicts=combined.conflicts, warnings=warnings)
+        task.step.unblock(After(earlier, combined.changes, conflicts), combined.conflicts, warnings)
+        task.change.build_on(turns)
         if needs_agent:
             self._tasks.unblock(task, now, out)
         else:
@@ -279,7 +278,7 @@ class Dependencies(Service):
         shown = _beginning(answer, max(room // 2, room - len(diff)))
         rest = room - len(shown.encode())
         cut = len(answer) > len(shown.encode()) or len(diff) > rest or turn.output_files is not None
-        cut |= turn.review is not None and turn.review.cut
+        cut |= turn.change.is_cut
         return Earlier(turn.id, turn.name, turn.at, shown, _beginning(diff, rest), cut)
 
 

@@ -229,7 +229,7 @@ class Plans(Service):
     def _on_charged(self, notice: TaskCharged, now: Instant, out: Outbox) -> None:
         plan = self._plans.get(notice.task.in_plan)
         if plan and (step := next((one for one in plan.steps if one.task == notice.task.id), None)):
-            step.micro_usd = notice.task.micro_usd_spent
+            step.micro_usd = notice.task.budget.micro_usd_spent
             self._save(plan, now, out)
 
     def _on_removed(self, notice: TasksRemoved, now: Instant, out: Outbox) -> None:
@@ -268,13 +268,13 @@ class Plans(Service):
             step.change = next((turn.id for turn in reversed(turns) if turn.review), step.change)
             step.review = None
             step.task = last.id
-            step.earlier_micro_usd += sum(turn.micro_usd_spent for turn in before)
-            step.earlier_reserved_micro_usd += sum(turn.micro_usd_reserved for turn in before)
+            step.earlier_micro_usd += sum(turn.budget.micro_usd_spent for turn in before)
+            step.earlier_reserved_micro_usd += sum(turn.budget.micro_usd_reserved for turn in before)
             if last.ended:
                 doubt = "; ".join(last.own_warnings) if last.comparison or last.merges else ""  # about its check
                 step.state, step.swarm, step.error = last.state, last.at, (last.error or doubt)[: 3 * SUMMARY]
                 step.warnings = _warnings(last)
-                step.micro_usd, step.reserved_micro_usd = last.micro_usd_spent, last.micro_usd_reserved
+                step.micro_usd, step.reserved_micro_usd = last.budget.micro_usd_spent, last.budget.micro_usd_reserved
             if last.state is TaskState.DONE and step.change:
                 self._note_review(step, last if last.review else self._store.get(step.change))
 

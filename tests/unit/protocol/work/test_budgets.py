@@ -174,7 +174,7 @@ def test_a_conversation_that_begins_again_does_not_get_what_an_unanswered_attemp
     cut_off(sim, "beta")
     ask(sim, "alpha", TaskStop(task=first["id"]))
     again = submit(sim, settings_of=first["id"])
-    assert sim.node("alpha").services.find(TaskStore).get(again["id"]).micro_usd_left == 500_000
+    assert sim.node("alpha").services.find(TaskStore).get(again["id"]).budget.micro_usd_left == 500_000
 
 
 def test_removing_the_newest_turn_does_not_refill_the_budget():

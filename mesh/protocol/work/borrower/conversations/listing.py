@@ -86,7 +86,7 @@ class ConversationList(Service):
         before = operation.before
         while found := self._store.search(Search(last_turn=True, origin=operation.origin, before=before), PAGE):
             for candidate in filter(_is_listed, found):
-                turns = self._turns(candidate.conversation_id)
+                turns = self._turns(candidate.turn.conversation_id)
                 if turns and turns[-1].id == candidate.id:
                     yield turns
             before = found[-1].number
@@ -100,8 +100,10 @@ class ConversationList(Service):
             if turn.number <= after or room < 0:
                 break
             whole = (self._store.whole(turn) if operation.results else None) or turn
-            rows.append({**self._answers.row(whole, now, results=operation.results), "prompt": turn.whole_prompt})
-            room -= len(whole.value or b"") + len(turn.whole_prompt)
+            rows.append(
+                {**self._answers.row(whole, now, results=operation.results), "prompt": turn.turn.whole_prompt}
+            )
+            room -= len(whole.value or b"") + len(turn.turn.whole_prompt)
         result = cast(results.ConversationTurns, self._row(turns, now))
         result["turns"] = rows[::-1]
         requested = (turn for one in requests_of(self._store, turns) for turn in self._store.with_next_turns(one))
@@ -122,7 +124,7 @@ class ConversationList(Service):
         if turns := self._turns(beginning):
             return turns
         task = self._answers.find(beginning)
-        if turns := self._turns(task.conversation_id or task.id):
+        if turns := self._turns(task.turn.conversation_id or task.id):
             return turns
         raise Refused(FailureKind.USAGE, f"task {task.id[:8]} is in no conversation: see `zenmesh task show`")
 
@@ -138,7 +140,7 @@ class ConversationList(Service):
         worked = next((turn for turn in reversed(turns) if turn.result_files and turn.files), None)
         title = " ".join(first.summary.split())
         return {
-            "id": last.conversation_id,
+            "id": last.turn.conversation_id,
             "title": shortened(title, TITLE),
             "repository": last.repository or None,
             "type": last.type,
@@ -155,5 +157,4 @@ class ConversationList(Service):
 
 def _is_listed(last_turn: Task) -> bool:
     """Return False for plan steps, attempts, checks and questions. They are listed only once they are continued."""
-    is_check = last_turn.comparison is not None and not last_turn.comparison.best_of
-    return not (last_turn.in_plan or last_turn.is_attempt or is_check or last_turn.asked)
+    return not (last_turn.in_plan or last_turn.is_attempt or last_turn.best_of.is_check or last_turn.asked)

@@ -9,7 +9,8 @@ import msgspec
 from mesh.protocol.task_events import escaped
 from mesh.protocol.work.borrower.answers import Row, output_of
 from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import Task, judged_turn
+from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.borrower.views.review import judged_turn
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.messages import MAX_VALUE, ReviewState
 
@@ -46,7 +47,7 @@ def outcome_of(request: Task, turn: Task) -> Row:
         "diff": turn.diff[:MAX_DIFF] + "\n(shortened)" * (len(turn.diff) > MAX_DIFF or bool(review and review.cut)),
     }
     state = without_review if review is None else review.state.value
-    head: Row = {"project": request.requested, "request": request.whole_prompt, "state": state}
+    head: Row = {"project": request.requested, "request": request.turn.whole_prompt, "state": state}
     return head | {name: escaped(text) for name, text in details.items() if text}
 
 

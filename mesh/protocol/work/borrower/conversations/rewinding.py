@@ -51,22 +51,22 @@ class Rewinding(Service):
 
     def _rewind(self, request_id: int, operation: RewindConversation, now: Instant, out: Outbox) -> None:
         target = self._answers.find(operation.task)
-        if not target.conversation_id:
+        if not target.turn.conversation_id:
             raise Refused(FailureKind.USAGE, f"task {target.id[:8]} is in no conversation")
-        last = next(iter(self._store.search(Search(conversation=target.conversation_id), 1)), target)
+        last = next(iter(self._store.search(Search(conversation=target.turn.conversation_id), 1)), target)
         self._check(self._tasks.origin(target), last, now)
         turn = self._turn(target, last, now)
         self._store.add(turn, now)
         self._answers.reply(request_id, self._answers.row(turn, now), now, out)
 
     def _check(self, target: Task, last: Task, now: Instant) -> None:
-        lacks_history = last.keeper and not target.has_history
+        lacks_history = last.keeper and not target.turn.has_history
         rules = {
             f"task {last.id[:8]} has not ended": not last.ended,
             "it changes a project of its lender": last.works_on,
             "it is a step of a plan": last.in_plan,
             f"the files of task {target.id[:8]} are older than 7 days": not self._store.has_files(target, now),
-            f"task {target.id[:8]} has left no history: choose another turn": lacks_history and last.has_history,
+            f"task {target.id[:8]} has left no history: choose another turn": lacks_history and last.turn.has_history,
             "its history stays with its lender, who has only the newest": lacks_history,
         }
         if why := next((rule for rule, broken in rules.items() if broken), ""):
@@ -80,7 +80,7 @@ class Rewinding(Service):
         turn.files, turn.want_files, turn.combination = target.files, target.want_files, target.combination
         turn.personal = last.personal if self._store.has_files(last, now) else None  # for `task say`
         turn.first_turn = (target.first_turn or target.id) if target.files else ""
-        turn.start_from(self._tasks.origin(target))
+        turn.turn.start_from(self._tasks.origin(target))
         turn.result_files = target.result_files
         # A record has an outcome only beside the commands that gave it, and this turn has those of the last one.
         turn.check = target.check if turn.project == target.project else None

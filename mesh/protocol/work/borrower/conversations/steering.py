@@ -124,15 +124,15 @@ class Steering(Service):
 
     def _known(self, turns: list[Task], id_: str) -> Task | None:
         """Return the turn that already has the remark with this id, if any."""
-        known = self._store.with_key(id_) or next((turn for turn in turns if turn.remark(id_)), None)
-        if known is not None and known.next_turn and known.remark(id_) and id_ not in known.heard:
+        known = self._store.with_key(id_) or next((turn for turn in turns if turn.turn.remark(id_)), None)
+        if known is not None and known.next_turn and known.turn.remark(id_) and id_ not in known.heard:
             return self._store.get(known.next_turn) or known
         return known
 
     def _answer(self, request_id: int, operation: TaskAnswer, now: Instant, out: Outbox) -> None:
         turns = self._turns(operation.task)
         task, question = turns[0], self._store.question(turns[0])
-        given = next(((turn, one) for turn in turns if (one := turn.remark(operation.id or ""))), None)
+        given = next(((turn, one) for turn in turns if (one := turn.turn.remark(operation.id or ""))), None)
         if self._consents.is_answered_by(task, operation):
             self._consents.answer(task, operation, now, out)
         elif given is not None:

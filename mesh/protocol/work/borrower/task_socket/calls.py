@@ -22,10 +22,11 @@ from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.answers import Refused, refusable
+from mesh.protocol.work.borrower.attempt import task_of
 from mesh.protocol.work.borrower.operations import TaskOperations
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.submission import Submission, subtask_keys
-from mesh.protocol.work.borrower.task import Task, task_of
+from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.task_socket.deadlocks import Deadlocks
 from mesh.protocol.work.commands import (
     TaskEvents,

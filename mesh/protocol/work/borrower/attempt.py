@@ -1,0 +1,33 @@
+"""One attempt at a task, as its borrower stores it."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from mesh.protocol.messages import Natural
+from mesh.protocol.spending import NO_USAGE, Usage
+
+LAST = 1 << 32  # the checkpoint number of a final result: above all others
+
+
+class Attempt(Struct, array_like=True, kw_only=True):
+    """One run at one lender. A run that moves gets another entry."""
+
+    run: str
+    lender: str
+    swarm: str
+    agent: str
+    started_ms: Natural
+    ended_ms: Natural = 0
+    cause: str = ""  # why the attempt ended
+    usage: Usage = NO_USAGE  # of the run, at earlier lenders too
+    answered: bool = False  # its result has been processed
+    failed: bool = False  # the agent reported an error, or died
+    checkpoint: Natural = 0  # the number of this attempt's last checkpoint; LAST once its result is here
+    unfit: bool = False  # its pool lacks what the project needs
+    cause_code: str = ""
+
+
+def task_of(run: str) -> str:
+    """The id of the task that a run belongs to."""
+    return run.partition(".")[0]

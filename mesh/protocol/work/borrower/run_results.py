@@ -1,0 +1,44 @@
+"""Takes the result of a task's last run into its record."""
+
+from __future__ import annotations
+
+from mesh.protocol.work.borrower.attempt import Attempt
+from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.messages import TaskResult
+from zenmesh.codes import Code, Coded
+from zenmesh.common.old_sentences import recognise
+
+OF_LENDERS = (Code.OUT_OF_TOKENS, Code.OUT_OF_DOLLARS)  # the codes that a result may give its task
+
+
+def keep_result(task: Task, attempt: Attempt, result: TaskResult) -> None:
+    task.value = result.value
+    task.exit_status = result.exit_status
+    task.check = result.check
+    task.heard = result.heard
+    task.commit = result.commit
+    task.output = result.output
+    task.output_files = result.output_files
+    task.exact = result.output is None and result.output_files is None
+    if result.files or not (task.checkpoint or task.given):  # else the changes that it has saved or was given stand
+        task.result_files = result.files
+    if result.warning:
+        task.warn(Code.LENDER_WARNING, f"its lender says: {result.warning}")
+    if result.conversation_s:
+        task.turn.stay_with(attempt.lender)
+
+
+def error_of(task: Task, result: TaskResult) -> str:
+    """Return the error of a result with its code. The lender does not know which option has set her limit."""
+    if not result.error:
+        return ""
+    code = result.error_code or recognise("error", result.error)
+    if code == Code.OUT_OF_DOLLARS and task.budget.is_bound_by_conversation:
+        return Coded(Code.CONVERSATION_LIMIT, "the conversation reached its limit in dollars (--conversation-usd)")
+    if code in OF_LENDERS:
+        return Coded(code, result.error)
+    if result.unfit:
+        return Coded(Code.POOL_UNFIT, result.error)
+    if result.check is not None and result.check.exit_status:
+        return Coded(Code.CHECK_FAILED, result.error)
+    return Coded(Code.RUN_FAILED, result.error)

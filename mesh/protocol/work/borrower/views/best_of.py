@@ -1,0 +1,86 @@
+"""A task that makes several attempts and takes the best. Each attempt is a task of its own."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Protocol
+
+from mesh.protocol.agent_io import After, changes_of
+from mesh.protocol.spending import NO_USAGE, Usage
+from mesh.protocol.work.borrower.attempt import task_of
+from mesh.protocol.work.borrower.views.budget import Reservation
+from mesh.protocol.work.comparison import Candidate, Comparison
+
+
+class Record(Protocol):
+    """The part of a task that a best-of uses."""
+
+    id: str
+    type: str
+    name: str
+    parent: str
+    in_plan: str
+    given: After | None
+    deadline_ms: int | None
+    comparison: Comparison | None
+    is_attempt: bool
+    prefers: str
+    subtasks: int
+    usage: Usage
+    subtask_tokens: int
+    subtask_micro_usd: int
+    reserved: tuple[Reservation, ...]
+
+
+class BestOf:
+    """A task's view of its comparison, or of the comparison in which it is an attempt."""
+
+    def __init__(self, task: Record) -> None:
+        self._task = task
+
+    @property
+    def is_check(self) -> bool:
+        """True if it compares tasks that were given to it, as `task check` does."""
+        comparison = self._task.comparison
+        return comparison is not None and not comparison.best_of
+
+    @property
+    def start(self) -> bytes | None:
+        """The root of the changes that all its attempts began with."""
+        comparison = self._task.comparison
+        return None if comparison is None else comparison.start
+
+    def become_attempt(self, parent: Record, number: int, lender: str) -> None:
+        """Turn this copy of `parent` into one of its attempts, which prefers `lender`."""
+        task = self._task
+        task.name = f"{parent.name[:50]} attempt {number}".strip()
+        task.parent = parent.id
+        task.is_attempt = True
+        task.prefers = lender
+        task.in_plan = ""
+        task.comparison = None
+
+    def begin(self, attempts: Sequence[Record]) -> None:
+        """Note its attempts. The deadline moves to them, so that one slow attempt does not fail the task."""
+        task = self._task
+        assert task.comparison is not None, "only a best-of has attempts"
+        task.comparison.candidates = tuple(Candidate(task=one.id, type=one.type) for one in attempts)
+        task.comparison.start = changes_of(task.given)
+        task.subtasks += len(attempts)
+        task.deadline_ms = None
+
+    def reserve_for(self, attempt: Record) -> bool:
+        """Hold the reservations that an ended attempt still has. Return False if nothing changes."""
+        before = self._task.reserved
+        of_others = [one for one in before if task_of(one.run) != attempt.id]
+        self._task.reserved = (*of_others, *attempt.reserved)
+        return self._task.reserved != before
+
+    def take_usage(self) -> None:
+        """Count the usage of its attempts as its own, and no longer as that of subtasks."""
+        task = self._task
+        if task.comparison is None or not task.subtask_tokens:
+            return
+        task.usage = sum((one.usage for one in task.comparison.candidates), NO_USAGE)
+        task.subtask_tokens = 0
+        task.subtask_micro_usd = 0

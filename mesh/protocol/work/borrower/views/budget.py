@@ -1,0 +1,256 @@
+"""A task's budget: its limits, what it has spent, and what is reserved for runs that have not reported."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator, Sequence
+from typing import Protocol
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from mesh.protocol.messages import Natural
+from mesh.protocol.spending import MAX_TOKENS, Allowance, Limits, Usage, dollars
+from mesh.protocol.work.borrower.attempt import Attempt
+from mesh.protocol.work.commands import TaskState
+from mesh.protocol.work.comparison import Comparison
+from zenmesh.codes import Code, Coded
+
+
+class Reservation(Struct, frozen=True, array_like=True):
+    """The amount that a run was allowed to spend, and has not reported. It lasts until the run's final count."""
+
+    run: str
+    tokens: Natural = 0
+    micro_usd: Natural = 0
+
+
+class ConversationLimit(Struct, frozen=True, array_like=True):
+    """The limit of all turns of a conversation, and what the turns before this one have taken of it."""
+
+    micro_usd: Natural
+    spent: Natural = 0
+    reserved: Natural = 0
+
+
+class Record(Protocol):
+    """The part of a task that its budget uses."""
+
+    id: str
+    state: TaskState
+    run: str
+    max_tokens: int | None
+    max_micro_usd: int | None
+    conversation_limit: ConversationLimit | None
+    usage: Usage
+    subtask_tokens: int
+    subtask_micro_usd: int
+    reserved: tuple[Reservation, ...]
+    comparison: Comparison | None
+
+    def attempt_of(self, run: str) -> Attempt | None: ...
+
+
+class Budget:
+    """A task's view of its limits. None means that there is no limit."""
+
+    def __init__(self, task: Record) -> None:
+        self._task = task
+
+    # what is left
+
+    @property
+    def tokens_left(self) -> int | None:
+        task = self._task
+        if task.max_tokens is None:
+            return None
+        return max(0, task.max_tokens - task.usage.total - task.subtask_tokens)
+
+    @property
+    def micro_usd_left(self) -> int | None:
+        limits = self._own_left, self._conversation_left
+        return min((left for left in limits if left is not None), default=None)
+
+    @property
+    def _own_left(self) -> int | None:
+        if (most := self._task.max_micro_usd) is None:
+            return None
+        return max(0, most - self.micro_usd_spent)
+
+    @property
+    def _conversation_left(self) -> int | None:
+        if (limit := self._task.conversation_limit) is None:
+            return None
+        return max(0, limit.micro_usd - limit.spent - limit.reserved - self.micro_usd_spent)
+
+    @property
+    def micro_usd_spent(self) -> int:
+        return self._task.usage.micro_usd + self._task.subtask_micro_usd
+
+    @property
+    def micro_usd_reserved(self) -> int:
+        return sum(one.micro_usd for one in self._task.reserved)
+
+    @property
+    def free(self) -> Allowance:
+        """The part of its limits that is neither spent nor reserved for an earlier run."""
+        left = Allowance(self.tokens_left, self.micro_usd_left)
+        if not (held := self._held):
+            return left
+        free = left.after(Usage(sum(one.tokens for one in held), micro_usd=sum(one.micro_usd for one in held)))
+        return Allowance(free.tokens, free.micro_usd)
+
+    @property
+    def used_up(self) -> str:
+        """The spending limit that the task has reached, as text. Empty if it has reached none."""
+        task = self._task
+        if task.conversation_limit is not None and self._conversation_left == 0:
+            return dollars(task.conversation_limit.micro_usd)
+        if task.max_micro_usd is not None and self._own_left == 0:
+            return dollars(task.max_micro_usd)
+        if self.tokens_left == 0:
+            return f"{task.max_tokens} tokens"
+        return ""
+
+    @property
+    def limit_code(self) -> Code:
+        """The code of the limit in `used_up`."""
+        if self._conversation_left == 0:
+            return Code.CONVERSATION_LIMIT
+        if self._own_left == 0:
+            return Code.OUT_OF_DOLLARS
+        return Code.OUT_OF_TOKENS
+
+    @property
+    def is_bound_by_conversation(self) -> bool:
+        """True if the conversation's limit in dollars is reached no later than the task's own."""
+        return self._conversation_left is not None and self._conversation_left == self.micro_usd_left
+
+    def warnings(self) -> Iterator[Coded]:
+        task = self._task
+        for one in self._held:
+            if task.state is TaskState.CANCELLED and (one.run == task.run or task.comparison):
+                continue  # its final count is on the way
+            attempt = task.attempt_of(one.run)
+            where = "an attempt" if attempt is None else f"the attempt at {attempt.swarm}"
+            text = f"{where} may have spent {_amount(one)} more than it has reported, so that stays reserved"
+            yield Coded(Code.LIMIT_RESERVED, text)
+        if (limit := task.conversation_limit) and self._conversation_left == 0:
+            text = f"the conversation has used its {dollars(limit.micro_usd)}"
+            if limit.reserved:
+                text += f", with {dollars(limit.reserved)} reserved for an earlier turn"
+            yield Coded(Code.CONVERSATION_LIMIT, f"{text}: raise --conversation-usd to go on")
+
+    # reservations
+
+    @property
+    def is_all_reserved(self) -> bool:
+        """True if no new run could spend anything before an earlier one has reported."""
+        if not self._task.reserved or self.used_up:
+            return False
+        return self.free.tokens == 0 or self.free.micro_usd == 0
+
+    @property
+    def allowance(self) -> Allowance | None:
+        """All that the current run may spend, with what it has reported. None if the task has no limit."""
+        free, attempt = self.free, self._task.attempt_of(self._task.run)
+        if free == Allowance() or attempt is None:
+            return None
+        own = self._reservation(attempt.run)
+        return Allowance(
+            None if free.tokens is None else min(MAX_TOKENS, attempt.usage.total + own.tokens),
+            None if free.micro_usd is None else min(MAX_TOKENS, attempt.usage.micro_usd + own.micro_usd),
+        )
+
+    def reserve(self, *, in_parts: bool = True, shared: Sequence[Limits] = ()) -> None:
+        """Reserve half of what is free for the current run, so that another lender can go on if its own is lost.
+
+        `shared` has what other runs leave of the limits that the task shares with them. A run still gets enough to
+        start one request: a parent that only waits would otherwise starve its subtasks.
+        """
+
+        def part(free: int | None, others_leave: list[int | None]) -> int:
+            if not (free and in_parts):
+                return free or 0
+            least = min(left for left in (free, *others_leave) if left is not None)
+            return max(1, least - least // 2)
+
+        own = self._reservation(self._task.run)
+        tokens = part(self.free.tokens, [left.tokens for left in shared])
+        cost = part(self.free.micro_usd, [left.micro_usd for left in shared])
+        self._keep(Reservation(own.run, max(own.tokens, tokens), max(own.micro_usd, cost)))
+
+    def count(self, attempt: Attempt, more: Usage) -> None:
+        """Add newly reported usage, and take it from the run's reservation."""
+        attempt.usage += more
+        self._task.usage += more
+        own = self._reservation(attempt.run)
+        self._keep(Reservation(own.run, max(0, own.tokens - more.total), max(0, own.micro_usd - more.micro_usd)))
+
+    def release(self, run: str) -> bool:
+        """End the reservation of a run that has reported all. Return False if it had none."""
+        before = self._task.reserved
+        self._keep(Reservation(run))
+        return self._task.reserved != before
+
+    @property
+    def _held(self) -> list[Reservation]:
+        """The reservations of all runs but the one that works now."""
+        task = self._task
+        working = task.run if task.state is TaskState.RUNNING else None
+        return [one for one in task.reserved if one.run != working]
+
+    def _reservation(self, run: str) -> Reservation:
+        return next((one for one in self._task.reserved if one.run == run), Reservation(run))
+
+    def _keep(self, new: Reservation) -> None:
+        kept = [one for one in self._task.reserved if one.run != new.run]
+        if new.tokens or new.micro_usd:
+            kept.append(new)
+        self._task.reserved = tuple(kept)
+
+    # the limit of its conversation
+
+    def count_turns(self, earlier: Sequence[Record]) -> None:
+        """Take the earlier turns from the conversation's limit. Turns that were removed since still count."""
+        if (limit := self._task.conversation_limit) is None:
+            return
+        spent = max(limit.spent, _spent_by(earlier))
+        self._task.conversation_limit = replace(limit, spent=spent, reserved=_reserved_by(earlier))
+
+    def count_replaced(self, last: Record) -> None:
+        """Count another conversation, up to its turn `last`, as spent. Its reservations are never reported here."""
+        if (limit := self._task.conversation_limit) is None:
+            return
+        spent = _spent_by([last]) + _reserved_by([last])
+        if last.conversation_limit is not None:
+            spent += last.conversation_limit.reserved
+        self._task.conversation_limit = replace(limit, spent=spent)
+
+    def count_removed(self, turns: Sequence[Record], removed: Container[str]) -> None:
+        """Count all other turns as spent before this one. What removed turns have reserved is never reported."""
+        if (limit := self._task.conversation_limit) is None:
+            return
+        unreported = _reserved_by([turn for turn in turns if turn.id in removed])
+        self._task.conversation_limit = replace(limit, spent=_spent_by(turns) + unreported - self.micro_usd_spent)
+
+
+def _spent_by(turns: Sequence[Record]) -> int:
+    """Return the cost of these turns, and of the removed ones that they know of."""
+    spent = sum(Budget(turn).micro_usd_spent for turn in turns)
+    for turn in turns:
+        if turn.conversation_limit is not None:
+            spent = max(spent, turn.conversation_limit.spent + Budget(turn).micro_usd_spent)
+    return spent
+
+
+def _reserved_by(turns: Sequence[Record]) -> int:
+    return sum(Budget(turn).micro_usd_reserved for turn in turns)
+
+
+def _amount(reservation: Reservation) -> str:
+    amounts = []
+    if reservation.tokens:
+        amounts.append(f"{reservation.tokens:,} tokens")
+    if reservation.micro_usd:
+        amounts.append(dollars(reservation.micro_usd))
+    return " and ".join(amounts)

@@ -1,0 +1,146 @@
+"""A task as a turn of a conversation: its prompt, the user's remarks, and the saved work of its agent."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from msgspec.structs import replace
+
+from mesh.protocol.agent_io import After, changes_of
+from mesh.protocol.spending import Usage
+from mesh.protocol.work.borrower.attempt import LAST, Attempt
+from mesh.protocol.work.commands import TaskState
+from mesh.protocol.work.messages import Checkpoint, Remark, TaskResult
+
+MAX_PROMPT = 32_000  # bytes of its input that an ended turn keeps
+
+
+class Record(Protocol):
+    """The part of a task that its conversation uses."""
+
+    id: str
+    state: TaskState
+    input: bytes
+    summary: str
+    prompt: str
+    remarks: tuple[Remark, ...]
+    checks: str
+    usage: Usage
+    repo: bool
+    batch: bool
+    parent: str
+    conversation: str
+    keeper: str
+    first_turn: str
+    attempts: tuple[Attempt, ...]
+    checkpoint: Checkpoint | None
+    files: bytes | None
+    want_files: bool
+    result_files: bytes | None
+    given: After | None
+
+    @property
+    def ended(self) -> bool: ...
+
+    def attempt_of(self, run: str) -> Attempt | None: ...
+
+
+class Turn:
+    """A task's view of its conversation."""
+
+    def __init__(self, task: Record) -> None:
+        self._task = task
+
+    @property
+    def conversation_id(self) -> str:
+        """The id of its conversation, if any. A task with a repository starts one, unless in a batch or a subtask."""
+        task = self._task
+        if task.conversation:
+            return task.conversation
+        if task.repo and not task.batch and not task.parent:
+            return task.id
+        return ""
+
+    def open_conversation(self) -> None:
+        """Make it the first turn of a conversation, unless it belongs to one."""
+        self._task.conversation = self._task.conversation or self._task.id
+
+    def stay_with(self, lender: str) -> None:
+        """Note that this lender has its conversation."""
+        self.open_conversation()
+        self._task.keeper = lender
+
+    # the user's words
+
+    @property
+    def whole_prompt(self) -> str:
+        """The task's input as text, cut at MAX_PROMPT bytes."""
+        task = self._task
+        return task.input[:MAX_PROMPT].decode(errors="replace") or task.prompt or task.summary
+
+    @property
+    def may_be_unheard(self) -> bool:
+        """True for a turn of a chat that has ended before any model answered it."""
+        task = self._task
+        return bool(task.checks) and task.state in (TaskState.FAILED, TaskState.CANCELLED) and not task.usage.total
+
+    def remark(self, id_: str) -> Remark | None:
+        return next((remark for remark in self._task.remarks if remark.id == id_), None)
+
+    # the agent's work
+
+    @property
+    def has_history(self) -> bool:
+        """True if this node holds its agent's history, so that any lender of that agent can go on."""
+        checkpoint = self._task.checkpoint
+        return checkpoint is not None and checkpoint.state is not None
+
+    def takes(self, lender: str, run: str, number: int) -> bool:
+        """Return True if the task accepts this checkpoint: a newer one from its last attempt, unless it is DONE."""
+        if self._task.state is TaskState.DONE or not self._task.attempts:
+            return False
+        last = self._task.attempts[-1]
+        return last.run == run and last.lender == lender and number > last.checkpoint
+
+    def keep_checkpoint(self, new: Checkpoint, number: int, *, lender_has_history: bool = False) -> None:
+        """Store a checkpoint whose directories have arrived. Fill its missing parts from the previous checkpoint."""
+        task, old = self._task, self._task.checkpoint
+        if old is not None and old.coding_agent == new.coding_agent:
+            new = replace(new, changes=new.changes or old.changes)
+            if not lender_has_history:
+                new = replace(new, state=new.state or old.state)
+        task.checkpoint = new
+        task.attempts[-1].checkpoint = number
+        if task.want_files:
+            task.result_files = new.changes or changes_of(task.given)
+        if new.state is not None and not task.batch:
+            self.open_conversation()
+
+    def keep_work(self, result: TaskResult) -> None:
+        """Store the checkpoint and the conversation's lender from a result, for the next attempt or turn."""
+        task, attempt = self._task, self._task.attempt_of(result.run)
+        assert attempt is not None, "its lender was given the run"
+        task.attempts[-1].checkpoint = LAST
+        if result.checkpoint is not None:
+            self.keep_checkpoint(result.checkpoint, LAST, lender_has_history=result.conversation_s > 0)
+        elif result.value is not None and not result.error:  # an old lender sends no checkpoint, so ours is stale
+            task.checkpoint = None
+        if result.conversation_s and (result.checkpoint is not None or task.ended):
+            self.stay_with(attempt.lender)
+
+    def start_from(self, earlier: Record) -> None:
+        """Start from an earlier turn's checkpoint. Omit its changes if this task's `files` already contain them."""
+        task = self._task
+        if earlier.checkpoint is None:
+            return
+        start = replace(earlier.checkpoint, number=0)
+        has_same_files = task.files == earlier.files and (task.files is None or task.first_turn)
+        if not has_same_files:
+            start = replace(start, changes=None)
+        task.checkpoint = start if start.roots else None
+        task.result_files = start.changes if task.first_turn and task.want_files else None
+
+
+def no_history(turn: str) -> str:
+    """Return the warning for a task that continues `turn`, if that turn left no history."""
+    return f"the agent of task {turn[:8]} left no history of the conversation: it will not remember that turn"

@@ -1,0 +1,84 @@
+"""A task as a step that runs after other tasks: what it waits for, and what it gets from them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Protocol
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from mesh.protocol.agent_io import After, changes_of
+from mesh.protocol.messages import Bytes32
+from zenmesh.codes import Code, Coded
+
+
+class Combination(Struct, frozen=True, array_like=True, kw_only=True):
+    """The open ends of the merged changes that a task starts from."""
+
+    changes: Bytes32 | None = None
+    conflicts: tuple[str, ...] = ()  # until a result has resolved them all
+    warnings: tuple[str, ...] = ()  # the earlier changes that the task's result lacks, and why a merge has an agent
+
+
+class Record(Protocol):
+    """The part of a task that its plan uses."""
+
+    after: tuple[str, ...]
+    blocked: bool
+    merges: bool
+    given: After | None
+    combination: Combination | None
+    result_files: bytes | None
+
+
+class Step:
+    """A task's view of the tasks before it."""
+
+    def __init__(self, task: Record) -> None:
+        self._task = task
+
+    def wait_for(self, ids: Sequence[str], *, merges: bool) -> None:
+        """Block the task until these tasks are done. With `merges`, it needs an agent only after a conflict."""
+        self._task.after = tuple(ids)
+        self._task.blocked = bool(ids)
+        self._task.merges = merges
+
+    def unblock(self, given: After, conflicts: tuple[str, ...], warnings: tuple[str, ...]) -> None:
+        """Give it the outcomes of the earlier tasks. Their merged changes are its result so far."""
+        task = self._task
+        task.blocked = False
+        task.given = given
+        task.result_files = given.changes
+        if conflicts or warnings:
+            task.combination = Combination(changes=given.changes, conflicts=conflicts, warnings=warnings)
+
+    def resolve(self, warnings: Sequence[str]) -> None:
+        """Note that a result has resolved all conflicts."""
+        if (open_ := self._task.combination) is not None:
+            self._task.combination = replace(open_, conflicts=(), warnings=(*open_.warnings, *warnings))
+
+    @property
+    def outcomes(self) -> After | None:
+        """The outcomes of the earlier tasks, for its lender. None if it runs after no task."""
+        if not self._task.after:
+            return None
+        return self._task.given or After()
+
+    @property
+    def changes(self) -> bytes | None:
+        """The root of the changes that it starts from, until it ends."""
+        return changes_of(self._task.given)
+
+    @property
+    def unresolved(self) -> bytes | None:
+        """The root of the merged changes, while they have conflicts."""
+        combination = self._task.combination
+        if combination is None or not combination.conflicts:
+            return None
+        return combination.changes
+
+    def warnings(self) -> list[Coded]:
+        if self._task.combination is None:
+            return []
+        return [Coded(Code.MERGE_NOTE, text) for text in self._task.combination.warnings]

@@ -1,0 +1,135 @@
+"""A task's change to a lender's project, and the owner's review of it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Protocol, TypeVar
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from mesh.protocol.messages import Bytes16, Natural
+from mesh.protocol.task_events import escaped
+from mesh.protocol.work.commands import TaskState
+from mesh.protocol.work.messages import MAX_BUILDS_ON, Proposal, ReviewDecision, ReviewState
+
+
+class Review(Struct, frozen=True, array_like=True, kw_only=True):
+    """The borrower's record of the review of a task's change (`mesh.protocol.work.messages.Proposal`)."""
+
+    id: Bytes16
+    lender: str  # the peer that holds the review
+    expires_ms: Natural
+    files: Natural
+    added: Natural
+    removed: Natural
+    cut: bool
+    check: str
+    state: ReviewState = ReviewState.WAITING
+    comment: str = ""
+    branch: str = ""
+    commit: str = ""
+    note: str = ""  # why no new turn started after the change was sent back
+    warnings: tuple[str, ...] = ()  # of the lender's node
+
+
+class Proposed(Struct, frozen=True, array_like=True):
+    """A conversation that has proposed a change to a project of `swarm`."""
+
+    swarm: Bytes16
+    conversation: str
+
+
+class Record(Protocol):
+    """The part of a task that its review uses."""
+
+    state: TaskState
+    conversation: str
+    next_turn: str
+    swarms: tuple[bytes, ...]
+    works_on: bool
+    review: Review | None
+    diff: str
+    builds_on: tuple[Proposed, ...]
+
+    def admits(self, swarm: bytes | None) -> bool: ...
+
+
+RecordT = TypeVar("RecordT", bound=Record)
+
+
+class Change:
+    """A task's view of its change to a lender's project."""
+
+    def __init__(self, task: Record) -> None:
+        self._task = task
+
+    @property
+    def waits(self) -> bool:
+        """True while the change waits for its owner."""
+        review = self._task.review
+        return review is not None and review.state is ReviewState.WAITING
+
+    @property
+    def is_cut(self) -> bool:
+        """True if this node has only the beginning of the diff."""
+        review = self._task.review
+        return review is not None and review.cut
+
+    @property
+    def bases(self) -> tuple[str, ...]:
+        """The earlier conversations whose accepted changes its agent starts from."""
+        task = self._task
+        if not task.works_on:
+            return ()
+        return tuple(one.conversation for one in task.builds_on if task.admits(one.swarm))
+
+    def begin_at(self, owner: bytes) -> None:
+        """Note that its agent works on a project of this swarm. The task and its later turns stay there."""
+        self._task.works_on = True
+        self._task.swarms = (owner,)
+
+    def build_on(self, turns: Sequence[Record]) -> None:
+        """Note the conversations with a change to a lender's project among `turns` and the tasks before them."""
+        proposed = [one for turn in turns for one in turn.builds_on]
+        proposed += [Proposed(turn.swarms[0], turn.conversation) for turn in turns if turn.review is not None]
+        self._task.builds_on = tuple(dict.fromkeys(proposed))[-MAX_BUILDS_ON:]
+
+    def propose(self, lender: str, proposal: Proposal) -> None:
+        """Note that the lender has opened a review."""
+        self._task.diff = proposal.diff
+        self._task.review = Review(
+            id=proposal.review,
+            lender=lender,
+            expires_ms=proposal.expires_ms,
+            files=proposal.files,
+            added=proposal.added,
+            removed=proposal.removed,
+            cut=proposal.cut,
+            check=proposal.check,
+            warnings=proposal.warnings,
+        )
+
+    def decide(self, decision: ReviewDecision, note: str) -> Review:
+        """Store the owner's decision, and return the review."""
+        review = self._task.review
+        assert review is not None, "only a proposed change is decided"
+        if decision.warning:
+            review = replace(review, warnings=(*review.warnings, decision.warning))
+        self._task.review = replace(
+            review,
+            state=ReviewState(decision.state),
+            comment=escaped(decision.comment),
+            branch=escaped(decision.branch),
+            commit=escaped(decision.commit),
+            note=note,
+        )
+        return self._task.review
+
+
+def judged_turn(turns: Sequence[RecordT]) -> RecordT:
+    """Return the turn whose outcome counts: the last one or, once that is done, the last one with a review."""
+    last = turns[-1]
+    if last.state is not TaskState.DONE or last.next_turn:
+        return last
+    return next((turn for turn in reversed(turns) if turn.review is not None), last)
