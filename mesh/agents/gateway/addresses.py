@@ -6,11 +6,14 @@ The clouds' rules are those of the vendors' Python libraries: `anthropic/_cloud_
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from contextlib import suppress
 from ipaddress import ip_address
 from urllib.parse import urlsplit
 
 from mesh.agents.gateway.apis import APIS
+
+WEB_PORTS = (80, 443)  # the ports that an entry without a port allows
 
 _BEARER, _AZURE_KEY = ("authorization", "Bearer "), ("api-key", "")
 _AZURE = re.compile(
@@ -42,6 +45,20 @@ def is_address(host: str) -> bool:
 
 def joined(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def names_for(port: int, allowed: Iterable[str]) -> set[str | None]:
+    """Return the hosts for which the entries of `allow_hosts` allow this port."""
+    entries = [urlsplit(f"//{entry}") for entry in allowed]
+    return {entry.hostname for entry in entries if port in ((entry.port,) if entry.port else WEB_PORTS)}
+
+
+def allows_url(url: str, allowed: Iterable[str]) -> bool:
+    """Return True if the entries of `allow_hosts` allow the host and the port of `url`."""
+    with suppress(ValueError):
+        place = urlsplit(url)
+        return place.hostname in names_for(place.port or (80 if place.scheme == "http" else 443), allowed)
+    return False
 
 
 def is_bedrock(url: str) -> bool:

@@ -39,6 +39,7 @@ from mesh.agents.gateway.messages import (
 )
 from mesh.agents.gateway.mirrors.names import mirrors_in
 from mesh.agents.gateway.omissions import Omissions
+from mesh.agents.gateway.private.paths import with_tokens
 from mesh.agents.gateway.private.tokens import IndexToken
 from mesh.agents.gateway.refused import RefusedHosts
 from mesh.protocol.agent_io import Mode, Pool, RunUsage
@@ -250,6 +251,7 @@ class Gateway:
             premium_tiers=pool.premium_tiers,
             indexes=indexes,
             mirrors=mirrors_in(pool.indexes),
+            with_tokens=with_tokens(pool.indexes, pool.allow_hosts),
         )
 
     async def _serve_on_demand(self) -> None:

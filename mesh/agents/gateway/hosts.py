@@ -18,7 +18,6 @@ import re
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
 from functools import cached_property
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import TYPE_CHECKING, NamedTuple
@@ -29,9 +28,12 @@ import httpx
 import trio
 
 from mesh.agents.gateway import way_out
+from mesh.agents.gateway.addresses import WEB_PORTS as WEB_PORTS
+from mesh.agents.gateway.addresses import allows_url as allows_url
 from mesh.agents.gateway.addresses import is_address
 from mesh.agents.gateway.addresses import is_loopback as is_loopback
 from mesh.agents.gateway.addresses import joined as joined
+from mesh.agents.gateway.addresses import names_for as names_for
 from mesh.agents.gateway.client import tls_context
 from mesh.agents.gateway.connection import Connection, Refused
 from mesh.agents.gateway.error_pages import has_login
@@ -40,7 +42,6 @@ from mesh.agents.gateway.forwarding import Forwarded, join
 if TYPE_CHECKING:
     from mesh.agents.gateway.private.certificates import Identity
 
-WEB_PORTS = (80, 443)  # the ports that an entry without a port allows
 MAX_REFUSED = 8  # the most refused hosts that are reported for a run or a pool
 
 Resolver = Callable[[str], Awaitable[list[str]]]
@@ -217,20 +218,6 @@ async def _connect(proxy: httpx.Proxy | None, host: str, addresses: list[str], p
     if not addresses:
         raise Refused(f"only the lender's proxy can resolve {host}, so it can be reached only with HTTPS", 502)
     return await way_out.tunnel_to_any(proxy, addresses, port)
-
-
-def names_for(port: int, allowed: Iterable[str]) -> set[str | None]:
-    """Return the hosts for which the entries of `allow_hosts` allow this port."""
-    entries = [urlsplit(f"//{entry}") for entry in allowed]
-    return {entry.hostname for entry in entries if port in ((entry.port,) if entry.port else WEB_PORTS)}
-
-
-def allows_url(url: str, allowed: Iterable[str]) -> bool:
-    """Return True if the entries of `allow_hosts` allow the host and the port of `url`."""
-    with suppress(ValueError):
-        place = urlsplit(url)
-        return place.hostname in names_for(place.port or (80 if place.scheme == "http" else 443), allowed)
-    return False
 
 
 def _not_listed(host: str, port: int) -> NotAllowed:

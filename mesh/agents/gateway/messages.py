@@ -64,6 +64,7 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
     premium_tiers: bool = False
     indexes: tuple[PrivateIndex, ...] = ()
     mirrors: dict[str, str] = {}  # the address of each, by its kind
+    with_tokens: tuple[str, ...] = ()  # the addresses of indexes that have a token in their path
 
 
 class Learned(msgspec.Struct, frozen=True, kw_only=True):

@@ -128,6 +128,16 @@ def own_indexes() -> dict[str, str]:
     return found
 
 
+def extra_indexes() -> list[str]:
+    """Return the addresses of pip's further indexes, without their passwords."""
+    return list(map(without_login, " ".join(values_of("extra", "pip")[:1]).split()))
+
+
+def scoped_indexes() -> dict[str, str]:
+    """Return the address of each "@SCOPE:registry" of npm, without its password."""
+    return {one.name: without_login(one.value) for one in reversed(own_settings()) if one.name.startswith("@")}
+
+
 def has_proxy() -> bool:
     """Return True if the user has a proxy for some hosts."""
     return bool(getproxies_environment().keys() & {"http", "https", "all"} or values_of("proxy"))

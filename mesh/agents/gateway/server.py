@@ -172,11 +172,12 @@ async def _serve_run(state: _Run, pace: OutputRate, key_header: KeyHeader) -> No
 
 
 def _relay_for(state: _Run, proxy: Proxy) -> Relay | None:
-    if not (state.order.access.indexes or state.order.access.mirrors):
+    access = state.order.access
+    if not (access.indexes or access.mirrors or access.with_tokens):
         return None
     from mesh.agents.gateway.private.relay import Relay  # few pools need it, and its libraries take memory
 
-    return Relay(state.order.access, proxy, state.reached, state.refused_package)
+    return Relay(access, proxy, state.reached, state.refused_package)
 
 
 def _write_certificates(order: Open, proxy: Proxy, relay: Relay | None) -> None:

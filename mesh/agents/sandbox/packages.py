@@ -14,6 +14,7 @@ from string import Template
 from urllib.parse import urlsplit
 
 from mesh.agents.gateway.mirrors.names import NPM
+from mesh.agents.gateway.private.paths import hidden
 from zenmesh.files.trees.disk import names_in, opened, parent_of
 
 KEPT = (".local", ".cache")
@@ -98,7 +99,7 @@ def _below(home: Path, template: str) -> str:
 def index_variables(indexes: Iterable[str]) -> dict[str, str]:
     """The variables for a pool's `indexes`, which are "KIND=URL". The gateway answers for PyPI and npm by itself."""
     urls = dict(index.split("=", 1) for index in indexes)
-    variables = {"GOPROXY": urls["go"]} if "go" in urls else {}  # go.sum has no addresses
+    variables = {"GOPROXY": hidden(urls["go"])} if "go" in urls else {}  # go.sum has no addresses
     if "npm" in urls:  # else Corepack fetches Yarn from a host that has no mirrors
         variables["COREPACK_NPM_REGISTRY"] = f"https://{NPM}"
     return variables

@@ -4,7 +4,7 @@ The project's own files therefore win over them. They come from three places:
 
 - A lock file shows the settings with which it was made. Teams keep those in each member's home. Without them,
   one `uv add` moves every package to the public index.
-- The lender's further indexes count as far as she has allowed their hosts, without her passwords.
+- The lender's further indexes count as far as she has allowed their hosts, without her passwords and tokens.
 - The sandbox has no key for SSH, so git fetches from allowed hosts with HTTPS.
 """
 
@@ -20,7 +20,8 @@ from pathlib import Path
 
 from mesh.agents.gateway.hosts import allows_url, names_for
 from mesh.agents.gateway.mirrors.names import is_public, mirrors_in
-from mesh.agents.gateway.own_settings import own_settings, values_of, without_login
+from mesh.agents.gateway.own_settings import extra_indexes, scoped_indexes
+from mesh.agents.gateway.private.paths import hidden
 from mesh.protocol.agent_io import Pool
 from zenmesh.files.trees.disk import READ, opened, parent_of
 
@@ -83,14 +84,12 @@ def _uv(task: Path, paths: Collection[bytes]) -> Iterator[str]:
 
 
 def _pip(hosts: Collection[str]) -> Iterator[str]:
-    extras = map(without_login, " ".join(values_of("extra", "pip")[:1]).split())
-    if allowed := [url for url in extras if allows_url(url, hosts)]:
+    if allowed := [hidden(url) for url in extra_indexes() if allows_url(url, hosts)]:
         yield f"[global]\nextra-index-url = {' '.join(allowed)}"
 
 
 def _npm(task: Path, paths: Collection[bytes], pool: Pool) -> Iterator[str]:
-    own = {one.name: without_login(one.value) for one in reversed(own_settings()) if one.name.startswith("@")}
-    settings = {name: url for name, url in own.items() if allows_url(url, pool.allow_hosts)}
+    settings = {name: hidden(url) for name, url in scoped_indexes().items() if allows_url(url, pool.allow_hosts)}
     lock = "".join(_texts(task, paths, (b"npm-shrinkwrap.json", b"package-lock.json"), 1))
     locked: dict[str, str] = {}
     for (url, scope), _ in Counter(_TARBALL.findall(lock)).most_common():

@@ -4,5 +4,5 @@ Lock files name an index by its real address, and uv downloads from what they na
 and the gateway answers for it: it ends the tunnel to the index's host itself, with a certificate that only its
 sandboxes trust (`certificates.py`). Then `relay.py` passes each request on. `routes.py` says which get the token.
 
-The node imports only `tokens.py`.
+The node imports only `tokens.py` and `paths.py`.
 """

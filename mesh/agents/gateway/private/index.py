@@ -83,7 +83,8 @@ class Index:
         """
         if self.is_page(url) or self._matches(self._kind.file, url):
             return url
-        name = unquote(file := file_of(target := url.raw_path.decode()))
+        file = file_of(target := url.raw_path.decode())
+        name = unquote(self._blank(file.encode()))
         others = [one for one in indexes if one._kind is self._kind and one.address != self.address]
         sources = [self, *others] if self.closeness(url) else [self]
         failure: Refused | None = None
@@ -140,16 +141,17 @@ class Index:
         """Return where a page's redirect leads, if it is followed. Raises Refused."""
         if self.login or self.is_here(url := page.join(location)):
             return self.note(page, location)
-        self._proxy.demand(url.host, _port_of(url))
+        self._proxy.demand(url.host, port_of(url))
         return url
 
 
 def address_of(url: httpx.URL) -> str:
     """Return HOST:PORT, as a request for a tunnel names it."""
-    return joined(url.host, _port_of(url))
+    return joined(url.host, port_of(url))
 
 
-def _port_of(url: httpx.URL) -> int:
+def port_of(url: httpx.URL) -> int:
+    """Return the port of an address, also the usual one."""
     return url.port or (443 if url.scheme == "https" else 80)
 
 

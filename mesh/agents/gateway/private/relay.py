@@ -15,13 +15,14 @@ import httpx
 import msgspec
 
 from mesh.agents.gateway.connection import Connection, Refused
-from mesh.agents.gateway.hosts import Proxy, joined, target_of
+from mesh.agents.gateway.hosts import Proxy, joined, path_of, target_of
 from mesh.agents.gateway.messages import Access, PrivateIndex, UpstreamError
 from mesh.agents.gateway.mirrors import npm, pypi
 from mesh.agents.gateway.mirrors.names import answered
 from mesh.agents.gateway.mirrors.pages import Mirror, Page
 from mesh.agents.gateway.private.certificates import identity_for
-from mesh.agents.gateway.private.index import MAX_REDIRECTS, Headers, Index, address_of, send
+from mesh.agents.gateway.private.index import MAX_REDIRECTS, Headers, Index, address_of, port_of, send
+from mesh.agents.gateway.private.paths import restored, tokens_in
 from mesh.agents.gateway.private.refusals import IndexRefusal, raise_refusal
 
 LOGGER = logging.getLogger("zenmesh.gateway")
@@ -56,6 +57,10 @@ class Relay:
             index = Index(next(private, PrivateIndex(kind=kind, url=url, user=None, secret="")), self._blank, proxy)
             self._mirrors |= {f"{host}:443": (_MIRRORS[kind], index) for host in answered(kind)}
         self._servers = {address: httpx.URL(f"https://{address}") for address in self._mirrors}
+        self._with_tokens = [str(httpx.URL(url)) for url in access.with_tokens]
+        self._in_paths = {token.encode() for url in self._with_tokens for token in tokens_in(url)}
+        named = [url for url in map(httpx.URL, self._with_tokens) if proxy.allows(url.host, port_of(url))]
+        self._servers |= {address_of(url): url for url in named}
         self._servers |= {index.address: index.url for index in self._indexes}
         self._tls: ssl.SSLContext | None = None
         self.authority = b""  # the certificate by which a sandbox trusts it
@@ -63,16 +68,23 @@ class Relay:
             self._tls, self.authority = identity_for(hosts)
 
     def takes(self, request: h11.Request) -> bool:
-        """Return True if `request` asks for a tunnel to a host for which the gateway answers."""
-        return request.method == b"CONNECT" and _address_in(request) in self._servers
+        """Return True if a request to the proxy is for a host for which the gateway answers."""
+        server = self._servers.get(_address_in(request))
+        return server is not None and (request.method == b"CONNECT" or server.scheme == "http")
 
-    async def serve(self, tunnel: h11.Request, outer: Connection) -> None:
-        """Open the tunnel, and answer the one request that comes through it."""
-        server = self._servers[_address_in(tunnel)]
-        async with outer.tunnel(self._tls if server.scheme == "https" else None) as inner:
-            await self._serve(await inner.request(), server, inner)
+    async def serve(self, request: h11.Request, outer: Connection) -> None:
+        """Answer a request of plain HTTP, or the one request that comes through a tunnel. Raises Refused."""
+        server = self._servers[_address_in(request)]
+        if request.method == b"CONNECT":
+            async with outer.tunnel(self._tls if server.scheme == "https" else None) as inner:
+                await self._serve(await inner.request(), server, inner)
+        else:
+            path, version = path_of(target_of(request)[0]), request.http_version
+            direct = h11.Request(method=request.method, target=path, headers=request.headers, http_version=version)
+            await self._serve(direct, server, outer)
 
     async def _serve(self, request: h11.Request, server: httpx.URL, connection: Connection) -> None:
+        self._in_paths.difference_update(request.target.split(b"/"))  # the project names that token itself
         self._renew_tokens()
         try:
             await self._answer(request, server, connection)
@@ -87,13 +99,13 @@ class Relay:
         indexes = {*self._indexes, *(index for _, index in self._mirrors.values())}
         for index in indexes:
             index.renew()
-        self._secrets = sorted({secret for index in indexes for secret in index.secrets}, key=len, reverse=True)
+        self._secrets = sorted(self._in_paths.union(*(index.secrets for index in indexes)), key=len, reverse=True)
 
     async def _answer(self, request: h11.Request, server: httpx.URL, connection: Connection) -> None:
         if request.method not in (b"GET", b"HEAD"):
             raise Refused("this index is lent for reading only", 403)
         try:
-            url = server.copy_with(raw_path=request.target)
+            url = httpx.URL(restored(str(server.copy_with(raw_path=request.target)), self._with_tokens))
         except (httpx.InvalidURL, ValueError):
             raise Refused("the request names no path") from None
         if address_of(url) not in self._mirrors:

@@ -14,6 +14,7 @@ from mesh.agents.gateway.keys import MAX_KEY_BYTES
 from mesh.agents.gateway.messages import PrivateIndex
 from mesh.agents.gateway.mirrors.names import mirrors_in
 from mesh.agents.gateway.own_settings import has_proxy
+from mesh.agents.gateway.private.paths import with_tokens
 from wire.text import saved_text
 
 BUNDLE = "certificates.pem"  # beside the socket of a run
@@ -87,7 +88,7 @@ def token_problem(entries: Iterable[str]) -> str:
 def trust_variables(
     entries: Iterable[str],
     directory: str,
-    indexes: Iterable[str] = (),
+    indexes: Collection[str] = (),
     hosts: Collection[str] = (),
     is_remote: bool = False,
 ) -> dict[str, str]:
@@ -95,7 +96,8 @@ def trust_variables(
 
     If the gateway `is_remote`, this machine's settings do not tell whether they are needed.
     """
-    has_tls = mirrors_in(indexes) or any(IndexToken.parse(entry).url.startswith("https:") for entry in entries)
+    private = *(IndexToken.parse(entry).url for entry in entries), *with_tokens(indexes, hosts)
+    has_tls = mirrors_in(indexes) or any(url.startswith("https:") for url in private)
     variables = dict.fromkeys(TRUST, f"{directory}/{BUNDLE}")
     if hosts and not is_remote and has_proxy():
         store = f"-Djavax.net.ssl.trustStore={directory}/{JAVA_BUNDLE}"

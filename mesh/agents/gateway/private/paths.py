@@ -1,0 +1,60 @@
+"""Tokens in the path of an index's address, as Cloudsmith, Gemfury and MyGet have them.
+
+A sandbox gets the address with each token overwritten, and the gateway puts it back. No syntax marks such a token.
+So a part of the path counts as one if it looks random, or if the part before it announces one.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable
+
+from mesh.agents.gateway.addresses import allows_url
+from mesh.agents.gateway.own_settings import extra_indexes, scoped_indexes
+
+_ANNOUNCING = ("auth", "key", "priv", "t", "token")
+_PART = re.compile(r"[\w.~=%+-]{8,}", re.ASCII)
+_UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)  # Azure names feeds so
+_WORD = re.compile(r"[A-Z]?[a-z]{3,}|[A-Z]{4,}(?![a-z])")
+_SHORTEST_RANDOM = 16  # characters
+_LONGEST_SHORT_NAME = 5  # such as "b2b2c"
+_FEWEST_RUNS = 4  # of digits or letters that are no word
+
+
+def tokens_in(url: str) -> list[str]:
+    """Return the parts of the path that count as tokens."""
+    parts = url.split("/")[3:]
+    pairs = zip(["", *parts], parts, strict=False)
+    return [part for before, part in pairs if _PART.fullmatch(part) and (before in _ANNOUNCING or _is_random(part))]
+
+
+def hidden(url: str) -> str:
+    """Return an address as a sandbox gets it."""
+    parts, tokens = url.split("/"), tokens_in(url)
+    return "/".join([*parts[:3], *("x" * len(part) if part in tokens else part for part in parts[3:])])
+
+
+def restored(url: str, indexes: Iterable[str]) -> str:
+    """Return an address that a sandbox has asked for, with the tokens of the index that it belongs to."""
+    for index in sorted(indexes, key=lambda one: not url.startswith(hidden(one))):
+        last = tokens_in(index)[-1]
+        front = index[: index.rindex(last) + len(last)] + "/"  # its files may lie beside its pages
+        if url.startswith(hidden(front)):
+            return front + url[len(front) :]
+    return url
+
+
+def with_tokens(indexes: Iterable[str], hosts: Collection[str]) -> tuple[str, ...]:
+    """Return those addresses that have a token: of a pool's `indexes`, and of the lender's own on these `hosts`."""
+    own = [url for url in (*extra_indexes(), *scoped_indexes().values()) if allows_url(url, hosts)] if hosts else []
+    return tuple(dict.fromkeys(filter(tokens_in, (*(index.partition("=")[2] for index in indexes), *own))))
+
+
+def _is_random(part: str) -> bool:
+    """A name consists of words, and perhaps a number. A token changes between letters and digits, or their cases."""
+    if len(part) < _SHORTEST_RANDOM or _UUID.fullmatch(part):
+        return False
+    pieces = re.split(r"[.~_-]", part)
+    has_digits_inside = any(len(one) >= _SHORTEST_RANDOM and re.search(r"\d[a-z]", one) for one in pieces)
+    runs = (re.findall(r"[A-Z]|[a-z]+|\d+", _WORD.sub("-", one)) for one in pieces if len(one) > _LONGEST_SHORT_NAME)
+    return has_digits_inside or any(len(found) >= _FEWEST_RUNS for found in runs)
