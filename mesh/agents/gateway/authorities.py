@@ -44,9 +44,13 @@ def bundle(more: bytes = b"") -> bytes:
 
 
 def _certificates_in(places: Iterable[str]) -> list[bytes]:
-    """Return the certificates in these files and directories. Such a file may hold a key too, which is left out."""
+    """Return the certificates in these files and directories. Such a file may hold a key too, which is left out.
+
+    npm's `ca` has the certificate itself in place of a path.
+    """
     found: list[bytes] = []
     for place in dict.fromkeys(map(os.path.expanduser, filter(None, places))):
+        found += _CERTIFICATE.findall(os.fsencode(place.replace("\\n", "\n")))
         for file in sorted(Path(place).rglob("*")) if os.path.isdir(place) else [Path(place)]:
             with suppress(OSError):
                 found += _CERTIFICATE.findall(file.read_bytes().replace(b"\r", b""))

@@ -74,7 +74,7 @@ _FILES = (  # the user's own come first
 _NAMES = {  # the common name of each setting in a file
     **dict.fromkeys(("index-url", "registry", "npmRegistryServer", "GOPROXY", "channel-alias"), "index"),
     **dict.fromkeys(("proxy", "https-proxy", "httpsProxy"), "proxy"),
-    **dict.fromkeys(("cert", "cafile", "httpsCaFilePath"), "certificates"),
+    **dict.fromkeys(("cert", "ca", "cafile", "httpsCaFilePath"), "certificates"),
     "extra-index-url": "extra",
     "noproxy": "no-proxy",
 }

@@ -16,6 +16,7 @@ import re
 from collections import Counter
 from collections.abc import Collection, Iterator
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 
 from mesh.agents.gateway.hosts import allows_url, names_for
@@ -27,6 +28,7 @@ from zenmesh.files.trees.disk import READ, opened, parent_of
 
 DIRECTORY = "settings"  # beside the sockets, where the agent cannot write
 MAX_BYTES = 32 << 20  # that are read of a file
+MAX_LOCKS = 16  # of one kind
 MAX_PROJECTS = 100  # in one workspace of uv
 
 _URL = r"https?://[\w.:/%~+@\[\]-]+"
@@ -70,7 +72,9 @@ def write_settings(sockets: Path, task: Path, paths: Collection[bytes], pool: Po
 
 
 def _uv(task: Path, paths: Collection[bytes]) -> Iterator[str]:
-    lock = "".join(_texts(task, paths, (b"uv.lock",), 1))
+    locks = _texts(task, paths, (b"uv.lock",), MAX_LOCKS)
+    nearest = next(locks, "")
+    lock = next(filter(_REGISTRY.search, chain([nearest], locks)), nearest)  # one without packages shows no index
     options = dict(_OPTION.findall("".join(_OPTIONS.findall(lock))))
     settings = {name: options[locked] for locked, name in _UV_NAMES.items() if locked in options}
     yield from (f"{name} = {value}" for name, value in settings.items())
@@ -90,10 +94,10 @@ def _pip(hosts: Collection[str]) -> Iterator[str]:
 
 def _npm(task: Path, paths: Collection[bytes], pool: Pool) -> Iterator[str]:
     settings = {name: hidden(url) for name, url in scoped_indexes().items() if allows_url(url, pool.allow_hosts)}
-    lock = "".join(_texts(task, paths, (b"npm-shrinkwrap.json", b"package-lock.json"), 1))
     locked: dict[str, str] = {}
-    for (url, scope), _ in Counter(_TARBALL.findall(lock)).most_common():
-        locked.setdefault(f"{scope}:registry" if scope else "registry", url)
+    for lock in _texts(task, paths, (b"npm-shrinkwrap.json", b"package-lock.json"), MAX_LOCKS):
+        for (url, scope), _ in Counter(_TARBALL.findall(lock)).most_common():
+            locked.setdefault(f"{scope}:registry" if scope else "registry", url)
     mirror = mirrors_in(pool.indexes).get("npm", "").rstrip("/") + "/"
     if mirror in locked.values():  # the project may have had only packages with a scope so far
         locked.setdefault("registry", mirror)

@@ -26,6 +26,7 @@ def written(tmp_path, monkeypatch):
 
     def written(name, files, hosts=()):
         for path, text in files.items():
+            (tmp_path / path).parent.mkdir(exist_ok=True)
             (tmp_path / path).write_text(text)
         write_settings(
             tmp_path,
@@ -56,6 +57,15 @@ def test_uv_gets_the_index_that_only_the_lock_file_names(written, registries, pr
     written("uv/uv.toml", {"uv.lock": uv_lock("https://earlier.test/")})
     text = written("uv/uv.toml", {"uv.lock": uv_lock(*registries), "pyproject.toml": project})
     assert tomllib.loads(text).get("index") == indexes
+
+
+def test_a_deeper_lock_file_adds_what_the_nearest_leaves_open(written):
+    assert MIRROR in written("uv/uv.toml", {"uv.lock": "version = 1", "api/uv.lock": uv_lock(MIRROR)})
+    assert not written("uv/uv.toml", {"uv.lock": uv_lock(PUBLIC), "api/uv.lock": uv_lock(MIRROR)})
+    top = json.dumps({"resolved": f"https://{NPM}/x/-/x-1.tgz"})
+    deeper = json.dumps([{"resolved": f"https://s.test/{name}/-/y-1.tgz"} for name in ("y", "@c/y")])
+    files = {"package-lock.json": top, "web/package-lock.json": deeper}
+    assert written("npmrc", files).split() == ["@c:registry=https://s.test/"]
 
 
 def test_uv_gets_the_options_of_the_lock_file(written):

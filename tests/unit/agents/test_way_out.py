@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import json
 import os
 import re
 import socket
@@ -340,6 +341,12 @@ def test_a_sandbox_gets_the_certificates_that_npm_has_but_no_key(tmp_path):
     ).get_ca_certs(binary_form=True)
     assert b"KEY-----" not in bundle()
     assert "NODE_EXTRA_CA_CERTS" in trust_variables((), "/run", hosts=["own.test"])
+
+
+def test_a_certificate_may_stand_in_the_settings_of_npm_itself(tmp_path):
+    authority = identity_for(frozenset({"own.test"})).authority.strip()
+    (tmp_path / ".npmrc").write_text(f"ca[]={json.dumps(authority.decode())}\n")
+    assert authority in bundle()
 
 
 def test_a_sandbox_trusts_the_gateway_if_there_may_be_a_proxy(monkeypatch):
