@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+from frontends.cli.main import COMMANDS
+from tests.support.commands import command
 from tests.support.documents import ROOT
 
 MANUAL = sorted((ROOT / "docs").rglob("*.md"))
@@ -79,3 +81,13 @@ def test_every_test_that_the_internals_name_exists() -> None:
     tests = "".join(path.read_text() for path in (ROOT / "tests").rglob("test_*.py"))
     assert named
     assert named - set(re.findall(r"def (test_\w+)", tests)) == set()
+
+
+def test_every_command_that_the_page_of_terms_names_exists() -> None:
+    rows = [line.split(" | ") for line in (ROOT / "docs/internals/terms.md").read_text().splitlines()]
+    named = {row[2].strip("`") for row in rows if len(row) == 5 and row[2].startswith("`")}
+    assert len(named) > 20
+    for line in named:
+        (path,) = [path for path in COMMANDS if f"{line} ".startswith(f"{path} ")]
+        told = command("help", *path.split()).out
+        assert all(word in told for word in line.split() if word.startswith("--")), line
