@@ -15,7 +15,7 @@ from chaos.actions import Action, Decide, Leave, Propose, Vote
 from chaos.checkers import Broken, Violation
 from chaos.checkers.progress import Progress
 from chaos.world import SECOND, World
-from consensus.governance.actions import ACTIONS
+from consensus.governance.actions import from_full_name
 from mesh.protocol import commands
 
 _ASK_AGAIN = 2 * SECOND
@@ -35,8 +35,8 @@ def proposal_of(action: Propose, id_of: Callable[[str], str]) -> commands.Propos
     """Return the request of a `propose` action. `id_of` gives the id of a host's swarm."""
     named = _ABOUT.get(action.action)
     about = {} if action.other is None or named is None else named(id_of(action.host), id_of(action.other))
-    subject, details = ACTIONS[action.action].subject.value, {**about, **action.details}
-    return commands.Propose(subject=subject, action=action.action, details=details, deadline_s=action.deadline_s)
+    (subject, name), details = from_full_name(action.action), {**about, **action.details}
+    return commands.Propose(subject=subject.value, action=name, details=details, deadline_s=action.deadline_s)
 
 
 def routine_proposal(action: Decide) -> Propose:

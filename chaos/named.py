@@ -16,7 +16,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from chaos import month
+from chaos import custom_decisions, month
 from chaos.actions import AnyAction, Crash, Cut, Left, Lie, Link, Silence, Start, Task, Twin
 from chaos.fleet import story as fleet
 from chaos.generator import GOVERNED_SETTLE_S, NAME, SETTLE_S, generate, tasks, users, with_questions
@@ -77,6 +77,8 @@ def named(
         drawn = msgspec.structs.replace(
             with_questions(generate(seed, count, faults_s=faults_s, agents=True)), name=name
         )
+    elif name == custom_decisions.NAME:
+        drawn = custom_decisions.decisions(seed, count, faults_s)
     elif entry.story is None:
         drawn = generate(seed, count, faults_s=faults_s, govern=govern)
     elif entry.story is month.month:
@@ -244,5 +246,6 @@ NAMED: dict[str, Named] = {
         faults_s=fleet.FAULTS_S,
     ),
     PROJECTS: Named(what="coding agents ask other projects, under random faults", swarms=4),
+    custom_decisions.NAME: Named(what="queens vote on actions of their own, under random faults", swarms=4),
     NAME: Named(what="random faults of random kinds, as fuzzing draws them for the seed", swarms=5),
 }

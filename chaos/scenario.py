@@ -15,7 +15,7 @@ from msgspec import Meta, Struct
 
 from chaos.actions import AnyAction, Count, Propose, Start, Task
 from chaos.roles import GROUPS, OTHERS, ROLES, SINGLE
-from consensus.governance.actions import ACTIONS
+from consensus.governance.actions import from_full_name
 from mesh.protocol.config import ProfileName
 from wire.errors import UsageError
 
@@ -145,8 +145,11 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
         if "s1" in self.late or (self.late and self.handover):
             raise ValueError("late: s1 cannot be late, and with handover no swarm can")
         for action in self.actions:
-            if isinstance(action, Propose) and action.action not in ACTIONS:
-                raise ValueError(f"no action is called {action.action!r}: there are {', '.join(ACTIONS)}")
+            if isinstance(action, Propose):
+                try:
+                    from_full_name(action.action)
+                except UsageError as error:
+                    raise ValueError(error) from None
 
 
 def spares_of(backups: Sequence[str]) -> dict[str, tuple[str, ...]]:

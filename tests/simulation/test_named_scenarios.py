@@ -25,6 +25,7 @@ SIZES: dict[str, dict[int, int]] = {
     "month": {6: 400},
     "founding": {1: 20, 3: 20, 7: 20},
     "projects": {3: 20},
+    "decisions": {1: 10},
     "random": {1: 30, 2: 30},
 }
 
