@@ -157,7 +157,7 @@ class Worker:
 
     async def _fetch(self, order: RunTask) -> RunEnded | None:
         self._owner, self._began = order.owner, trio.current_time()
-        sent = (order.checkpoint,) if order.checkpoint else (order.files, order.state, order.changes)
+        sent = (order.checkpoint,) if order.checkpoint else (order.files, order.state, order.changes, order.progress)
         attached = [*order.attachments, *(root for words in order.words for root in words.attachments)]
         self._roots = [root for root in (order.input_files, order.personal, *sent, *attached) if root]
         try:

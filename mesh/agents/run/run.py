@@ -32,6 +32,7 @@ from mesh.agents.run.live import LiveOutput
 from mesh.agents.run.mid_turn import checkpoint, save_meanwhile
 from mesh.agents.run.project import ProjectSteps, failure, on_one_line
 from mesh.agents.run.run_files import RunFiles, keep_workspace
+from mesh.agents.run.saved_progress import restore_progress, save_progress
 from mesh.agents.run.states import NEXT, RunState, Start
 from mesh.agents.run.talk import Talk
 from mesh.agents.sandbox.images.lender import mismatch_in
@@ -350,7 +351,9 @@ class Run:
         async with self._limited(process, ask_to_stop) as nursery:
             if self.socket is not None:
                 nursery.start_soon(self.socket.serve)
-            if self.order.saves_meanwhile:
+            if self.order.saves_meanwhile and self.attempt:
+                nursery.start_soon(save_progress, self.order.run, self._context, self._files, process)
+            elif self.order.saves_meanwhile and self.order.saves:
                 nursery.start_soon(
                     save_meanwhile, self.order.run, self._files, self._save_changes, self._context.report
                 )
@@ -446,15 +449,25 @@ class Run:
 
     async def _receive(self) -> Start:
         """Fill the directories from the borrower's files and the cache, and return which kind of start that is."""
-        order, space = self.order, self._context.workspace
+        order = self.order
         await self._files.receive()
         if order.repo and order.files and not await self._git.restore(order.files, order.changes):
             note = ASKED if order.read_only else REVIEWED if order.works_on else ONE_COMMIT
             self.notes += [] if self._files.goes_on else [note]
-        if not (self.attempt and self._context.host.interrupted.take(self.attempt, space.kept)):
-            return Start.FRESH
-        await in_thread(space.resume_attempt, space.kept)
-        return Start.INTERRUPTED
+        return Start.INTERRUPTED if self.attempt and await self._resume_attempt() else Start.FRESH
+
+    async def _resume_attempt(self) -> bool:
+        """Fill `state` and `out` with the newest that an earlier attempt saved. Return False if there is nothing."""
+        order, context = self.order, self._context
+        is_here = context.host.interrupted.take(self.attempt, context.workspace.kept)
+        if is_here and (order.was_here or order.progress is None):
+            await in_thread(context.workspace.resume_attempt, context.workspace.kept)
+            return True
+        if order.progress is None:
+            return False
+        if not (is_restored := await in_thread(restore_progress, order.progress, context, self._files)):
+            self.note(["its saved progress cannot be restored here, so it starts anew"])
+        return is_restored
 
     # results
 

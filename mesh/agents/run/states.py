@@ -16,7 +16,7 @@ class Start(Enum):
 
     FRESH = auto()  # from the borrower, with any tree and workspace that the cache has for him
     WARM = auto()  # from the last turn of its conversation, in place under the paused process
-    INTERRUPTED = auto()  # as for FRESH, and from an earlier attempt on this node
+    INTERRUPTED = auto()  # as for FRESH, and from what an earlier attempt saved, on this node or in a checkpoint
     MOVED = auto()  # from another node, which began the run
     RECOVERED = auto()  # from before a restart of this node. The run only saves them
 

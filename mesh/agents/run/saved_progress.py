@@ -1,0 +1,88 @@
+"""The checkpoints of a `lines` agent: its `state` and its `out`, for the next attempt at another lender.
+
+    ROOT/state/  ROOT/out/
+
+A checkpoint is what a crash at one moment would leave. Its cost does not depend on how often the agent saves.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+import trio
+
+from mesh.agents.context import LOGGER, AgentContext
+from mesh.agents.run.mid_turn import SAVE_S, SAVE_SHARE
+from mesh.agents.run.run_files import RunFiles
+from mesh.agents.sandbox.processes import Process
+from mesh.agents.threads import in_thread
+from mesh.protocol.agent_io import RunSaved
+from wire.errors import ZenmeshError
+from zenmesh import files
+
+FIRST_S = 1.0  # between two checkpoints of a young run
+AGE_SHARE = 30  # an older run may lose this part of its time, and at most `SAVE_S`
+BYTES_PER_S = 256 * 1024  # checkpoints add no more to the network and to both disks, on average
+PAUSE_S = 10.0  # a process that cannot be paused in this time is killed
+
+
+def interval_s(age_s: float, took_s: float, size: int) -> float:
+    """Return the time until the next checkpoint, from the run's age and the duration and size of the last one."""
+    return max(FIRST_S, min(SAVE_S, age_s / AGE_SHARE), SAVE_SHARE * took_s, size / BYTES_PER_S)
+
+
+async def save_progress(run: str, context: AgentContext, run_files: RunFiles, process: Process) -> None:
+    """Report each checkpoint that differs from the one before, until cancelled."""
+    pack = partial(_pack, context, run_files)
+    started, took, size, last = trio.current_time(), 0.0, 0, None
+    while True:
+        await trio.sleep(interval_s(trio.current_time() - started, took, size))
+        began = trio.current_time()
+        with suppress(ZenmeshError, OSError):  # the next one may succeed
+            if context.workspace.has_state and (root := await _consistent(pack, process)) and root != last:
+                last, size = root, await in_thread(files.size_of, root, context.host.chunks)
+                context.report(RunSaved(run=run, files=None, state=root))
+        took = trio.current_time() - began
+
+
+def restore_progress(root: bytes, context: AgentContext, run_files: RunFiles) -> bool:
+    """Fill `state` and `out` from a checkpoint. Return False, and leave them, if it is unusable. This blocks."""
+    space, trash = context.workspace, context.host.trash
+    trash.take(space.kept)
+    with suppress(ZenmeshError, OSError):
+        run_files.check_room(root)
+        files.restore(root, context.host.chunks, space.kept)
+        parts = [space.kept / directory.name for directory in (space.state, space.out)]
+        if all(part.is_dir() and not part.is_symlink() for part in parts):
+            space.resume_attempt(space.kept)
+            return True
+    trash.take(space.kept)
+    return False
+
+
+def _pack(context: AgentContext, run_files: RunFiles) -> bytes:
+    directories = {path.name: path for path in (context.workspace.state, context.workspace.out)}
+    root = files.snapshot(directories, context.host.chunks, LOGGER.debug, run_files.caps)
+    run_files.packed.append(root)
+    return root
+
+
+async def _consistent(pack: Callable[[], bytes], process: Process) -> bytes | None:
+    """Pack the files of one moment. If two copies differ, the agent writes too often, and is paused for a third."""
+    with suppress(ZenmeshError, OSError):  # a file has vanished meanwhile
+        if (root := await in_thread(pack)) == await in_thread(pack):
+            return root
+    if sys.platform != "linux":
+        return None
+    try:
+        with trio.CancelScope(shield=True, deadline=trio.current_time() + PAUSE_S) as pausing:
+            await process.pause()  # if this were cancelled, the process could stop later, and stay so
+        if pausing.cancelled_caught:
+            process.kill()
+        return await in_thread(pack) if process.is_paused else None
+    finally:
+        with trio.CancelScope(shield=True):
+            await process.resume()

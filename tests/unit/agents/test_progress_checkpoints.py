@@ -1,0 +1,79 @@
+"""A `lines` agent's checkpoint is of one moment, however often it saves, and another machine goes on from it."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from mesh.agents.run import saved_progress
+from mesh.agents.run.saved_progress import interval_s
+from mesh.protocol.agent_io import Mode, Pool, RunSaved
+from tests.support.agents import working
+from zenmesh import files
+
+AGENT = """
+import itertools
+from zenmesh.agent import agent
+@agent(version="1")
+def work(task):
+    if task.resumed or task.input == "look":
+        return [task.resumed, task.saved, sum(path.stat().st_size for path in task.out.iterdir())]
+    with open(task.out / "steps", "wb", buffering=0) as steps:
+        for step in itertools.count(1):
+            steps.write(b".")
+            task.save(step)
+work.run()
+"""
+POOL = Pool(type="test", command=(sys.executable, "-c", AGENT), mode=Mode.LINES)
+
+
+@pytest.mark.parametrize(
+    ("age_s", "took_s", "size", "expected_s"),
+    [(0, 0, 0, 1), (150, 0.01, 100, 5), (7200, 0.01, 100, 15), (0, 3, 100, 30), (0, 0, 100 << 20, 400)],
+)
+def test_checkpoints_get_rarer_with_age_and_cost(age_s: float, took_s: float, size: int, expected_s: float) -> None:
+    assert interval_s(age_s, took_s, size) == expected_s
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux pauses an agent")
+async def test_an_agent_that_never_rests_goes_on_from_the_newest_copy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(saved_progress, "interval_s", lambda *_: 0.01)
+    async with working(tmp_path, POOL) as driver:
+
+        async def seen(**fields: object) -> list[int]:
+            ended = await driver.work("test-1", "count", key="k", **fields)
+            return list(msgspec.json.decode(ended.value))
+
+        async def interrupted() -> list[bytes]:
+            run = await driver.start("test-1", "count", key="k", saves_meanwhile=True)
+            roots = [(await driver.heard(RunSaved)).state for _ in range(5)]
+            driver.stop(run)
+            await driver.ended(run)
+            return roots
+
+        roots = await interrupted()
+        steps = []
+        for root in roots[1:]:  # the first run also has a newer copy on this disk, and must not take it
+            resumed, saved, written = await seen(progress=root)
+            assert (resumed, written - saved in (0, 1)) == (True, True)
+            steps.append(saved)
+        assert steps == sorted(steps)
+
+        await interrupted()
+        assert (await seen(progress=roots[1], was_here=True))[1] != steps[0]
+
+
+@pytest.mark.long
+async def test_an_unusable_checkpoint_starts_the_task_anew(tmp_path: Path) -> None:
+    (forged := tmp_path / "forged").mkdir()
+    (forged / "out").mkdir()
+    (forged / "state").symlink_to(tmp_path)
+    async with working(tmp_path, POOL) as driver:
+        ended = await driver.work("test-1", "look", progress=files.snapshot(forged, driver.chunks, print))
+    assert ended.value == b"[false, null, 0]"
