@@ -113,6 +113,7 @@ class Code(StrEnum):
     GUEST_DISTRUSTED = auto()
     DRAINING = auto()
     HOOK_FAILED = auto()
+    NOTIFY_FAILED = auto()
     SLOW_DISK = auto()
     RESTART_NEEDED = auto()
 
@@ -130,6 +131,9 @@ class Code(StrEnum):
     RELAY_IN_USE = auto()
     RELAY_NOT_LINKED = auto()
     OTHER_PEER = auto()
+
+
+OF_FILES = (Code.LEFT_OUT, Code.IGNORED_FILES)  # the warnings about files that have not travelled
 
 
 class Coded(str):
@@ -174,6 +178,16 @@ def code_in(text: object) -> str:
     return text.code if isinstance(text, Coded) else ""
 
 
+def prefixed(prefix: str, text: str) -> str:
+    """Put words before a sentence, and keep its code."""
+    return Coded(text.code, prefix + text) if isinstance(text, Coded) else prefix + text
+
+
+def without_label(text: str) -> Coded:
+    """Return a warning with its code, for a place that shows in another way that it is one."""
+    return Coded(coded(text).code, coded(text).sentence)
+
+
 def coded(text: str, default: str = Code.OTHER) -> Coded:
     """Return the sentence with its own code, or else with `default`."""
-    return text if isinstance(text, Coded) else Coded(default, text)
+    return text if isinstance(text, Coded) and text.code else Coded(default, text)

@@ -322,6 +322,7 @@ class Review(AskedReview):
     commit_count: NotRequired[Annotated[int, _doc("how many of the agent's commits its branch keeps")]]
     commits: NotRequired[Annotated[list[str], _doc("their messages, while it waits; `review show` adds them")]]
     builds_on: NotRequired[Annotated[list[AcceptedChange], _doc("those that it starts from, and the base lacked")]]
+    warning_codes: NotRequired[Annotated[list[str], _doc("the code of each warning")]]
 
 
 class Reviews(TypedDict):
@@ -488,6 +489,7 @@ class Agent(_For, _Abilities):
     task: str | None
     cost: Cost
     problem: NotRequired[Annotated[str | None, _doc("why it cannot work; the node tries again")]]
+    problem_code: NotRequired[str | None]
 
 
 class Offer(_Abilities):
@@ -1221,6 +1223,7 @@ class Members(TypedDict):
     quorum: Quorum
     members: list[Member]
     warnings: list[str]
+    warning_codes: NotRequired[Annotated[list[str], _doc("the code of each warning")]]
 
 
 class Invitation(TypedDict):
@@ -1268,6 +1271,7 @@ class RelayStatus(TypedDict):
     peer_id: PeerId
     connected: bool
     error: Annotated[str | None, _doc("why the last attempt failed")]
+    error_code: NotRequired[str | None]
     checks_members: NotRequired[Annotated[bool, _doc("it knows the present members of this federation")]]
     dropped_by: NotRequired[Annotated[list[str], _doc("the members that have dropped it")]]
 
@@ -1641,6 +1645,7 @@ class Status(Swarm):
     uptime_s: int
     counters: dict[str, int]
     warnings: list[str]
+    warning_codes: NotRequired[Annotated[list[str], _doc("the code of each warning")]]
     rss_bytes: int
     cpu_s: Annotated[float, _doc("CPU time since the node started")]
     pid: int

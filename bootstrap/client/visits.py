@@ -194,7 +194,7 @@ def get_admitted(node: SigningKey, applicant: Applicant, ticket: Ticket, tell: C
             if state == "rejected":
                 raise Rejected(f"the federation refused: {reason}")
             if trio.current_time() > started + (DECISION_S if state == "pending" else ANSWER_S):
-                raise Unavailable(reason.replace("; the node keeps trying", ""))
+                raise Unavailable(reason)
             if state == "pending" and reason != told:
                 tell(f"Waiting: {(told := reason)}")
             effects = []

@@ -96,7 +96,9 @@ from wire.ids import PeerId
 from wire.rng import Rng
 from wire.types import MIB
 from zenmesh import results
+from zenmesh.codes import Code, Coded
 from zenmesh.common import own_files
+from zenmesh.common.coded_rows import warning_fields, warnings_in
 
 if TYPE_CHECKING:
     from bootstrap.daemon.port_mapping.mapper import PortMapper
@@ -374,7 +376,8 @@ class Daemon:
     def _member(self, member: Member) -> _Birth:
         now = clock.now()
         self._names, self._warnings = names_of(member, self._config)
-        self._warnings += filter(None, [self._archive.damage])
+        if self._archive.damage:
+            self._warnings.append(Coded(Code.ARCHIVE_TROUBLE, self._archive.damage))
         for warning in self._warnings:
             LOGGER.warning("%s", warning)
         found = self._recovered
@@ -497,7 +500,7 @@ class Daemon:
         try:
             self._config = replace(self._config, relays=self._home.config().relays)
         except ZenmeshError as error:
-            return Failure(kind=FailureKind.USAGE, message=str(error))
+            return Failure(kind=FailureKind.USAGE, message=error.coded_message)
         self._notice(RelaysConfigured(texts=self._config.relays))
         return Success(result=results.RelaysReloaded(configured=len(self._config.relays)))
 
@@ -527,26 +530,26 @@ class Daemon:
 
     def _process_status(self, status: Mapping[str, object]) -> dict[str, object]:
         problems = [] if self._mdns is None else list(self._mdns.problems)
-        warnings = status["warnings"]
-        assert isinstance(warnings, list), "as the schema of `status` says"
-        warnings = [*warnings, *self._warnings, *self._pools.warnings(), *self._reviews.warnings()]
+        warnings = [*warnings_in(status), *self._warnings, *self._pools.warnings(), *self._reviews.warnings()]
         warnings += self._mapper.warnings if self._mapper else []
         warnings += self._secret_file.warnings()
         if self._loop is not None and isinstance(self._loop.machine, Node):
             warnings += self._namesakes.warnings(self._loop.machine.context.chain, clock.now())
         if own_files.have_changed():
-            warnings.append(own_files.RESTART)
+            warnings.append(Coded(Code.RESTART_NEEDED, own_files.RESTART))
         if self._hook is not None and self._hook.last_failure:
             count = self._hook.stats["failures"]
-            warnings.append(f"voting.hook failed {count} time(s), last: {self._hook.last_failure}")
+            warnings.append(
+                Coded(Code.HOOK_FAILED, f"voting.hook failed {count} time(s), last: {self._hook.last_failure}")
+            )
         if slow_s := POSIX.slow_sync_s():
-            warnings.append(slow_disk_warning(slow_s))
+            warnings.append(Coded(Code.SLOW_DISK, slow_disk_warning(slow_s)))
         return {
             "slow_sync_s": slow_s,
             "rss_bytes": resident_bytes(),
             "pid": os.getpid(),
             "mdns_problems": problems,
-            "warnings": warnings,
+            **warning_fields(warnings),
             "pools": self._pools.rows(),
         }
 

@@ -15,6 +15,7 @@ from mesh.runtime.mdns.table import RECALL_S
 from mesh.runtime.reporting import LOGGER
 from wire.ids import PeerId
 from wire.time import SECOND, Instant
+from zenmesh.codes import Code, Coded
 
 MOST = 4
 _KEPT = int(2 * RECALL_S) * SECOND  # mDNS reports a peer again in half this time, while its records are valid
@@ -43,7 +44,7 @@ class Namesakes:
         self._forget(chain, now)
         members = sorted((found for found, _ in self._seen.values()), key=lambda one: (one.pairs, one.peer))
         by_federation = {one.federation: one for one in members}
-        return [way_to(one, self._home) for one in by_federation.values()]
+        return [Coded(Code.OTHER_FEDERATION, way_to(one, self._home)) for one in by_federation.values()]
 
     def _forget(self, chain: Chain, now: Instant) -> None:
         for peer, (_, heard) in list(self._seen.items()):

@@ -11,6 +11,7 @@ from mesh.protocol.work.notify_io import Notify
 from mesh.runtime.hook import HookConfig, HookFailed, consult
 from mesh.runtime.reporting import LOGGER
 from wire.types import MIB
+from zenmesh.codes import Code, Coded
 
 TIMEOUT_S = 30.0
 GRACE_S = 5.0  # for those that wait when the node stops; a service manager gives the whole stop 20 s
@@ -37,7 +38,7 @@ class Notifier:
             self._fail(name, "the node stops")
 
     def warnings(self) -> list[str]:
-        return [f"{name} failed: {why}" for name, why in self._failures.items()]
+        return [Coded(Code.NOTIFY_FAILED, f"{name} failed: {why}") for name, why in self._failures.items()]
 
     async def run(self) -> None:
         """Run the commands until cancelled, and then those that still wait, for at most GRACE_S."""

@@ -41,6 +41,7 @@ from mesh.runtime.reporting import LOGGER
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ConfigError, ZenmeshError
 from zenmesh import files
+from zenmesh.codes import Code, Coded
 from zenmesh.common import own_files
 from zenmesh.images.names import ANY
 
@@ -137,7 +138,8 @@ class Pools:
         failures += self.agents.project_problems()
         lent = (pool.type for pool in self.agents.pools if pool.type != CHECKER)
         failures += (request_text(type_, lack) for type_ in lent for lack in self.agents.requests(type_))
-        return [*_warnings(self.agents.pools, self.agents.sandbox), *_lost_tools(self.agents.pools), *failures]
+        troubles = (Coded(Code.POOL_TROUBLE, text) for text in (*_lost_tools(self.agents.pools), *failures))
+        return [*_warnings(self.agents.pools, self.agents.sandbox), *troubles]
 
     def _row(self, pool: Pool) -> PoolStatus:
         row = status_of(pool, self.agents.sandbox, self.agents.on_ray(pool.type))
@@ -165,7 +167,12 @@ class Pools:
 def _warnings(pools: Sequence[Pool], sandbox: Sandbox) -> list[str]:
     if not sandbox.problem or all(pool.engine is Engine.RAY for pool in pools):
         return []
-    return [f"agents have no sandbox and can read this node's keys: {sandbox.problem}. To fix it: {sandbox.remedy}"]
+    return [
+        Coded(
+            Code.NO_SANDBOX,
+            f"agents have no sandbox and can read this node's keys: {sandbox.problem}. To fix it: {sandbox.remedy}",
+        )
+    ]
 
 
 def _lost_tools(pools: Sequence[Pool]) -> Iterator[str]:

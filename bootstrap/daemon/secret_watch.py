@@ -13,9 +13,9 @@ from consensus.secret import Secret
 from mesh.protocol.events import InEvent, Notice
 from mesh.protocol.members.fleet.notices import SecretChanged
 from wire.errors import UsageError
+from zenmesh.codes import Code, Coded
 
 READ_AGAIN_S = 2.0
-NO_SECRET = "this node admits nobody by a secret"
 
 Post = Callable[[InEvent], None]
 
@@ -32,7 +32,9 @@ class SecretFile:
         self._read()
 
     def warnings(self) -> list[str]:
-        return [f"{NO_SECRET}, because {self.problem}"] if self.problem else []
+        if not self.problem:
+            return []
+        return [Coded(Code.NO_SECRET, f"this node admits nobody by a secret, because {self.problem}")]
 
     async def watch(self, post: Post) -> None:
         while self._path is not None:

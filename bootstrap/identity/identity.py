@@ -25,6 +25,7 @@ from mesh.protocol.members.fleet.admitting import with_suffix
 from mesh.protocol.members.intent import JoinIntent, parse_intent
 from wire.errors import ConfigError, RemoteError
 from wire.ids import PeerId, SwarmId, peer_id_of, swarm_id_of
+from zenmesh.codes import Code, Coded
 
 _RESTORE = "restore this file from a backup (`zenmesh home restore`)"
 
@@ -117,7 +118,10 @@ def names_of(member: Member, config: Config) -> tuple[tuple[str, str], list[str]
     names = member.identity.name, member.identity.project
     said = {"swarm": (config.swarm, names[0]), "project": (config.project, names[1])}
     return names, [
-        f"{field} = {typed!r} in config.toml changes nothing: the certificate of this node says {name!r}"
+        Coded(
+            Code.BAD_SETTING,
+            f"{field} = {typed!r} in config.toml changes nothing: the certificate of this node says {name!r}",
+        )
         for field, (typed, name) in said.items()
         if name not in (typed, with_suffix(typed, member.identity.peer))  # a fleet gives that if a name is taken
     ]

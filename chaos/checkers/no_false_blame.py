@@ -15,14 +15,11 @@ from chaos.checkers.base import Checker
 from chaos.checkers.statements import promised
 from chaos.host import Host, Running
 from chaos.world import World
-from mesh.protocol.effects import Disconnect, Effect, Penalize
+from mesh.protocol.effects import Disconnect, Effect, Excuse, Penalize
 from wire.errors import Offence
 from wire.ids import PeerId
 from wire.time import SECOND
 
-# The prefixes of the valid reasons for closing a link to an honest peer.
-_EXCUSES = ("too many links", "its place is needed")
-_SILENCE = ("no answer to ", "no HELLO in time")
 _SLACK = SECOND  # clocks drift, and a node handles an event after it has happened
 
 
@@ -48,9 +45,9 @@ class NoFalseBlame(Checker):
 
 def _excused(world: World, process: Running, effect: Disconnect) -> bool:
     """Return True if the node has no room, or if a network fault, a pause or its own departure explains a timeout."""
-    if effect.reason.startswith(_SILENCE):
+    if effect.excuse is Excuse.SILENCE:
         return _disturbed(world, process, effect.peer) or bool(process.inbox) or _was_out(world, process, effect.peer)
-    return effect.reason.startswith(_EXCUSES)
+    return effect.excuse is Excuse.NO_ROOM
 
 
 def _was_out(world: World, process: Running, peer: PeerId) -> bool:

@@ -15,6 +15,8 @@ from frontends.acp.editor import Content, Editor, text_content
 from frontends.acp.paths import local_path
 from frontends.text.task_events import asked_title
 from mesh.protocol.task_events import Action, escaped
+from zenmesh.codes import OF_FILES
+from zenmesh.common.old_sentences import note_in
 from zenmesh.common.times import expected_text
 
 if TYPE_CHECKING:
@@ -24,7 +26,6 @@ MAX_OPEN = 100  # the most open tool calls, since a lender may never end them
 MAX_PARTS = 50  # of one call
 OUTPUT_LINES = 40  # of a set-up or a check
 
-_NOTE = "[zenmesh] "
 _WAITS = {
     "setup": "Set-up",
     "check": "Check",
@@ -142,8 +143,8 @@ class TurnView:
         if wait := self._waits.get("setup") or self._waits.get("check"):
             wait.lines.append(line)
             self._editor.change_call(wait.id, None, [text_content(markdown.block("\n".join(wait.lines)))])
-        if line.startswith(_NOTE) and not line.endswith(": left out"):  # omitted files are listed later
-            self._editor.note(line.removeprefix(_NOTE))
+        if (note := note_in(line)) and note.code not in OF_FILES:  # omitted files are listed later
+            self._editor.note(str(note))
 
     def _wait(self, what: str, text: str, *, over: bool) -> None:
         if what not in self._waits and (text or what != "model"):  # show no wait for an ordinary model request

@@ -22,6 +22,7 @@ from frontends.text.turns import has_decision, request_lines, review_lines
 from zenmesh import Client, Conversation, Task, TaskFailed, UsageError, ZenmeshError
 from zenmesh.client.async_client import in_thread
 from zenmesh.client.submission import TaskOptions
+from zenmesh.codes import Serious
 from zenmesh.conversation.conversation import limits_after
 from zenmesh.conversation.mentions import offer_instructions
 from zenmesh.conversation.opening import Wishes
@@ -231,7 +232,7 @@ class Session:
 
         before, self._sent = set(self._warned), asyncio.ensure_future(in_thread(send))
         task = await asyncio.shield(self._sent)
-        self._lasting |= {one for one in self._warned - before if one.startswith("warning: ")}
+        self._lasting |= {one for one in self._warned - before if isinstance(one, Serious)}
         if is_first:
             self.editor.update(schema.SessionInfoUpdate(title=markdown.label(task.info.get("summary", ""))))
         self.tell_options()

@@ -25,7 +25,7 @@ from frontends.chat.screen import Screen
 from frontends.chat.shell import Shell
 from frontends.chat.slash import as_sent, is_slash_command
 from frontends.chat.talk import Talk
-from frontends.chat.view import Transfer, View, Warnings
+from frontends.chat.view import StrayOutput, View
 from wire.text import counted
 from zenmesh import Client, UsageError
 from zenmesh.conversation.opening import Wishes
@@ -37,18 +37,21 @@ _BUSY = (
     "/help lists the commands; a space before the slash sends the line as words"
 )
 
+Connect = Callable[..., Client]  # takes `on_transfer` and `on_warning`
+
 
 class Chat:
     """One run of `zenmesh chat`."""
 
-    def __init__(self, client: Client, wishes: Wishes, transfer: Transfer | None = None) -> None:
+    def __init__(self, connect: Connect, wishes: Wishes) -> None:
         self._screen = Screen(
             lambda: list(status.above(self._talk, self._unsent, self._commands)),
             lambda: list(status.footer(self._talk, self._hint())),
             PromptHistory(wishes.directory),
             Completions(wishes.directory, self._here, wishes.options.get("personal")),
         )
-        self._view = View(self._screen, transfer)
+        self._view = View(self._screen)
+        client = connect(on_transfer=self._view.transfer.update, on_warning=partial(self._view.soon, self._view.warn))
         self._talk: Talk = Talk(self._view, client, wishes)
         self._own_shell = Shell(self._talk)
         self._actions: asyncio.Queue[Callable[[], Awaitable[None]]] = asyncio.Queue()
@@ -70,7 +73,7 @@ class Chat:
         work = asyncio.create_task(self._work(resume, id_))
         work.add_done_callback(lambda _: self._leave())
         clock = asyncio.create_task(self._tick())
-        with redirect_stderr(Warnings(self._view)):
+        with redirect_stderr(StrayOutput(self._view)):
             try:
                 with suppress(EOFError, OSError):  # the terminal was closed
                     await application.run_async(set_exception_handler=False)

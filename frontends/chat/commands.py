@@ -34,7 +34,7 @@ KEYS = {
 
 
 async def _shared(command: shared.Command, talk: Talk, line: str) -> None:
-    talk.view.warned.clear()  # all are shown again: without one, the user trusts the outcome
+    talk.view.warn_of_files_again()
     had_turns = talk.conversation.id is not None
     try:
         words = await command.run(ChatUser(talk.view, talk.conversation), talk.conversation, line)

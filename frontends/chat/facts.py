@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
@@ -16,6 +17,7 @@ from wire.text import counted, shortened
 from zenmesh.client.async_client import in_thread
 from zenmesh.client.session import given
 from zenmesh.client.submission import several
+from zenmesh.common.manifest import shown
 from zenmesh.conversation.conversation import limits_after
 from zenmesh.conversation.offers import offline_members
 from zenmesh.files.borrower.switching import branch_text
@@ -83,7 +85,9 @@ def _branch(talk: Talk) -> str | None:
     if switch := talk.conversation.switch():
         return f"you are on {branch_text(switch.now)}, and the conversation is on {branch_text(switch.was)}"
     name = None if talk.directory is None else branch_in(talk.directory)
-    return None if name is None else branch_text(name).removeprefix("branch ")
+    if name is None:
+        return None
+    return shown(os.fsencode(name)) if name else branch_text(name)
 
 
 def _state(talk: Talk, turn: TaskInfo) -> str:

@@ -17,6 +17,8 @@ from frontends.chat.choice import Choice
 from frontends.chat.drawing import BLANK, note
 from frontends.chat.screen import Screen
 from frontends.text.complaints import complaint_of
+from wire.text import clean
+from zenmesh.codes import OF_FILES, Code, Coded, Serious
 
 
 class Activity(NamedTuple):
@@ -45,7 +47,8 @@ class View:
         self.transfer = transfer or Transfer()  # of the current activity
         self.choices: list[Choice] = []  # the last one gets the keys
         self.activity: Activity | None = None
-        self.warned: set[str] = set()  # warnings that repeat with each turn, and are shown once
+        self._of_turns: set[tuple[str, str]] = set()  # the warnings of turns that were shown, each with its task
+        self._of_files: set[str] = set()  # the shown warnings that each send and each comparison would repeat
         self._loop = asyncio.get_running_loop()
         self.is_closed = False
 
@@ -61,6 +64,22 @@ class View:
     def tell(self, text: str, style: str = "dim") -> None:
         """Print a note that comes from zenmesh, not from the agent."""
         self.print(BLANK, note(text, style))
+
+    def warn(self, warning: Coded) -> None:
+        """Show a warning of the client, unless it only repeats itself."""
+        if warning.code == Code.WORDS_LOST:  # they are back in the input field
+            return
+        if warning in self._of_files or (warning.task, warning) in self._of_turns:
+            return
+        if isinstance(warning, Serious) or warning.code in (*OF_FILES, Code.UNCHECKED):
+            self._of_files.add(warning)
+        elif warning.task:
+            self._of_turns.add((warning.task, warning))
+        self.tell(clean(warning), "dim" if warning.code == Code.IGNORED_FILES else "yellow")
+
+    def warn_of_files_again(self) -> None:
+        """Prepare for a command that shows or takes the work. Without a warning, the user trusts its outcome."""
+        self._of_files.clear()
 
     def give_back(self, text: str) -> None:
         """Put an undelivered message back into the input field, before the text that is typed there."""
@@ -101,18 +120,14 @@ class View:
         self.tell(complaint_of(error).message, "red")
 
 
-class Warnings(io.StringIO):
-    """Replaces standard error, and shows the client's warnings in the chat. Raw output would corrupt the screen."""
+class StrayOutput(io.StringIO):
+    """Replaces standard error. What a library prints there would corrupt the screen."""
 
     def __init__(self, view: View) -> None:
         super().__init__()
         self._view = view
 
     def write(self, text: str) -> int:
-        line = text.removeprefix("zenmesh: ").rstrip()
-        is_given_back = line.startswith("your words ") and line.endswith("the task ended first")
-        if line and line not in self._view.warned and not is_given_back:
-            self._view.soon(self._view.tell, line, "dim" if "that git ignores" in line else "yellow")
-        if line.startswith("warning: ") or "left out" in line:
-            self._view.warned.add(line)
+        if line := text.rstrip():
+            self._view.soon(self._view.tell, line, "yellow")
         return len(text)

@@ -7,6 +7,9 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from frontends.chat.talk import Talk
 from frontends.chat.transcript import Transcript
+from zenmesh.codes import Code
+from zenmesh.common.coded_rows import field_code
+from zenmesh.common.old_sentences import gaps_in
 from zenmesh.common.times import time_text
 
 if TYPE_CHECKING:
@@ -48,15 +51,15 @@ def wait_of(talk: Talk) -> Wait | None:
 def wait_of_turn(turn: TaskInfo, transcript: Transcript) -> Wait:
     """Return what a turn that has not ended waits for."""
     from mesh.agents.gateway.failures import BAD_KEY
-    from mesh.protocol.task_events import FETCHING
 
     since, reason, lender = turn["submitted_ms"] / 1000, turn["reason"] or "", turn["swarm"]
     if turn["state"] == "QUEUED":
         expected = f": at worst, the next is free by {time_text(at_ms)}" if (at_ms := turn.get("expected_ms")) else ""
-        if BAD_KEY.reason in reason:
+        if field_code(turn, "reason") == Code.BAD_KEY:
             reason += f". If you are the lender, {BAD_KEY.remedy}, which `zenmesh lend {turn['type']}` names"
         return Wait(f"Waiting for an agent{expected}", since, reason)
-    if fetching := re.fullmatch(FETCHING + _PERCENT, turn["note"] or ""):
+    gaps = gaps_in("note", Code.FETCHING_FILES, turn["note"] or "")
+    if fetching := gaps and re.fullmatch(_PERCENT, gaps[0]):
         return Wait(f"Sending your files to {lender}", since, reason, int(fetching[1] or 0) / 100)
     if awaited := transcript.waits_for():
         return Wait(awaited.capitalize(), since)

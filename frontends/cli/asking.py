@@ -18,6 +18,7 @@ from wire.errors import NotRunning, UsageError
 from wire.text import clean, dump_json, saved_text
 from zenmesh.client.target import is_home
 from zenmesh.client.transport import TIMEOUT_S, SocketTransport
+from zenmesh.codes import Coded
 
 if TYPE_CHECKING:
     from bootstrap.home.home import Home
@@ -55,16 +56,17 @@ def node_of(
     on_transfer: Callable[[int, int], None] | None = None,
     *,
     restricted: bool = False,
+    on_warning: Callable[[Coded], None] | None = None,
 ) -> zenmesh.Client:
     """Return the client of a home, a URL or a task's socket. Raises ConfigError and UsageError.
 
-    A `restricted` one follows the user's settings file.
+    A `restricted` one follows the user's settings file. Without `on_warning`, warnings go to standard error.
     """
     target = _HomeTransport(option) if is_home(option) and not credentials else option
     return zenmesh.connect(
         target,
         credentials=credentials,
-        on_warning=warn,
+        on_warning=on_warning or warn,
         on_transfer=on_transfer,
         restrictions="default" if restricted else None,
     )

@@ -21,7 +21,7 @@ import typer
 
 from bootstrap.live_chaos.swarm import ZENMESH, Swarm
 from frontends.demo import coder
-from mesh.agents.sandbox.remedies import how_to_install
+from mesh.agents.sandbox.remedies import how_to_install, sandbox_remedy
 from mesh.agents.sandbox.sandbox import find_sandbox
 from wire.errors import Unavailable
 
@@ -113,7 +113,7 @@ def _own_environment(directory: Path) -> Iterator[None]:
 def missing() -> list[str]:
     """List the requirements of a coding agent that this machine lacks, each with its remedy."""
     sandbox = find_sandbox()
-    remedy = sandbox.remedy.replace(", then run `zenmesh reload`", "").replace(" and `zenmesh reload`", "")
+    remedy = sandbox_remedy(sandbox.problem, is_installed=sandbox.is_installed, reloads=False)
     return [f"{sandbox.problem}: {remedy}"] * bool(sandbox.problem) + [NO_GIT] * (not shutil.which("git"))
 
 

@@ -23,6 +23,7 @@ from zenmesh import Client, ZenmeshError
 from zenmesh.client.async_client import in_thread
 from zenmesh.client.submission import new_key
 from zenmesh.client.target import home_named, is_home
+from zenmesh.codes import Serious
 from zenmesh.common.quoting import quoted
 from zenmesh.conversation.settings import CAPS, askable, changeable, restrictions
 
@@ -94,7 +95,9 @@ def _tool(method: Callable[..., str]) -> Callable[..., Awaitable[str]]:
             answer = await in_thread(lambda: method(**arguments))
         except (ZenmeshError, OSError) as error:
             raise ToolError(quoted(str(error), max_bytes=_NOTE_BYTES)) from error
-        warnings.sort(key=lambda text: not text.startswith("warning:"))  # a long list of paths is cut, and not these
-        return f"{answer}\nWarnings:\n{quoted(warnings, max_bytes=_NOTE_BYTES)}" if warnings else answer
+        warnings.sort(key=lambda text: not isinstance(text, Serious))  # a long list of paths is cut, and not these
+        return (
+            f"{answer}\nWarnings:\n{quoted(list(map(str, warnings)), max_bytes=_NOTE_BYTES)}" if warnings else answer
+        )
 
     return call

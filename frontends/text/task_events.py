@@ -11,6 +11,8 @@ from frontends.text.controls import harmless
 from frontends.text.costs import usd_text
 from frontends.text.turns import commit_text, question_lines
 from wire.text import counted
+from zenmesh.codes import OF_FILES
+from zenmesh.common.old_sentences import NOTE_TAG, note_in
 from zenmesh.presets import PRESETS
 
 if TYPE_CHECKING:
@@ -31,7 +33,6 @@ Row = tuple[tuple[str, str], ...]  # pieces of one line: text and style
 
 _AWAITED = {"setup": "the set-up", "model": "the model", "rate_limit": "a rate limit", "check": "the check"}
 _MARKS = {"pending": ("☐", "[ ]", ""), "in_progress": ("▸", "[>]", "bold"), "completed": ("✔", "[x]", "dim strike")}
-_NOTE = "[zenmesh] "
 _PLANS = tuple(preset.dialect.plan_drafts for preset in PRESETS.values() if preset.dialect.plan_drafts)
 _SIGNS = {"+": "green", "-": "red", "@": "dim"}
 
@@ -95,7 +96,7 @@ class EventView:
                     yield (("" if not self._styled else "● " if begins else "  ", ""), (text, ""))
             case "stderr" if is_note(event):
                 yield from self._begin("note")
-                yield self._remark("zenmesh", text.removeprefix(_NOTE))
+                yield self._remark("zenmesh", text.removeprefix(NOTE_TAG))
             case "thought" | "stdout" | "stderr" if self._live:
                 if text.strip() and (event["kind"] == "thought" or self._waits.keys() & {"setup", "check"}):
                     self._activity.append(text)
@@ -260,7 +261,8 @@ def asked_title(event: TaskEvent) -> str:
 
 def is_note(event: TaskEvent) -> bool:
     """Return True if the lender's node wrote this line. Notes on omitted files are shown later, with the changes."""
-    return event["kind"] == "stderr" and event["text"].startswith(_NOTE) and not event["text"].endswith(": left out")
+    note = note_in(event["text"]) if event["kind"] == "stderr" else None
+    return note is not None and note.code not in OF_FILES
 
 
 def _output(event: TaskEvent | None, most: int) -> list[tuple[str, str]]:

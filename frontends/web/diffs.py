@@ -12,6 +12,7 @@ from frontends.web.colours import Line, coloured_files
 from wire.text import clean
 from zenmesh import Client
 from zenmesh.client.submission import work_of
+from zenmesh.codes import without_label
 from zenmesh.errors import UsageError
 from zenmesh.files.borrower import origins
 from zenmesh.files.git.diffing import cut_warning, missing_from
@@ -176,5 +177,5 @@ def _shown(patch: bytes, warnings: list[str]) -> Diff:
     return {
         "diff": readable(whole_lines),
         "truncated": len(patch) > MAX_DIFF,
-        "warnings": [clean(warning.removeprefix("warning: ")) for warning in warnings],
+        "warnings": [clean(str(without_label(warning))) for warning in warnings],
     }

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from mesh.protocol.task_events import escaped as escaped
+from zenmesh.common.old_sentences import NOTE_TAG
 
 FILE_BYTES = 1024 * 1024  # then it becomes `NAME.log.1`, and a new one begins
 LINE_BYTES = 4096  # a line that is longer may be cut
@@ -68,7 +69,7 @@ class AgentLog:
     def note(self, line: str) -> None:
         """Add a line of the node's own."""
         self.flush()
-        self._keep(f"[zenmesh] {escaped(line)}\n")
+        self._keep(f"{NOTE_TAG}{escaped(line)}\n")
 
     def flush(self) -> None:
         """Write the unfinished line to the log, if there is one."""

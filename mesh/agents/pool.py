@@ -84,6 +84,7 @@ from mesh.protocol.agent_io import (
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ZenmeshError
 from zenmesh import files
+from zenmesh.codes import Code
 from zenmesh.common import own_files
 
 DISK_S = 0.25  # the interval between checks of the machine, such as its free disk
@@ -243,7 +244,7 @@ class Agents:
                 agent.context.retire()
                 if agent.ready:
                     agent.ready = None
-                    self._report(AgentGone(agent=name, reason=RETIRED))
+                    self._report(AgentGone(agent=name, reason=RETIRED, code=Code.AGENT_RESTARTING.value))
         for name in self._wanted:
             if name not in self._kept:
                 self._kept.add(name)

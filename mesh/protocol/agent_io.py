@@ -28,7 +28,6 @@ from zenmesh.project.shell import hiding_filter
 if TYPE_CHECKING:  # agents and commands import this module, and must start fast
     from zenmesh import results
 
-WAITS = "it waits for"  # an `AgentGone` whose reason begins with this text is not a failure
 TOKENS_PER_DAY = 2_000_000  # for each borrower of a pool, unless the lender names another number
 USD_PER_DAY = 10  # for each borrower of a pool that `lend` makes
 KEEP_MIB = 20 * 1024  # disk space that each borrower may use in a pool between its tasks
@@ -342,9 +341,10 @@ class Change(msgspec.Struct, frozen=True, array_like=True):
     project_file: bool = False  # `.zenmesh.toml` is among them
     check: str = ""  # the lender's command
     commits: int = 0  # how many of the agent's commits its branch keeps
-    notes: tuple[str, ...] = ()  # sentences on what it leaves out, what was not checked, and what only commits have
+    notes: tuple[str, ...] = ()  # sentences on what it leaves out, and what only commits have
     missing: str = ""  # a sentence that names the files that a cut `diff` lacks
     added_tests: tuple[str, ...] = ()  # those of `tests` that only gain new tests
+    unchecked: str = ""  # how it differs from the checked files; earlier versions had this in `notes`
 
 
 class Words(msgspec.Struct, frozen=True, array_like=True):
@@ -607,6 +607,7 @@ class AgentGone(msgspec.Struct, frozen=True, kw_only=True):
 
     agent: str
     reason: str
+    code: str = ""  # AGENT_STARTING or AGENT_RESTARTING, if it is no failure
 
 
 class RunProgress(msgspec.Struct, frozen=True, kw_only=True):

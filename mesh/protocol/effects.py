@@ -7,7 +7,7 @@ nothing is sent that could be forgotten.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from enum import IntEnum
+from enum import Enum, IntEnum
 
 import msgspec
 
@@ -119,11 +119,19 @@ class Dial(msgspec.Struct, frozen=True, kw_only=True):
     addresses: tuple[str, ...]
 
 
+class Excuse(Enum):
+    """Why a node may close its link to an honest member."""
+
+    NO_ROOM = "no_room"
+    SILENCE = "silence"
+
+
 class Disconnect(msgspec.Struct, frozen=True, kw_only=True):
     """Close every connection to `peer`."""
 
     peer: PeerId
     reason: str
+    excuse: Excuse | None = None  # if the peer has done nothing wrong
 
 
 class Trust(msgspec.Struct, frozen=True, kw_only=True):

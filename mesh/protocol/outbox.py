@@ -9,7 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from mesh.protocol.commands import Outcome
-from mesh.protocol.effects import Disconnect, Effect, Persist, RecordKind, Reply, Send, Trace
+from mesh.protocol.effects import Disconnect, Effect, Excuse, Persist, RecordKind, Reply, Send, Trace
 from mesh.protocol.trace import TraceKind, TraceRecord
 from wire import cbor
 from wire.errors import Offence
@@ -56,8 +56,8 @@ class Outbox:
     def persist(self, kind: RecordKind, body: bytes) -> None:
         self.effects.append(Persist(kind=kind, body=body))
 
-    def disconnect(self, peer: PeerId, reason: str) -> None:
-        self.effects.append(Disconnect(peer=peer, reason=reason))
+    def disconnect(self, peer: PeerId, reason: str, excuse: Excuse | None = None) -> None:
+        self.effects.append(Disconnect(peer=peer, reason=reason, excuse=excuse))
 
     def blame(self, peer: PeerId | None, offence: Offence, detail: str) -> None:
         """Charge `peer` with an offence, and go on. A handler that cannot go on raises RemoteError instead."""

@@ -17,7 +17,6 @@ import msgspec
 from msgspec import Meta
 
 MAX_EVENT = 8192  # characters of a line, or of JSON
-FETCHING = "its directory is on the way"  # the note of a run while its lender fetches the files, and then ": 40%"
 MAX_TODOS = 50
 MAX_FIELDS = 8  # of a question
 MAX_OPTIONS = 12  # of a field

@@ -143,7 +143,7 @@ def in_turns(places: Iterable[str]) -> list[str]:
     return [place for place in chain(*zip_longest(*families)) if place is not None]
 
 
-def dial_cause(error: BaseException, deadline_s: float) -> str:
+def dial_cause(error: BaseException, deadline_s: float, sought: str = "node") -> str:
     """Say why a dial failed. The library wraps causes deeply, so the whole exception chain is searched."""
     if isinstance(error, trio.TooSlowError):
         return f"no answer within {deadline_s:g} s"
@@ -154,7 +154,7 @@ def dial_cause(error: BaseException, deadline_s: float) -> str:
         if isinstance(found, OSError) and found.errno:
             return os.strerror(found.errno).lower()  # its own text may be the library's, with addresses
         if isinstance(found, BaseExceptionGroup):
-            return dial_cause(found.exceptions[0], deadline_s)
+            return dial_cause(found.exceptions[0], deadline_s, sought)
     names = {type(found).__name__ for found in chain}
     text = " ".join(str(found) for found in chain)
     if any(isinstance(found, PeerIDMismatchesPubkey) for found in chain) or "peer id mismatch" in text.lower():
@@ -162,7 +162,7 @@ def dial_cause(error: BaseException, deadline_s: float) -> str:
     if "Connection refused" in text or "Errno 111" in text:
         return "connection refused"
     if "SecurityUpgradeFailure" in names:
-        return "no node answers there"  # another program answers, or a proxy that reaches nobody
+        return f"no {sought} answers there"  # another program answers, or a proxy that reaches nobody
     return str(error) or type(error).__name__
 
 

@@ -23,7 +23,7 @@ from msgspec import Struct
 
 from mesh.protocol.peers.relay_address import RelayAddress
 from mesh.protocol.peers.relay_credentials import MAX_REPLY, AdmissionReply, AdmissionRequest, Credentials, Prover
-from mesh.protocol.peers.relay_io import FINAL, REFUSED, RelaysChanged, RelayState, UseRelays
+from mesh.protocol.peers.relay_io import RelaysChanged, RelayState, UseRelays
 from mesh.runtime.dialling import dial_cause
 from mesh.runtime.hardening.yamux import hurry
 from mesh.runtime.words import hear, say
@@ -31,6 +31,7 @@ from wire import cbor
 from wire.errors import DecodeError
 from wire.ids import PeerId
 from wire.text import clean
+from zenmesh.codes import Code
 
 ADMISSION = TProtocol("/zenmesh/relay-admission/1")  # with the token alone
 MEMBER_ADMISSION = TProtocol("/zenmesh/relay-admission/2")
@@ -57,7 +58,7 @@ class _Relay:
 
     def candidates(self) -> list[RelayAddress]:
         """The addresses in the order of trying: members' tokens first, and refused ones last."""
-        return sorted(self.states, key=lambda one: (self.states[one].error == REFUSED, one.guest))
+        return sorted(self.states, key=lambda one: (self.states[one].code == Code.RELAY_TOKEN_REFUSED, one.guest))
 
 
 class RelayClient:
@@ -134,7 +135,7 @@ class RelayClient:
                         away_since = trio.current_time()
                         break
                 pause = min(max(FIRST_PAUSE_S, (trio.current_time() - away_since) / 10), LONGEST_PAUSE_S)
-                refused = all(state.error in FINAL for state in relay.states.values())
+                refused = all(state.code for state in relay.states.values())
                 await trio.sleep(FIRST_PAUSE_S)
                 with trio.move_on_after((LONGEST_PAUSE_S if refused else pause) - FIRST_PAUSE_S):
                     await relay.news.wait()
@@ -238,4 +239,4 @@ def _cause(error: Exception, admitted: bool) -> str:
         return "the connection was lost"
     if type(error).__name__ == "StreamFailure":
         return "the server at that address is not a relay"
-    return dial_cause(error, CONNECT_S).replace("no node answers", "no relay answers")
+    return dial_cause(error, CONNECT_S, "relay")

@@ -115,6 +115,7 @@ class Store:
         self._number = number
         self._doubt, self._torn = doubt, torn
         self._failure: str | None = None
+        self._is_closed = False
 
     @classmethod
     def create(cls, directory: Path, fs: FileSystem = POSIX) -> None:
@@ -232,9 +233,9 @@ class Store:
                 with disk_errors(self._directory):
                     self._fs.remove(self._directory / IN_USE)
         finally:
-            if self._failure != _CLOSED:
+            if not self._is_closed:
                 self._segment.close()
-                self._failure = _CLOSED
+                self._failure, self._is_closed = "the store is closed", True
 
     def scrub(self) -> Iterator[Damage | None]:
         """Return an iterator that checks all files (see `mesh.storage.scrub`). It may run in another thread."""
@@ -262,7 +263,6 @@ class Store:
         self._failure = None
 
 
-_CLOSED = "the store is closed"
 _TORN = bytes([Doubt.TAIL, 1])  # the body of a DOUBT record for a write that was never durable, so never sent
 
 

@@ -52,6 +52,11 @@ OLD = [
     ("warning", "your words 'stop' and 2 more did not reach the agent: the task ended first", "words_lost"),
     ("warning", "the check passed on other files than the change has. It ran with a.py", "unchecked"),
     ("warning", "the check may have passed on other files than the change has: run it again there", "unchecked"),
+    (
+        "warning",
+        "main has moved on to 0123abcd, which the change lacks. The check did not run on a merge of both",
+        "unchecked",
+    ),
     ("warning", "this node admits nobody by a secret, because /etc/secret is empty", "no_secret"),
     ("warning", "the port is not mapped: no router answers", "port_not_mapped"),
     ("warning", "agents of type coder: /opt/node is gone", "pool_trouble"),

@@ -23,6 +23,7 @@ from zenmesh.client.session import RECONNECT_S, Restrictions
 from zenmesh.client.target import StrPath
 from zenmesh.client.task import Task
 from zenmesh.client.transport import Transport
+from zenmesh.codes import Coded
 from zenmesh.common.waiting import abandoned
 from zenmesh.plans.plan import Plan
 
@@ -182,7 +183,7 @@ class AsyncClient(_Wrapper[Client]):
         *,
         credentials: StrPath | None = None,
         reconnect_s: float = RECONNECT_S,
-        on_warning: Callable[[str], None] | None = None,
+        on_warning: Callable[[Coded], None] | None = None,
         on_transfer: Callable[[int, int], None] | None = None,
         restrictions: Restrictions = None,
     ) -> None:

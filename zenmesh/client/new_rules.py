@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from zenmesh.client.session import Session
 from zenmesh.client.task import ENDED, _follow_excludes
+from zenmesh.codes import Code, Coded
 from zenmesh.conversation.settings import own_excludes
 from zenmesh.errors import ZenmeshError
 from zenmesh.files.borrower import origins
@@ -35,7 +36,7 @@ def warn_of_earlier_tasks(session: Session, sent: str) -> None:
             rows = (row for page in pages for row in page["tasks"] if row.get("sent_files") != sent)
             for ids, names in _withdrawn(session, (row for row in rows if _is_from(place, row))):
                 who = f"task {ids[0]} has" if len(ids) == 1 else f"the tasks {some(ids)} have"
-                session.warn(_text(who, names, "task cancel ID"))
+                session.warn(Coded(Code.NEWER_RULES, _text(who, names, "task cancel ID")))
 
 
 def warn_of_open_steps(session: Session, plan: PlanInfo) -> None:
@@ -44,7 +45,7 @@ def warn_of_open_steps(session: Session, plan: PlanInfo) -> None:
     with suppress(ZenmeshError):
         rows = [session.call("task/show", {"task": task, "peek": True}) for task in tasks.values()]
         for _, names in _withdrawn(session, rows):
-            session.warn(_text("the open steps have", names, f"plan cancel {plan['name']}"))
+            session.warn(Coded(Code.NEWER_RULES, _text("the open steps have", names, f"plan cancel {plan['name']}")))
 
 
 def _note_exclusions(session: Session, place: Path, rules: Rules) -> bool:

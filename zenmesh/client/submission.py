@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 from zenmesh.client.session import Session, encode, given
 from zenmesh.client.target import StrPath
+from zenmesh.codes import Code, Coded, Serious
 from zenmesh.common.keys import RANDOM_BYTES, default_key
 from zenmesh.common.settings import SETTINGS
 from zenmesh.common.settings import TaskOptions as TaskOptions
@@ -154,7 +155,7 @@ def _personal(session: Session, options: TaskOptions) -> str | None:
     personal = Personal(named)
     if remarks := personal.remarks:
         more = f" (and {len(remarks) - 1} more: `zenmesh chat --dry-run`)" * (len(remarks) > 1)
-        session.warn(f"warning: {remarks[0]}{more}")
+        session.warn(Serious(Code.SETTINGS_NOTE, f"{remarks[0]}{more}"))
     if not personal.files:
         return None
     if not session.has("personal"):
@@ -182,7 +183,7 @@ def preview_of(session: Session, options: TaskOptions, last_turn: TaskInfo | Non
     listed, personal = preview(send, session.chunks()), Personal(options.get("personal") or {})
     listed.personal.update({shown(file.source): len(file.data) for file in personal.files.values()})
     for remark in personal.remarks:
-        session.warn(remark)
+        session.warn(Coded(Code.SETTINGS_NOTE, remark))
     return listed
 
 

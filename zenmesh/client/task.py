@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from zenmesh.client.session import Session, encode, given
 from zenmesh.client.submission import Paths, Patterns, attachments, is_rewind, new_key, several, work_of
 from zenmesh.client.target import StrPath
-from zenmesh.codes import Coded
+from zenmesh.codes import OF_FILES, Code, Coded, Serious, prefixed
 from zenmesh.common.coded_rows import field_code, warnings_in
+from zenmesh.common.old_sentences import note_in
 from zenmesh.common.version import node_too_old
 from zenmesh.common.waiting import Deadline
 from zenmesh.errors import Rejected, TaskCancelled, TaskFailed, UsageError, ZenmeshError
@@ -225,10 +226,17 @@ class Task:
             return
         if names and has_ended:
             advice = f"`zenmesh task submit --continue {short}` goes on without that"
-            raise Rejected(f"a new turn would send {names} again, which your rules now keep at home: {advice}")
+            raise Rejected(
+                Coded(
+                    Code.NEWER_RULES,
+                    f"a new turn would send {names} again, which your rules now keep at home: {advice}",
+                )
+            )
         if names:
             advice = f"`zenmesh task cancel {short}` keeps that from further lenders"
-            self._warn_once(f"task {short} has {names}, which your rules now keep at home: {advice}")
+            self._warn_once(
+                Coded(Code.NEWER_RULES, f"task {short} has {names}, which your rules now keep at home: {advice}")
+            )
 
     def result(self, timeout: float | None = None) -> Any:
         """Wait, and return the agent's answer: a JSON value, or the text that a plain program printed.
@@ -246,7 +254,12 @@ class Task:
             raise TaskFailed(Coded(code, message), self.id, info.get("exit_status"))
         value = _value_of(self.output()) if info.get("output_files") else info["result"]
         if isinstance(value, str) and "\ufffd" in value and not info.get("output_exact", True):
-            self._session.warn(f"task {self.id[:8]} printed bytes that are not UTF-8: only its raw output is exact")
+            self._session.warn(
+                Coded(
+                    Code.INEXACT_OUTPUT,
+                    f"task {self.id[:8]} printed bytes that are not UTF-8: only its raw output is exact",
+                )
+            )
         return value
 
     def review(self, timeout: float | None = None, *, follow: bool = True) -> Task:
@@ -271,7 +284,7 @@ class Task:
         self.wait(timeout)
         found = self._session.retry("task/output", {"task": self.id})
         for warning in found["warnings"]:
-            self._session.warn(warning)
+            self._session.warn(Coded(Code.INEXACT_OUTPUT, warning))
         if found["output_files"]:
             from zenmesh.files import read_file
 
@@ -322,9 +335,13 @@ class Task:
             found = self._session.retry("task/review", {"task": self.id, "follow": False})
             review = self.info.get("review")
             for warning in review.get("warnings", ()) if review else ():
-                self._warn_once(f"warning: {printable(warning)}")
+                self._warn_once(Serious(Code.REVIEW_NOTE, printable(warning)))
             if found["diff_cut"]:
-                self._warn_once(f"this is only the beginning of the diff: {self.info['swarm']} has all of it")
+                self._warn_once(
+                    Coded(
+                        Code.UNREADABLE, f"this is only the beginning of the diff: {self.info['swarm']} has all of it"
+                    )
+                )
             return str(found["diff"] or "").encode()[:limit]
         arguments = (
             *self._roots(),
@@ -465,16 +482,18 @@ class Task:
         self._warn_of_check()
         if (state := self.info["state"]) != "DONE":
             how = UNFINISHED.get(state, "has not ended")
-            self._warn_once(f"task {self.id[:8]} {how}, so its changes may be unfinished")
+            self._warn_once(Coded(Code.UNFINISHED, f"task {self.id[:8]} {how}, so its changes may be unfinished"))
         if (check := self.info.get("check")) and check["status"] != "passed":
             outcome = "has failed" if check["status"] == "failed" else "has not run"
-            self._warn_once(f"warning: the check `{printable(check['command'])}` {outcome} on this work")
+            self._warn_once(
+                Serious(Code.UNCHECKED, f"the check `{printable(check['command'])}` {outcome} on this work")
+            )
 
     def _warn_of_check(self) -> None:
         """Say why a check that has passed may fail on a fresh checkout, also if the task ended long ago."""
         if check := self.info.get("check"):
             for warning in check.get("warnings", ()):
-                self._warn_once(warning)
+                self._warn_once(Coded(Code.UNCHECKED, warning, self.id))
 
     def _update(self, row: dict[str, Any]) -> TaskInfo:
         known, lenders = self.info.get("warnings", []), _lenders(self.info)
@@ -495,7 +514,7 @@ class Task:
             if sent and (names := withdrawn_from(bytes.fromhex(sent), self._session.chunks())):
                 went = f"task {self.id[:8]} went on at {', '.join(lenders)} with {names}"
                 advice = f"once it has ended, `zenmesh conversation rm {self.id[:8]}` takes all its files back"
-                self._warn_once(f"{went}, which your rules now keep at home: {advice}")
+                self._warn_once(Coded(Code.NEWER_RULES, f"{went}, which your rules now keep at home: {advice}"))
 
     def _deadline(self, timeout: float | None) -> Deadline:
         return Deadline(timeout, f"task {self.id[:8]} did not end")
@@ -508,7 +527,7 @@ class Task:
         self._warn_of_later_work()
         if info["files"] is not None:
             for sentence in left_out_in(self.logs()):
-                self._warn_once(f"at {info['swarm']}: {sentence}")
+                self._warn_once(prefixed(f"at {info['swarm']}: ", sentence))
             return bytes.fromhex(info["files"])
         if info["state"] not in ENDED:
             raise UsageError(f"task {short} is still {info['state'].lower()}, and has saved no work yet: wait for it")
@@ -533,7 +552,10 @@ class Task:
             for turn in reversed(self._session.retry("conversation/show", fields)["turns"]):
                 if work_of(turn) == work_of(self.info) and turn["files"] not in (None, self.info["files"]):
                     self._warn_once(
-                        f"this is an earlier turn: task {turn['id'][:8]} has the agent's later changes too"
+                        Coded(
+                            Code.LATER_WORK,
+                            f"this is an earlier turn: task {turn['id'][:8]} has the agent's later changes too",
+                        )
                     )
                     return
 
@@ -554,12 +576,12 @@ def _follow_excludes(turn: Mapping[str, Any]) -> None:
         origins.add_excludes(bytes.fromhex(turn["sent_files"]), patterns)
 
 
-def left_out_in(log: str) -> list[str]:
+def left_out_in(log: str) -> list[Coded]:
     """Return the sentences of a task's log about files that its lender did not send back."""
     from zenmesh.files.lender.left_behind import without_caches
 
-    lines = (line.removeprefix("[zenmesh] ") for line in log.splitlines() if line.endswith(": left out"))
-    return [printable(sentence) for sentence in map(without_caches, lines) if sentence]
+    notes = (note for note in map(note_in, log.splitlines()) if note and note.code in OF_FILES)
+    return [Coded(note.code, printable(text)) for note in notes if (text := without_caches(note))]
 
 
 def optional_path(directory: StrPath | None) -> Path | None:

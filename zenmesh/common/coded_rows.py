@@ -23,9 +23,10 @@ def warning_fields(warnings: Iterable[str]) -> WarningFields:
 
 def warnings_in(row: Mapping[str, Any], task: str = "") -> list[Coded]:
     """Return the warnings of a row with their codes."""
-    texts = row.get("warnings", ())
-    codes = row.get("warning_codes") or [recognise("warning", text) or Code.OTHER for text in texts]
-    return [Coded(code, text, task) for code, text in zip(codes, texts, strict=False)]
+    texts, codes = row.get("warnings", ()), row.get("warning_codes", ())
+    if len(codes) != len(texts):
+        codes = [recognise("warning", text) or Code.OTHER for text in texts]
+    return [Coded(code, text, task) for code, text in zip(codes, texts, strict=True)]
 
 
 def field_code(row: Mapping[str, Any], field: str, place: str = "") -> str:

@@ -53,6 +53,7 @@ SENTENCES: Mapping[str, tuple[tuple[Code, str], ...]] = {
         (Code.WORDS_LOST, "your words {} did not reach the agent: the task ended first"),
         (Code.UNCHECKED, "the check passe{}"),
         (Code.UNCHECKED, "the check may have passed {}"),
+        (Code.UNCHECKED, "{}, which the change lacks. The check did not run on a merge of both"),
         (Code.NO_SECRET, "this node admits nobody by a secret{}"),
         (Code.PORT_NOT_MAPPED, "the port is not mapped{}"),
         (Code.POOL_TROUBLE, "agents of type {}"),
@@ -73,10 +74,25 @@ SENTENCES: Mapping[str, tuple[tuple[Code, str], ...]] = {
     ),
 }
 
+# Parts of texts that all versions write and look for.
+NOTE_TAG = "[zenmesh] "  # begins a line of the lender's node in a run's log and live output
+MORE_NAMES = re.compile(r"(.*?)( and [\d,]+ more)?", re.DOTALL)  # the gap of IGNORED_FILES
+RECOVER_COMMAND = "zenmesh recover --new-term --root-key FILE"  # in a member's refusal; the newcomer adds its home
+COMMIT_OF_SENT_CHANGES = "Add the uncommitted changes that were sent"  # in users' repositories, like the next two
+COMMIT_OF_THE_REST = "The agent left these changes uncommitted."
+REFLOG_OF_BRANCH = "zenmesh: conversation {}"
+
 
 def recognise(place: str, text: str) -> str:
     """Return the code of an old sentence, or "" if it is not in the table."""
     return next((code.value for code, form in SENTENCES[place] if _pattern(form).fullmatch(text)), "")
+
+
+def note_in(line: str) -> Coded | None:
+    """Return the note in a line of a run's log or live output. None: the lender's node has not written this line."""
+    if not line.startswith(NOTE_TAG):
+        return None
+    return Coded(recognise("log", line[len(NOTE_TAG) :]), line[len(NOTE_TAG) :])
 
 
 def frozen(place: str, code: Code, *gaps: str) -> Coded:

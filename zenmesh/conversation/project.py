@@ -10,6 +10,7 @@ from typing import Any
 
 from zenmesh.client.session import Session
 from zenmesh.client.submission import several
+from zenmesh.codes import Code, Coded, Serious
 from zenmesh.common.settings import TaskOptions
 from zenmesh.common.text import clean
 from zenmesh.common.version import node_too_old
@@ -97,10 +98,14 @@ class Project:
         with suppress(UsageError):  # a broken file has changed too
             if self._note.named is None or self._read(directory) == self._note.project:
                 return
-        self._session.warn(f"warning: {FILE} has changed, and this turn keeps the old commands: --repo DIR reads it")
+        self._session.warn(
+            Serious(
+                Code.SETTINGS_NOTE, f"{FILE} has changed, and this turn keeps the old commands: --repo DIR reads it"
+            )
+        )
 
     def _tell_of_check(self, check: str, *, is_followed: bool) -> None:
         if check != self._last_check:
             has = f"the check `{clean(check)}`" if check else "no check"
             then = "and this turn follows it" if is_followed else "but this conversation keeps its own"
-            self._session.warn(f"{FILE} has {has} now, {then}")
+            self._session.warn(Coded(Code.SETTINGS_NOTE, f"{FILE} has {has} now, {then}"))

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 
 from zenmesh.common.manifest import FILES, Kind
-from zenmesh.files.trees.errors import Report, Tell, explained
+from zenmesh.files.trees.errors import Report, Tell, explained, left_out
 from zenmesh.files.trees.store import Caps, Chunks, Contents, entries_of
 from zenmesh.personal import front_matter
 from zenmesh.personal.places import INSTRUCTIONS
@@ -51,7 +51,7 @@ def _admitted(root: bytes, store: Chunks, report: Report) -> Iterator[tuple[Pure
             elif entry.kind is not Kind.DIRECTORY:
                 raise LeftOut("is a link")
         except LeftOut as why:
-            report(entry.path, f"of the personal files {why}: left out")
+            report(entry.path, left_out(f"of the personal files {why}"))
 
 
 def _subagent(path: PurePosixPath, data: bytes, places: Places) -> tuple[PurePosixPath, bytes]:

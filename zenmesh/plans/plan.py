@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from zenmesh.client.session import Session, given
 from zenmesh.client.task import Task, left_out_in
+from zenmesh.codes import prefixed
 from zenmesh.common.waiting import Deadline
 from zenmesh.conversation.settings import restrictions
 from zenmesh.errors import Rejected, UsageError
@@ -93,7 +94,7 @@ class Plan:
             if step["origin"] == last["origin"] and step is not last:
                 with suppress(UsageError, Rejected):  # its task was removed
                     for sentence in left_out_in(self._session.retry("task/logs", {"task": step["task"]})["log"]):
-                        self._session.warn(f"{step['name']}: at {step['swarm']}: {sentence}")
+                        self._session.warn(prefixed(f"{step['name']}: at {step['swarm']}: ", sentence))
 
     def _update(self, row: dict[str, Any]) -> PlanInfo:
         self.info = cast("PlanInfo", row)
@@ -174,9 +175,8 @@ def _check_branches(file: PlanFile, steps: list[Step]) -> None:
             if (other := of_repository.setdefault(git.directory_of(repo), step)) is not step:
                 why = "both are in one git repository, which gets one branch"
                 file.fault(("steps", step.name, "repo"), f"repo must be the same as in step {other.name}: {why}")
-            files.check_branch(repo, file.branch, branch_owner(file.name))
+            advice = 'name another one at the top of the file, as branch = "NAME". No step runs again for that'
+            files.check_branch(repo, file.branch, branch_owner(file.name), "plan", advice)
         except files.DirectoryError as error:
-            why, has_remedy, _ = str(error).replace("conversation's", "plan's").partition(": name another one")
-            remedy = ': name another one at the top of the file, as branch = "NAME". No step runs again for that'
-            file.fault(("steps", step.name, "repo"), why + remedy * bool(has_remedy))
+            file.fault(("steps", step.name, "repo"), str(error))
     file.raise_faults()

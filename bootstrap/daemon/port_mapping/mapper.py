@@ -16,6 +16,7 @@ from bootstrap.daemon.port_mapping.nat_pmp import NatPmp
 from bootstrap.daemon.port_mapping.router import NoAnswer, Route, Router, RouterError, default_route
 from bootstrap.daemon.port_mapping.upnp import Upnp
 from mesh.runtime.reporting import LOGGER
+from zenmesh.codes import Code, Coded
 
 CHECK_S = 60.0
 SHORTEST_S = 5.0  # the shortest pause between two checks, and the first pause after a failure
@@ -59,7 +60,7 @@ class PortMapper:
                     pause_s, retry_s = await self._check(), SHORTEST_S
                 except RouterError as error:
                     self._announce(())
-                    self.warnings = [f"{NOT_MAPPED}: {error}"]
+                    self.warnings = [Coded(Code.PORT_NOT_MAPPED, f"{NOT_MAPPED}: {error}")]
                     self._log(LOGGER.warning, self.warnings[0])
                     pause_s, retry_s = retry_s, min(2 * retry_s, CHECK_S)
                 self._tried.set()

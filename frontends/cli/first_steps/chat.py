@@ -145,11 +145,9 @@ def chat(
     import asyncio
 
     from frontends.chat.app import Chat
-    from frontends.chat.view import Transfer
 
     async def run() -> None:
-        transfer = Transfer()
-        await Chat(connect(transfer.update), wishes, transfer).run(last or resume, id_, text)
+        await Chat(connect, wishes).run(last or resume, id_, text)
 
     asyncio.run(run())
     return 0

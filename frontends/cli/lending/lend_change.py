@@ -36,6 +36,8 @@ from mesh.agents.workspaces.knows import known_files
 from mesh.protocol.agent_io import Engine, Lack, Pool
 from mesh.protocol.work.check_io import CHECKER
 from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
+from zenmesh.codes import Code
+from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.own_files import RESTART
 from zenmesh.common.version import node_too_old
 from zenmesh.files import DirectoryError
@@ -214,7 +216,7 @@ def _checked(file: ConfigFile, table: Mapping[str, Any]) -> tuple[Config, Pool]:
         config = file.checked()
     except ConfigError as error:
         place, _, name = error.field.rpartition(".")
-        if place != f"agents[{table['type']}]" or error.rule.startswith("no such field"):
+        if place != f"agents[{table['type']}]" or error.error_code == Code.UNKNOWN_SETTING:
             raise
         raise UsageError(f"{_OPTIONS.get(name, '--' + name.replace('_', '-'))}: {error.rule}") from None
     return config, next(pool for pool in config.agents if pool.type == table["type"])
@@ -300,7 +302,7 @@ def save_and_reload(home: Home, file: ConfigFile) -> bool:
         return False
     except ZenmeshError as error:
         file.restore()
-        if "no such field" in str(error):
+        if error.error_code == Code.UNKNOWN_SETTING:
             file.checked()  # raises if this version does not know the field either
             raise node_too_old() from None
         raise
@@ -310,4 +312,5 @@ def save_and_reload(home: Home, file: ConfigFile) -> bool:
 def _strangers(home: Home, pool: Pool) -> list[str]:
     """Warn of each name that means no member. A typo would lend to nobody, or to whoever takes that name."""
     status = ask(str(home.path), "status")
-    return [line for line in status.get("warnings", ()) if line.startswith(f"the pool {pool.type} names ")]
+    of_all_pools = (warning for warning in warnings_in(status) if warning.code == Code.POOL_NAMES_NOBODY)
+    return [str(warning) for warning in of_all_pools if pool.type in warning.split()]

@@ -16,6 +16,8 @@ from frontends.cli.work.task_changes import show_patch
 from zenmesh import UsageError
 from zenmesh.client.session import given
 from zenmesh.client.target import is_home
+from zenmesh.codes import Code
+from zenmesh.common.coded_rows import warning_fields, warnings_in
 
 if TYPE_CHECKING:
     from zenmesh.files.project.proposal import Proposal
@@ -55,7 +57,7 @@ def show(
     row = node.call("review/show", {"review": review})
     proposal = Proposal.of_review(row, node._session.chunks(), notes.append)
     notes += proposal.unreadable() if proposal else []
-    row["warnings"] = list(dict.fromkeys([*row.get("warnings", ()), *notes]))  # an older node has stored none
+    row |= warning_fields(dict.fromkeys([*warnings_in(row), *notes]))  # an older node has stored none
     row["commits"] = [commit.message for commit in proposal.commits] if proposal else []
     if commits:
         _show_commits(row, proposal)
@@ -110,7 +112,7 @@ def accept(
     try:
         row = node.call("review/accept", {**fields, "inert": True})
     except UsageError as error:
-        if "has no field 'inert'" not in str(error):
+        if error.error_code != Code.UNKNOWN_FIELD:
             raise
         row = node.call("review/accept", fields)  # an older node keeps the messages, and the push asks about them
     hand_over({**row, "pull_request": publisher.review(row, base)}, as_json, _show_accepted)

@@ -22,8 +22,7 @@ from typing import Any
 
 from bootstrap.daemon.hooks import find_program
 from bootstrap.daemon.pools import images_of, pools_of, sandbox_of, status_of
-from bootstrap.daemon.port_mapping.mapper import NOT_MAPPED
-from bootstrap.daemon.secret_watch import NO_SECRET, SecretFile
+from bootstrap.daemon.secret_watch import SecretFile
 from bootstrap.home.format import home_option
 from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import ROOT, has_key
@@ -40,18 +39,19 @@ from frontends.cli.node.status_text import MAX_NAMED, other_version
 from mesh.agents.gateway.control import key_problem
 from mesh.agents.gateway.mirrors.names import mirror_problem
 from mesh.agents.gateway.private.tokens import token_problem
-from mesh.agents.pool import RETIRED
 from mesh.agents.ray.cluster import ray_problem
 from mesh.agents.sandbox.images.pulling import missing_programs
 from mesh.agents.sandbox.images.store import DIRECTORY as IMAGES
 from mesh.agents.sandbox.images.store import stored_in
 from mesh.agents.sandbox.processes import obstacle
-from mesh.protocol.agent_io import WAITS, Engine, Pool
+from mesh.protocol.agent_io import Engine, Pool
 from mesh.protocol.discovery.clones import CLONE_ADVICE
 from mesh.protocol.discovery.wall_clock import is_measured
 from mesh.runtime.interfaces import Scope, interface_addresses
 from mesh.storage.slow_syncs import SLOW_DISK_ADVICE, SLOW_S
 from wire.errors import ConfigError, NotRunning, ZenmeshError
+from zenmesh.codes import Code, code_in
+from zenmesh.common.coded_rows import field_code, warnings_in
 from zenmesh.images.names import allows
 
 FREE_BYTES = 256 * 1024 * 1024
@@ -171,10 +171,10 @@ def _secret(subject: _Subject) -> Iterator[Check]:
     if subject.status is None:
         warnings = SecretFile(subject.home.config().secret_file).warnings()
     else:
-        warnings = subject.status.get("warnings", [])
+        warnings = [*warnings_in(subject.status)]
     for warning in warnings:
-        if warning.startswith(NO_SECRET):
-            yield Check(name="secret", state=State.FAILED, found=warning)
+        if code_in(warning) == Code.NO_SECRET:
+            yield Check(name="secret", state=State.FAILED, found=str(warning))
 
 
 def _files(subject: _Subject) -> Iterator[Check]:
@@ -296,9 +296,9 @@ def _agents(subject: _Subject) -> Iterator[Check]:
             yield Check(name="agents", state=State.FAILED, found=missing, advice=advice)
         else:
             yield _pool(subject, pool)
-    for warning in (subject.status or {}).get("warnings", ()):  # the node has its own proxy and certificates
-        if warning.startswith("agents of type "):
-            yield Check(name="agents", state=State.WARNING, found=warning.removeprefix("agents "))
+    for warning in warnings_in(subject.status or {}):  # the node has its own proxy and certificates
+        if warning.code in (Code.POOL_TROUBLE, Code.NOTIFY_FAILED):
+            yield Check(name="agents", state=State.WARNING, found=str(warning))
     running = (subject.status or {}).get("pools")  # a service may have fewer rights than this shell
     for row in running or [status_of(pool, sandbox) for pool in pools]:
         found = f"{row['type']}: {_ISOLATIONS[row['isolation']]}"
@@ -321,7 +321,8 @@ def _pool(subject: _Subject, pool: Pool) -> Check:
     problems = [row["problem"] for row in rows if row.get("problem")]
     if not problems:
         return Check(name="agents", state=State.OK, found=found)
-    failures = [problem for problem in problems if not problem.startswith((WAITS, RETIRED))]
+    passing = Code.AGENT_STARTING, Code.AGENT_RESTARTING
+    failures = [row["problem"] for row in rows if row.get("problem") and field_code(row, "problem") not in passing]
     return Check(
         name="agents",
         state=State.FAILED if failures and len(problems) == len(rows) else State.WARNING,
@@ -393,7 +394,7 @@ def _ports(subject: _Subject) -> Iterator[Check]:
     if subject.status is not None:
         addresses = ", ".join(subject.status["addresses"])
         peers = subject.status["peers"]
-        carried = {name for peer in peers if (name := peer["carried_by"]) and not name.startswith("relay ")}
+        carried = {peer["carried_by"] for peer in peers} & {member["swarm"] for member in subject.status["members"]}
         if not addresses:
             yield Check(name="ports", state=State.FAILED, found="not listening on any address that others can dial")
         elif carried and not any(peer["inbound"] and not peer["carried_by"] for peer in peers):
@@ -446,10 +447,10 @@ def _mdns(subject: _Subject) -> Iterator[Check]:
 
 
 def _mapping(subject: _Subject) -> Iterator[Check]:
-    for warning in (subject.status or {}).get("warnings", ()):
-        if warning.startswith(NOT_MAPPED):
+    for warning in warnings_in(subject.status or {}):
+        if warning.code == Code.PORT_NOT_MAPPED:
             advice = "forward the port by hand and write the outside address into `announce`, or use a relay"
-            yield Check(name="router", state=State.WARNING, found=warning, advice=advice)
+            yield Check(name="router", state=State.WARNING, found=str(warning), advice=advice)
 
 
 def _platform(subject: _Subject) -> Iterator[Check]:

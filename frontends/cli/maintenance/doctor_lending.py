@@ -11,6 +11,8 @@ from frontends.cli.lending.lend_quota import unpriced_models
 from frontends.cli.maintenance.doctor_machine import Finding
 from mesh.agents.gateway.named_prices import NAME_A_PRICE
 from mesh.agents.gateway.price_table import PACKAGE, version_in
+from zenmesh.codes import Code
+from zenmesh.common.coded_rows import warnings_in
 from zenmesh.presets import PRESETS
 
 _UPDATE = "`zenmesh lent update` fetches the newest"
@@ -19,9 +21,9 @@ _UPDATE = "`zenmesh lent update` fetches the newest"
 def lending_findings(config: Config, status: Result) -> Iterator[Finding]:
     if config.blocked:
         yield Finding(f"blocked: {', '.join(config.blocked)}")
-    for warning in status.get("warnings", ()):
-        if warning.startswith("the pool "):
-            yield Finding(warning, "`zenmesh lend TYPE` changes its borrowers with --add and --remove")
+    for warning in warnings_in(status):
+        if warning.code == Code.POOL_NAMES_NOBODY:
+            yield Finding(str(warning), "`zenmesh lend TYPE` changes its borrowers with --add and --remove")
     if any(pool.model_api for pool in config.agents):
         yield _table(config.price_table)
     for pool in config.agents:

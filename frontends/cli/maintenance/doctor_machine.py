@@ -55,7 +55,7 @@ def platform_findings(home: Path, root: Path = Path("/")) -> Iterator[Finding]:
                 "the home and its keys are lost when this container is removed", "keep the home in a volume"
             )
         if (sandbox := find_sandbox()).problem:
-            advice = f"to lend, {sandbox_remedy(sandbox.problem, root)}"
+            advice = f"to lend, {sandbox_remedy(sandbox.problem, root, is_installed=sandbox.is_installed)}"
             yield Finding(f"you can only borrow agents in this container: {sandbox.problem}", advice)
 
 

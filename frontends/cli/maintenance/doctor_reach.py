@@ -8,18 +8,23 @@ from typing import Any
 
 from frontends.cli.maintenance.doctor_machine import Finding
 from mesh.protocol.peers.reach import REMEDIES, Reach, reach_of, widest
-from mesh.protocol.peers.relay_io import FULL, GONE, IN_USE, NO_MEMBER, OTHER_PEER, REFUSED
+from zenmesh.codes import Code
+from zenmesh.common.coded_rows import field_code
 
 Row = Mapping[str, Any]
 
 _NEW_ADDRESS = "give its new address to `zenmesh up --relay -`"
-_ADVICE = {
-    REFUSED: _NEW_ADDRESS,
-    OTHER_PEER: f"the relay has a new key. Start it with its old --dir, or {_NEW_ADDRESS}",
-    FULL: "start it with a higher --max-nodes, or change its token if strangers fill it",
-    GONE: "only `zenmesh federation reinstate` by the members, or a new ticket, gives it a place again",
-    NO_MEMBER: "join with a new ticket. If the relay serves another federation, start it with --federation for each",
-    IN_USE: "stop the other node, or ask for a new ticket",
+_ADVICE: Mapping[str, str] = {
+    Code.RELAY_TOKEN_REFUSED: _NEW_ADDRESS,
+    Code.OTHER_PEER: f"the relay has a new key. Start it with its old --dir, or {_NEW_ADDRESS}",
+    Code.RELAY_FULL: "start it with a higher --max-nodes, or change its token if strangers fill it",
+    Code.RELAY_MEMBER_GONE: (
+        "only `zenmesh federation reinstate` by the members, or a new ticket, gives it a place again"
+    ),
+    Code.RELAY_MEMBERS_ONLY: (
+        "join with a new ticket. If the relay serves another federation, start it with --federation for each"
+    ),
+    Code.RELAY_IN_USE: "stop the other node, or ask for a new ticket",
 }
 _FOLLOW = "upgrade the relay. If it serves another federation too, start it with --federation for each"
 
@@ -40,7 +45,8 @@ def relay_findings(status: Row) -> Iterator[Finding]:
         elif not error:
             yield Finding(f"{name} is being dialled", "run `zenmesh doctor` again in a moment")
         else:
-            advice = _ADVICE.get(error, "check that `zenmesh relay` runs there, and that its port is open")
+            code = field_code(relay, "error", "relay")
+            advice = _ADVICE.get(code, "check that `zenmesh relay` runs there, and that its port is open")
             yield Finding(f"{name}: {error}", advice, failed)
 
 

@@ -13,8 +13,9 @@ from frontends.cli.governance.decision_text import details_of_row
 from frontends.cli.node.health_text import GONE_FOR_GOOD, POWERS, quorum_remedy
 from frontends.cli.work.waiting import waiting_lines
 from frontends.text.times import duration_text
-from mesh.storage.slow_syncs import slow_disk_warning
 from wire.text import counted, shortened
+from zenmesh.codes import Code
+from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.policy import access_text, payer_text
 from zenmesh.common.version import VERSION
 from zenmesh.errors import UsageError
@@ -98,7 +99,7 @@ def summary(status: Result, activity: Activity) -> dict[str, object]:
 def attention(status: Result, activity: Activity) -> list[str]:
     """Return one line for each problem or pending decision of the user. Those that block work come first."""
     problems = Counter((row["type"], row["problem"]) for row in activity.agents if row.get("problem"))
-    disk = [slow_disk_warning(status["slow_sync_s"])] if status.get("slow_sync_s") else []  # it may cause the rest
+    disk = [warning for warning in warnings_in(status) if warning.code == Code.SLOW_DISK]  # it may cause the rest
     return [
         *disk,
         *_limits(status),
@@ -106,7 +107,7 @@ def attention(status: Result, activity: Activity) -> list[str]:
         *(f"task {task['id'][:8]} waits: {task['reason']}" for task in activity.queued if task["reason"]),
         *_decisions(status),
         *other_version(status),
-        *(warning for warning in status["warnings"] if warning not in disk),
+        *(warning for warning in warnings_in(status) if warning.code != Code.SLOW_DISK),
         *(f"mDNS: {problem}" for problem in status["mdns_problems"]),
     ]
 
@@ -233,7 +234,7 @@ def _limits(status: Result) -> Iterator[str]:
     if status["lifecycle"] == "INIT":  # the rest is about a federation
         return
     if status["read_only"] and status["role"] != "applicant":
-        yield f"this node is read-only, and cannot write or vote: {status['read_only'].removeprefix('read-only: ')}"
+        yield f"this node cannot write or vote: {status['read_only']}"
     if consensus and consensus["governed_by"] == "creator":
         handover = consensus["handover"]
         yield f"the federation is governed by its creator alone; {handover['reason']}: {handover['remedy']}"

@@ -14,8 +14,9 @@ from frontends.cli.work.all_agents import show_all_agents, show_policy
 from frontends.cli.work.bookings import give_back, show_bookings, show_negotiation
 from frontends.text.times import duration_text
 from frontends.text.turns import commit_text
-from mesh.protocol.agent_io import WAITS
+from zenmesh.codes import Code
 from zenmesh.common.checker import CHECKER
+from zenmesh.common.coded_rows import field_code
 from zenmesh.common.policy import access_text
 
 _ABILITIES = {"steer": "take words in a turn", "questions": "ask", "plan": "plan", "images": "see images"}
@@ -109,7 +110,7 @@ def _show_agents(result: Result) -> None:
         rows = [
             [
                 row["agent"],
-                _shown_state(row["state"], row.get("problem")),
+                _shown_state(row),
                 row["for"],
                 None if row["task"] is None else row["task"][:8],
                 isolation.get(row["type"]),
@@ -263,5 +264,6 @@ def _show_released(row: Result) -> None:
     say(f"{row['agent']} is back with {row['swarm']}")
 
 
-def _shown_state(state: str, problem: str | None) -> str:
-    return "failed" if state == "starting" and problem and not problem.startswith(WAITS) else state
+def _shown_state(row: Result) -> str:
+    has_failed = row.get("problem") and field_code(row, "problem") != Code.AGENT_STARTING
+    return "failed" if row["state"] == "starting" and has_failed else str(row["state"])

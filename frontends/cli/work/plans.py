@@ -29,6 +29,8 @@ from frontends.text.times import ago
 from wire.errors import FailureKind, UsageError
 from zenmesh import NotRunning, Plan
 from zenmesh.client.submission import several
+from zenmesh.codes import Code
+from zenmesh.common.coded_rows import field_code
 from zenmesh.conversation.offers import coding_offers
 from zenmesh.conversation.settings import restrictions
 from zenmesh.files.trees.errors import some
@@ -240,7 +242,7 @@ def _follow(plan: Plan, file: PlanFile, as_json: bool, publisher: pulls.Publishe
 
 
 def _is_open(step: Result) -> bool:
-    return step["state"] == "QUEUED" and bool(step["reason"]) and not step["reason"].startswith("it waits for '")
+    return step["state"] == "QUEUED" and bool(step["reason"]) and field_code(step, "reason") != Code.WAITS_FOR_TASK
 
 
 def _news(step: Result) -> str:

@@ -17,6 +17,8 @@ from frontends.text.costs import cost_text
 from frontends.text.turns import question_lines, review_lines, review_text
 from wire.text import shortened
 from zenmesh import Task
+from zenmesh.codes import Code
+from zenmesh.common.coded_rows import field_code
 from zenmesh.common.times import expected_text
 
 CHECK_LINES = 20
@@ -63,7 +65,7 @@ def show_failure(task: Result, with_output: bool) -> None:
     warn(f"task {short} {what}{hint}")
     if task.get("repo") and task["files"] and (task.get("conversation") or task.get("check")):
         warn(f"its changes are kept, and not applied: see `zenmesh task diff {short}`")
-        more = " --conversation-usd N" if str(task["error"]).endswith("(--conversation-usd)") else ""
+        more = " --conversation-usd N" if field_code(task, "error") == Code.CONVERSATION_LIMIT else ""
         warn(f"to go on from them: zenmesh task submit --continue {short}{more} --text …")
 
 

@@ -103,7 +103,7 @@ function recentMoves({ attempts = [] }) {
     return attempts
         .slice(1)
         .map((attempt, index) => ({ ...attempts[index], from: attempts[index].swarm, to: attempt.swarm }))
-        .filter(({ cause, ended_ms }) => /^moved to /.test(cause) && Date.now() - ended_ms < RECENT_MOVE_MS);
+        .filter(({ cause_code, ended_ms }) => cause_code === "moved" && Date.now() - ended_ms < RECENT_MOVE_MS);
 }
 
 function figures(swarms, totals) {

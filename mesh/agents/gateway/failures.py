@@ -17,6 +17,8 @@ from mesh.agents.gateway.litellm import OF_VENDOR, unwrapped
 from mesh.agents.gateway.messages import UpstreamError
 from mesh.agents.gateway.meter import as_object
 from wire.text import clean
+from zenmesh.codes import Code
+from zenmesh.common.old_sentences import frozen
 
 REPAIR_S = 60  # the retry delay when a person has to fix a key or an account
 LONGEST_WAIT_S = 3600
@@ -24,7 +26,7 @@ MAX_WORDS = 400  # characters of a server's error
 LARGER_CONTEXT = "give the server a larger context, and name its size with --context-window"
 
 BAD_KEY = UpstreamError(
-    reason="the model server refuses the lender's API key",
+    reason=str(frozen("reason", Code.BAD_KEY)),  # it reaches borrowers in an offer, which has no code
     retry_after_s=REPAIR_S,
     remedy="save a valid API key for this server in the key file",
 )

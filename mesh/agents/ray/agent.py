@@ -35,7 +35,6 @@ from mesh.agents.ray.run import RemoteRun
 from mesh.agents.run.lines import PROVED_S, RUN_ENDED, Move
 from mesh.agents.threads import in_thread
 from mesh.protocol.agent_io import (
-    WAITS,
     AgentGone,
     AgentReady,
     AnswerEffect,
@@ -57,6 +56,7 @@ from mesh.protocol.agent_io import (
     ThawRun,
 )
 from wire.errors import ZenmeshError
+from zenmesh.codes import Code, Coded, code_in
 
 STUCK_S = 120.0  # for a worker to end a stopped run, and to send its files
 LOST = "its Ray worker was lost"
@@ -139,7 +139,7 @@ class RayAgent:
         """Keep an actor until the agent is retired."""
         backoff, context = Backoff(), self.context
         await in_thread(context.workspace.reset)
-        self._gone(f"{WAITS} the Ray cluster at {context.pool.address}")
+        self._gone(Coded(Code.AGENT_STARTING, f"it waits for the Ray cluster at {context.pool.address}"))
         while not context.retired:
             began = trio.current_time()
             self._placed, self._failure = None, ""
@@ -212,7 +212,7 @@ class RayAgent:
             self._gone(self._failure or "it starts again with new settings")
 
     def _gone(self, reason: str) -> None:
-        self.context.report(AgentGone(agent=self.context.name, reason=reason))
+        self.context.report(AgentGone(agent=self.context.name, reason=str(reason), code=code_in(reason)))
 
     async def _start_agent(self) -> None:
         context = self.context
@@ -237,12 +237,15 @@ class RayAgent:
         pool = self.context.pool
         match message:
             case Queued():
-                waits = f"{WAITS} a Ray worker with room for cpus = {pool.cpus:g}, gpus = {pool.gpus:g}"
+                waits = Coded(
+                    Code.AGENT_STARTING,
+                    f"it waits for a Ray worker with room for cpus = {pool.cpus:g}, gpus = {pool.gpus:g}",
+                )
                 self._gone("; not ".join([waits, *self._cluster.avoided().values()][:2]))
             case Placed():
                 self._placed, self._nursery.cancel_scope.deadline = message, math.inf
                 self.context.log.note(f"it starts on {message.host}, Ray node {message.node}")
-                self._gone(f"{WAITS} its start on {escaped(message.host)}")
+                self._gone(Coded(Code.AGENT_STARTING, f"it waits for its start on {escaped(message.host)}"))
             case Hello() if message.schema != SCHEMA:
                 self._fail("its Ray worker has another version of zenmesh")
             case Hello():

@@ -57,7 +57,7 @@ class RemoteRun(Run):
             case OpenGateway():
                 await self._open_gateway()
                 if self.outcome is not None:
-                    raise RemoteError(self.outcome.error.removeprefix("it cannot begin: "))
+                    raise RemoteError(self._gateway_error or self.outcome.error)
                 with suppress(FileNotFoundError):  # only a gateway with hosts or indexes has certificates
                     return (sockets / BUNDLE).read_bytes()
             case Close() if shared.gateway:

@@ -23,6 +23,7 @@ from mesh.agents.threads import in_thread
 from zenmesh.files import DirectoryError, has_history
 from zenmesh.files.lender.git_lending import LentRepository, has_in_git, receive_git, stamp_of_refs
 from zenmesh.files.lender.updating import Difference
+from zenmesh.files.trees.errors import left_out
 from zenmesh.presets import PRESETS
 
 RESTORE_S, UPDATE_S, COLLECT_S = 300.0, 60.0, 60.0
@@ -101,10 +102,10 @@ class GitSteps:
             # An old borrower sends no git data, and would fetch none.
             if not (self._may_run and await in_thread(has_in_git, task, b"zenmesh")):
                 if await in_thread(has_in_git, task, b"worktrees"):
-                    self._note_once("the agent's git worktrees cannot be sent: left out")
+                    self._note_once(left_out("the agent's git worktrees cannot be sent"))
             elif (stamp := await in_thread(stamp_of_refs, task)) is None or stamp != self._collected:
                 if why := await self._run("collect", COLLECT_S):
-                    self._note_once(f"the agent's newest commits cannot be read ({why}): left out")
+                    self._note_once(left_out(f"the agent's newest commits cannot be read ({why})"))
                 self._collected = None if why else stamp
 
     def _note_once(self, sentence: str) -> None:

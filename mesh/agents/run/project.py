@@ -45,7 +45,7 @@ from zenmesh.files.lender.left_behind import whole_directories
 from zenmesh.files.lender.lending import paths_in
 from zenmesh.files.trees.caches import is_disposable
 from zenmesh.files.trees.disk import names_in, opened
-from zenmesh.files.trees.errors import DirectoryError, some
+from zenmesh.files.trees.errors import DirectoryError, left_out, some
 from zenmesh.files.trees.paths import parents
 from zenmesh.files.trees.store import entries_of
 from zenmesh.project.shell import strict
@@ -184,7 +184,7 @@ class ProjectSteps:
     def name_hidden_changes(self, tell: Tell) -> None:
         """Name the set-up's files in which the agent's work stays behind. Call this after packing. This blocks."""
         if changed := self._local.changed_in_result():
-            tell(f"changes in {_some(changed)}, which the set-up made: left out")
+            tell(left_out(f"changes in {_some(changed)}, which the set-up made"))
 
     def _tell(self, sentence: str) -> None:
         self.told.append(sentence)
@@ -369,7 +369,7 @@ class ProjectSteps:
         new = [path for path, has_files in made.items() if has_files and path not in ignored]
         self._local.remove(new)
         if named := [path for path in new if not is_disposable(path)]:
-            self._tell(f"new files of the check ({_some(named)}): left out")
+            self._tell(left_out(f"new files of the check ({_some(named)})"))
 
     async def _run(self, command: str, wrapper: tuple[str, ...] = ()) -> Check:
         tail = bytearray()

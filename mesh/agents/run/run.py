@@ -46,6 +46,7 @@ from mesh.protocol.spending import NO_LIMITS, NO_USAGE, Limits, Quota
 from mesh.protocol.task_events import Wait
 from wire.errors import ZenmeshError
 from zenmesh import files
+from zenmesh.common.old_sentences import NOTE_TAG
 from zenmesh.files.git.returned import tree_id
 from zenmesh.files.lender.untouched import Untouched
 from zenmesh.files.trees.errors import Unusable
@@ -80,6 +81,7 @@ class Run:
             self.socket = TaskSocket(order.run, place.host.call_server, place.report)
         self.refused: list[str] = []  # hosts that the gateway refused it
         self._refused_packages: list[str] = []  # a sentence for each one that an index refused it
+        self._gateway_error = ""  # why the gateway did not open
         self._context = place
         self._git = GitSteps(place, self.note)
         self._limits = order.max_tokens, order.quota, order.allowed
@@ -433,7 +435,7 @@ class Run:
         """Write sentences to the borrower's live output and to the log, such as which files were left out."""
         for sentence in map(self._context.workspace.without_paths, sentences):
             self._context.log.note(sentence)
-            self.live.write("stderr", f"[zenmesh] {sentence}\n".encode(errors="replace"))
+            self.live.write("stderr", f"{NOTE_TAG}{sentence}\n".encode(errors="replace"))
 
     async def _complete_order(self) -> RunTask:
         """If the task works on the lender's project, add its files and commands to the order. Raises ZenmeshError."""
@@ -647,6 +649,7 @@ class Run:
                 pool=self._context.setup.pool,
             )
         except OSError as error:
+            self._gateway_error = str(error)
             self.end(RunEnded(run=self.order.run, error=f"it cannot begin: {error}", lost=True, trouble=True))
         if self._limits != granted:  # they changed meanwhile
             self.limit(*self._limits)

@@ -35,7 +35,7 @@ done
 shift
 PATH=${PATH%%:*}:$shims:${PATH#*:} "$@"  # what the set-up installs stays first
 status=$?
-[ ! -s $shims/failed ] || printf '\n[zenmesh] this download has failed: %.300s\n' "$(cat $shims/failed)"
+[ ! -s $shims/failed ] || printf '\n[zenmesh] failed-download: %.300s\n' "$(cat $shims/failed)"
 exit $status
 """
 
@@ -44,4 +44,4 @@ PREFIX = ("sh", "-c", _AROUND, "sh", _SHIM)  # for a command in a closed sandbox
 
 def failed_download(output: str) -> str:
     """Return the command of a download that has failed behind `PREFIX`, or ""."""
-    return found[1] if (found := re.search(r"(?m)^\[zenmesh\] this download has failed: (.*)", output)) else ""
+    return found[1] if (found := re.search(r"(?m)^\[zenmesh\] failed-download: (.*)", output)) else ""

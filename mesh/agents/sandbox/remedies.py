@@ -41,12 +41,13 @@ def how_to_install(package: str) -> str:
     return f"install {package} " + (f"(`{installers[0]} {package}`)" if installers else "with your package manager")
 
 
-def sandbox_remedy(problem: str, root: Path = Path("/")) -> str:
-    """Say what a lender can do about `problem`, which keeps the sandbox from starting."""
+def sandbox_remedy(problem: str, root: Path = Path("/"), *, is_installed: bool = True, reloads: bool = True) -> str:
+    """Say what a lender can do about `problem`, which quotes bubblewrap. `reloads`: a node runs already."""
     if sys.platform != "linux":
         return "this system has no sandbox: run the node in a Linux virtual machine, or as a user of its own"
-    if "not installed" in problem:
-        return f"{how_to_install('bubblewrap')}, then run `zenmesh reload`"
+    then = ", then run `zenmesh reload`" if reloads else ""
+    if not is_installed:
+        return how_to_install("bubblewrap") + then
     setting = root / "proc/sys" / _APPARMOR.replace(".", "/")
     restricted = setting.exists() and setting.read_text().strip() == "1"
     for mark, options in _CONTAINERS.items():
@@ -57,8 +58,8 @@ def sandbox_remedy(problem: str, root: Path = Path("/")) -> str:
     if restricted and "mount proc" not in problem:
         return (
             "AppArmor forbids user namespaces: run `sudo apt install apparmor-profiles`, `sudo cp "
-            "/usr/share/apparmor/extra-profiles/bwrap-userns-restrict /etc/apparmor.d/`, "
-            "`sudo systemctl reload apparmor` and `zenmesh reload`"
+            "/usr/share/apparmor/extra-profiles/bwrap-userns-restrict /etc/apparmor.d/` and "
+            f"`sudo systemctl reload apparmor`{then}"
         )
     return (
         "allow user namespaces and an uncovered /proc. Under systemd, remove ProtectHostname, ProtectKernelLogs, "

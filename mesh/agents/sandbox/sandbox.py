@@ -61,11 +61,12 @@ class Sandbox:
     hidden: tuple[Path, ...] = ()
     problem: str = ""
     limits_namespaces: bool = False  # it knows --disable-userns, which came with bubblewrap 0.8
+    is_installed: bool = True
 
     @property
     def remedy(self) -> str:
         """Say what the lender can do about `problem`."""
-        return sandbox_remedy(self.problem)
+        return sandbox_remedy(self.problem, is_installed=self.is_installed)
 
     def isolation(self, pool: Pool) -> Isolation:
         """Return the isolation that the agents of `pool` really get on this machine."""
@@ -166,7 +167,7 @@ def find_sandbox(*hidden: Path) -> Sandbox:
     """Find and test this machine's bubblewrap. Return a sandbox that hides the paths in `hidden`."""
     program = shutil.which("bwrap")
     if program is None:
-        return Sandbox(hidden=hidden, problem="bubblewrap is not installed")
+        return Sandbox(hidden=hidden, problem="bubblewrap is not installed", is_installed=False)
     problem = _probe(Sandbox(program=program), closed=False)
     if not problem and not _probe(Sandbox(program=program, limits_namespaces=True), closed=True):
         return Sandbox(program=program, hidden=hidden, limits_namespaces=True)

@@ -29,6 +29,7 @@ from mesh.protocol.agent_io import (
 from mesh.protocol.work.commands import ServiceSetting
 from mesh.storage.chunks import ChunkStore
 from wire.errors import UsageError, ZenmeshError
+from zenmesh.codes import Code, code_in
 from zenmesh.common.manifest import shown
 from zenmesh.common.structs import prepare
 from zenmesh.common.test_files import touched_tests
@@ -158,8 +159,9 @@ def change_of(
         project_file=any(path.casefold() == FILE for path in paths),
         check=check,
         commits=len(proposal.commits),
-        notes=(*proposal.unreadable(), *notes),
-        missing=cut_warning(missing_from(start.encode(), map(os.fsencode, paths)), MAX_MISSING) if cut else "",
+        notes=tuple(str(note) for note in (*proposal.unreadable(), *notes) if code_in(note) != Code.UNCHECKED),
+        unchecked=next((str(note) for note in notes if code_in(note) == Code.UNCHECKED), ""),
+        missing=str(cut_warning(missing_from(start.encode(), map(os.fsencode, paths)), MAX_MISSING)) if cut else "",
     )
 
 

@@ -25,6 +25,7 @@ from wire.ids import PeerId
 from wire.time import SECOND, Instant, seconds
 from wire.types import Channel, MessageType
 from zenmesh import results
+from zenmesh.codes import Code, Coded
 
 LASTS = seconds(180)  # a warning ends this long after the last sign
 CLONE_ADVICE = (
@@ -91,7 +92,9 @@ class Clones(Service):
 
     def warnings(self, now: Instant) -> Iterator[str]:
         for sign in self._recent(now):
-            yield f"{sign.finding}, last seen {(now - sign.at) // SECOND} s ago: {CLONE_ADVICE}"
+            yield Coded(
+                Code.HOME_CLONED, f"{sign.finding}, last seen {(now - sign.at) // SECOND} s ago: {CLONE_ADVICE}"
+            )
 
     def _on_cloned(self, link: Link, body: Cloned, now: Instant, out: Outbox) -> None:
         assert link.swarm is not None, "only members may send it"

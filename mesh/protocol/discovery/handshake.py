@@ -36,7 +36,7 @@ from mesh.protocol.core.reachability import quorate
 from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.core.versions import outdated
 from mesh.protocol.discovery.state_sync import CHAIN_BYTES, StateSync
-from mesh.protocol.effects import RecordKind, Trust
+from mesh.protocol.effects import Excuse, RecordKind, Trust
 from mesh.protocol.events import DialFailed, PeerDown, PeerUp
 from mesh.protocol.features import FEATURES, release_of
 from mesh.protocol.messages import (
@@ -57,6 +57,7 @@ from wire.errors import Equivocation, ProtocolViolation, RemoteError
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant
 from wire.types import KIB, Channel, MessageType
+from zenmesh.codes import Code, Coded
 from zenmesh.common.version import VERSION
 
 SOFTWARE = f"zenmesh/{VERSION}"
@@ -102,8 +103,11 @@ class Handshake(Service):
         if height is None:
             return []
         return [
-            f"two blocks are certified at height {height}: more members are faulty, or more keys are stolen, "
-            "than consensus tolerates. Stop deciding; compare `zenmesh decisions` with the other operators"
+            Coded(
+                Code.CHAIN_FORKED,
+                f"two blocks are certified at height {height}: more members are faulty, or more keys are stolen, "
+                "than consensus tolerates. Stop deciding; compare `zenmesh decisions` with the other operators",
+            )
         ]
 
     # links
@@ -117,7 +121,7 @@ class Handshake(Service):
             context.dialer.linked(peer, address, inbound, now)  # two dials crossed: the link is already up
             return
         if self._too_many_strangers(peer) or len(context.links) >= context.config.max_links:
-            out.disconnect(peer, "too many links")
+            out.disconnect(peer, "too many links", Excuse.NO_ROOM)
             self._make_room(out)
             return
         link = context.links.up(peer, address, inbound, now)
@@ -373,11 +377,11 @@ class Handshake(Service):
             if link.missed:
                 out.notify(PingMissed(link))
         for link in lost:
-            out.disconnect(link.peer, f"no answer to {link.missed} probes")
+            out.disconnect(link.peer, f"no answer to {link.missed} probes", Excuse.SILENCE)
         for link in context.links.overdue(now):
             if link.swarm is not None:
                 context.links.wait_on(link, now)
-                out.disconnect(link.peer, "no HELLO in time: a full lane may have dropped it")
+                out.disconnect(link.peer, "no HELLO in time: a full lane may have dropped it", Excuse.SILENCE)
             else:
                 context.counters["strangers_timed_out"] += 1
                 self.refuse(link, NOT_A_MEMBER, "no HELLO of a member and no join request in time", out)
@@ -444,7 +448,7 @@ class Handshake(Service):
         neighbours = frozenset(self._context.neighbours())
         visitor = next((link for link in self._context.links.members() if link.swarm not in neighbours), None)
         if visitor is not None:
-            out.disconnect(visitor.peer, "its place is needed")
+            out.disconnect(visitor.peer, "its place is needed", Excuse.NO_ROOM)
 
     def _too_many_strangers(self, peer: PeerId) -> bool:
         context = self._context

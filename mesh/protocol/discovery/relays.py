@@ -29,12 +29,13 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.peers.relay_address import MAX_RELAYS, RelayAddress, parse_relays
 from mesh.protocol.peers.relay_credentials import Credentials
-from mesh.protocol.peers.relay_io import REFUSED, RelaysChanged, RelaysConfigured, RelayState, UseRelays, by_relay
+from mesh.protocol.peers.relay_io import RelaysChanged, RelaysConfigured, RelayState, UseRelays, by_relay
 from wire import cbor
 from wire.ids import PeerId
 from wire.time import Instant, seconds
 from wire.types import Channel, MessageType
 from zenmesh import results
+from zenmesh.codes import Code, Coded
 
 FORGET_AFTER = seconds(24 * 3600)
 NEWS_PAUSE = seconds(1)  # between two updates from members' relay lists: each costs a disk write and a dial
@@ -50,7 +51,9 @@ def relay_list(relays: Iterable[RelayAddress]) -> RelayList:
 
 def _replaces(working: RelayAddress, other: RelayState) -> bool:
     """Return True if `working` is the same relay as `other`, with a new token or key."""
-    return other.error == REFUSED if working.peer == other.relay.peer else working.address == other.relay.address
+    if working.peer == other.relay.peer:
+        return other.code == Code.RELAY_TOKEN_REFUSED
+    return working.address == other.relay.address
 
 
 def _timer(relay: RelayAddress) -> tuple[str, str, str]:
@@ -105,7 +108,7 @@ class Relays(Service):
         own = {relay.peer for relay in self._configured}
         down = [state for state in by_relay(self._states) if state.error]
         return [
-            f"the relay {state.relay.name} cannot be used: {state.error}"
+            Coded(Code.RELAY_DOWN, f"the relay {state.relay.name} cannot be used: {state.error}")
             for state in down
             if state.relay.peer in own or not self.connected()
         ]
@@ -127,7 +130,7 @@ class Relays(Service):
 
     def for_ticket(self, ends_s: int) -> list[RelayAddress]:
         """Return the relays for a ticket, connected ones first. One that is down may be back when the guest joins."""
-        usable = tuple(state for state in self._states if state.error != REFUSED)
+        usable = tuple(state for state in self._states if state.code != Code.RELAY_TOKEN_REFUSED)
         own = {state.relay.peer for state in usable if not state.relay.guest}  # prefer these: guest tokens expire
         best = tuple(state for state in usable if not state.relay.guest or state.relay.peer not in own)
         return [state.relay.for_guest(ends_s) for state in by_relay(best)]

@@ -10,6 +10,7 @@ from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.events import WallClock
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant
+from zenmesh.codes import Code, Coded
 
 WARNING_MS = 1_000
 _ROUND_TRIPS = 3  # the offset is a median and the round trip an average, which hides some slow answers
@@ -42,4 +43,7 @@ class Clock(Service):
             offset = link.clock_offset_ms
             if offset is not None and abs(offset) > WARNING_MS and is_measured(offset, (link.rtt or 0) / 1000):
                 name = self._context.name_of_peer(link.peer)
-                yield f"the clock of {name} differs from ours by {offset / 1000:+.1f} s: check NTP on both machines"
+                yield Coded(
+                    Code.CLOCK_DIFFERS,
+                    f"the clock of {name} differs from ours by {offset / 1000:+.1f} s: check NTP on both machines",
+                )

@@ -26,6 +26,7 @@ from mesh.protocol.outbox import Outbox
 from wire.errors import Overloaded, RemoteError
 from wire.ids import SwarmId
 from wire.time import Instant
+from zenmesh.codes import Code, Coded
 
 DAY_MS = 24 * 3600 * 1000
 WARNING_MS = 30 * DAY_MS
@@ -99,7 +100,7 @@ def warnings(context: Context, now: Instant) -> list[str]:
         for backup in member.backups if own else ():
             if (when := _when(backup.not_after_ms, wall_ms)) is not None:
                 mine.append(f"the backup {backup.peer} {when}: `zenmesh backup add` names it again")
-    return mine + others
+    return [Coded(Code.CERTIFICATE_EXPIRES, text) for text in mine + others]
 
 
 def _when(not_after_ms: int, wall_ms: int) -> str | None:

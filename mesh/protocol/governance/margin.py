@@ -12,6 +12,7 @@ from mesh.protocol.core.service import Service
 from mesh.protocol.governance.expiry import WARNING_MS
 from wire.ids import SwarmId
 from wire.time import Instant
+from zenmesh.codes import Code, Coded
 
 _STOPS = "one more loss would stop all decisions"
 _RELAX = (
@@ -42,13 +43,22 @@ def warnings(context: Context, now: Instant) -> Iterator[str]:
         soon_ms = context.chain_ms(now) + WARNING_MS
         ending = {m.swarm: m.name for m in membership.members() if m.swarm in seen.able and m.not_after_ms <= soon_ms}
         if not _survives_a_loss(voters, (swarm for swarm in seen.able if swarm not in ending)):
-            yield f"{_STOPS} once the votes of {', '.join(sorted(ending.values()))} expire: `zenmesh renew` there"
+            yield Coded(
+                Code.NO_MARGIN,
+                f"{_STOPS} once the votes of {', '.join(sorted(ending.values()))} expire: `zenmesh renew` there",
+            )
     elif seen.away:
-        yield f"{takes}, and these are missing: {', '.join(seen.away)}. Bring them back, or add a member that votes"
+        yield Coded(
+            Code.NO_MARGIN,
+            f"{takes}, and these are missing: {', '.join(seen.away)}. Bring them back, or add a member that votes",
+        )
     elif could_relax and voters.rule.name is QuorumName.TWO_THIRDS:
-        yield f"{takes}, by the rule from when there were more members. To let two decide, all vote for `{_RELAX}`"
+        yield Coded(
+            Code.NO_MARGIN,
+            f"{takes}, by the rule from when there were more members. To let two decide, all vote for `{_RELAX}`",
+        )
     else:
-        yield f"{takes}. Add a member that votes"
+        yield Coded(Code.NO_MARGIN, f"{takes}. Add a member that votes")
 
 
 def _survives_a_loss(voters: ValidatorSet, swarms: Iterable[SwarmId]) -> bool:

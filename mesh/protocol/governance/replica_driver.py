@@ -44,6 +44,7 @@ from wire.errors import Overloaded, ProtocolViolation, RemoteError, Stale
 from wire.ids import Digest, SwarmId, sha256
 from wire.time import Instant
 from wire.types import Channel, MessageType
+from zenmesh.codes import Code, Coded
 
 
 class Reach(Enum):
@@ -109,7 +110,7 @@ class ReplicaDriver(Service):
         }
 
     def warnings(self, now: Instant) -> list[str]:
-        return [FORGOTTEN] if self._own_log.forgetful and self.abstaining else []
+        return [Coded(Code.VOTES_FORGOTTEN, FORGOTTEN)] if self._own_log.forgetful and self.abstaining else []
 
     # state
 

@@ -61,6 +61,7 @@ from mesh.protocol.trace import TraceKind
 from wire.errors import Overloaded, RemoteError, UsageError
 from wire.ids import SwarmId
 from wire.time import Instant, seconds
+from zenmesh.codes import Code, Coded
 
 Secrets = Callable[[int], bytes]  # returns that many unpredictable bytes
 Mark = Callable[[ProposalBody], ProposalId]
@@ -114,7 +115,9 @@ class Voting(Service):
 
     def warnings(self, now: Instant) -> list[str]:
         chain = self._context.chain
-        return [old_rules(self._context)] if chain.governed and not chain.standing.bounds_invitations else []
+        if chain.governed and not chain.standing.bounds_invitations:
+            return [Coded(Code.OLD_RULES, old_rules(self._context))]
+        return []
 
     # the journal
 

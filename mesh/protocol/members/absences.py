@@ -21,6 +21,7 @@ from mesh.protocol.peers.links import Link
 from wire import cbor
 from wire.ids import SwarmId
 from wire.time import Instant
+from zenmesh.codes import Code, Coded
 
 
 class Absence(Struct, frozen=True, array_like=True):
@@ -62,9 +63,12 @@ class Absences(Service):
             name, days = context.name_of(swarm), (wall_ms - self._since_ms.get(swarm, wall_ms)) // DAY_MS
             if days >= context.config.long_absence_days:
                 yield (
-                    f"this node has not reached {name} for {days} days. If it is gone for good, remove its vote:"
-                    f" `zenmesh federation expel {name} --reason gone`, and then all vote. If it is only away often:"
-                    f" `zenmesh federation demote {name}`"
+                    Coded(
+                        Code.MEMBER_ABSENT,
+                        f"this node has not reached {name} for {days} days. If it is gone for good, remove its vote:"
+                        f" `zenmesh federation expel {name} --reason gone`, and then all vote. If it is only away"
+                        f" often: `zenmesh federation demote {name}`",
+                    )
                 )
 
     def _away(self) -> list[SwarmId]:

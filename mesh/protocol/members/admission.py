@@ -31,6 +31,7 @@ from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import MessageType
 from zenmesh import results
+from zenmesh.codes import Code, Coded
 
 GIVE_VOTE = "`zenmesh federation admit NAME` on the nodes of the members that vote gives it one"
 
@@ -79,7 +80,10 @@ class Admission(Service):
     def warnings(self, now: Instant) -> Iterator[str]:
         context = self._context
         if context.own_backups() and context.chain.against_vote(context.me.swarm):
-            yield "a backup takes over only for a swarm with a vote: get one, or run `zenmesh backup rm`"
+            yield Coded(
+                Code.BACKUP_NOT_READY,
+                "a backup takes over only for a swarm with a vote: get one, or run `zenmesh backup rm`",
+            )
 
     def _admit(self, command: Admit, now: Instant, out: Outbox) -> Outcome:
         if reason := self._signing.read_only_reason(now):

@@ -15,10 +15,13 @@ from mesh.protocol.members.taken_names import for_home
 from mesh.protocol.peers.addresses import KnownAddresses
 from mesh.protocol.peers.reach import REMEDIES, Reach, widest
 from mesh.protocol.peers.relay_io import RelayState, by_relay
-from mesh.protocol.peers.relaying import NOT_NEAR, through
+from mesh.protocol.peers.relaying import through
 from wire.ids import FederationId, PeerId, SwarmId
 from wire.time import SECOND, Instant
 from zenmesh import results
+from zenmesh.codes import Code
+from zenmesh.common.coded_rows import warning_fields
+from zenmesh.common.old_sentences import recognise
 
 
 @dataclass(slots=True, kw_only=True)
@@ -134,7 +137,7 @@ def status(
         "sync": {"received": 0, "expected": 0},
         "uptime_s": uptime // SECOND,
         "counters": dict(sorted(progress.counters.items())),
-        "warnings": [],
+        **warning_fields([]),
     }
 
 
@@ -142,7 +145,7 @@ def _named(targets: dict[PeerId, Target]) -> list[str]:
     return [f"{address}{P2P}{peer}" for peer, one in targets.items() if one.named for address in one.addresses]
 
 
-def unreached(targets: dict[PeerId, Target], relays: tuple[RelayState, ...]) -> str:
+def unreached(targets: dict[PeerId, Target], relays: tuple[RelayState, ...], *, keeps_trying: bool = True) -> str:
     """Return a message that lists the failed addresses and a remedy; empty until every address has failed."""
     named = [target for target in targets.values() if target.named]
     untried = any(address not in target.tried for target in named for address in target.addresses)
@@ -155,7 +158,9 @@ def unreached(targets: dict[PeerId, Target], relays: tuple[RelayState, ...]) -> 
         cause = state.error or next(filter(None, causes), "")
         if not cause:
             return ""
-        tried[f"the relay {state.relay.name}"] = "the member is not connected to it" if cause == NOT_NEAR else cause
+        if recognise("relay", cause) == Code.RELAY_NOT_LINKED:
+            cause = "the member is not connected to it"
+        tried[f"the relay {state.relay.name}"] = cause
     advice = "Is the member's node running? `zenmesh doctor` there checks whether it can be reached"
     if not relays and widest(addresses) is Reach.MACHINE:
         advice = "These addresses work on the member's own machine alone. Is its node running there?"
@@ -163,7 +168,8 @@ def unreached(targets: dict[PeerId, Target], relays: tuple[RelayState, ...]) -> 
         private = "These addresses work in the member's own network or VPN alone"
         advice = f"Is the member's node running? {private}. From elsewhere, {REMEDIES}"
     attempts = "; ".join(f"{place} ({cause})" for place, cause in tried.items())
-    return f"no member can be reached; the node keeps trying. Tried: {attempts}. {advice}"
+    outlook = "; the node keeps trying" if keeps_trying else ""
+    return f"no member can be reached{outlook}. Tried: {attempts}. {advice}"
 
 
 def peers(targets: dict[PeerId, Target]) -> list[results.Peer]:

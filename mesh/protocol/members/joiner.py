@@ -92,9 +92,9 @@ class Joiner:
 
     @property
     def progress(self) -> tuple[str, str]:
-        """The state of the join and its reason, as `status` shows them."""
+        """The state of the join and its reason, for a command that joins without a running node."""
         state, reason = self._progress.state, self._progress.reason
-        return state, (state == "asking" and unreached(self._targets, self._relays)) or reason
+        return state, (state == "asking" and unreached(self._targets, self._relays, keeps_trying=False)) or reason
 
     def begin(self, now: Instant) -> list[Effect]:
         return self.tick(now)

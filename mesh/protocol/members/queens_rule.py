@@ -35,6 +35,7 @@ from wire.errors import Overloaded, RemoteError
 from wire.ids import PeerId, SwarmId
 from wire.time import SECOND, Instant
 from zenmesh import results
+from zenmesh.codes import Code, Coded
 
 _MAX_APPLICANTS = 64
 MOST_OPEN = 4  # the most open admissions that this queen proposes with a ticket, and again without one
@@ -74,7 +75,9 @@ class QueensRule(Service):
     def warnings(self, now: Instant) -> Iterator[str]:
         if self._applicants and (seen := reach(self._context, now)).refusal:
             names = ", ".join(sorted(applicant.name for applicant in self._applicants.values()))
-            yield f"{names} cannot join until a quorum runs: waiting for {', '.join(seen.away)}"
+            yield Coded(
+                Code.JOINS_WAIT, f"{names} cannot join until a quorum runs: waiting for {', '.join(seen.away)}"
+            )
 
     # transactions
 

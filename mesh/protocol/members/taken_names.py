@@ -5,15 +5,15 @@ from __future__ import annotations
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import in_reach, reach
 from wire.time import Instant
+from zenmesh.common.old_sentences import RECOVER_COMMAND
 
 _RENAME = "stop this node, and run `zenmesh up` as before, but with `--swarm NEW_NAME`"
-_COMMAND = "zenmesh recover --new-term --root-key FILE"
-_RECOVER = f"stop this node, and run `{_COMMAND}` with its old root key"
+_RECOVER = f"stop this node, and run `{RECOVER_COMMAND}` with its old root key"
 
 
 def for_home(refusal: str, home_option: str) -> str:
     """Complete the command that a member advises to the newcomer. Only the newcomer knows where its home is."""
-    return refusal.replace(_COMMAND, _COMMAND + home_option)
+    return refusal.replace(RECOVER_COMMAND, RECOVER_COMMAND + home_option)
 
 
 def name_refusal(context: Context, name: str, swarm: bytes, now: Instant) -> str:

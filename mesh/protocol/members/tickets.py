@@ -26,6 +26,7 @@ from wire.errors import UsageError
 from wire.ids import SwarmId
 from wire.time import Instant
 from zenmesh import results
+from zenmesh.codes import Code, Coded
 
 MAX_LISTED = 1024  # beyond that, the ticket that ends first is forgotten; its text still revokes it
 _NOT_REVOKED = "no ticket was revoked"
@@ -68,8 +69,11 @@ class Tickets(Service):
         for one in self._valid(now):
             if self._is_used(one.id) and self._is_revoked(one.id):
                 yield (
-                    f"the revoked ticket {one.id.hex()[:8]} was used at a voter that did not know of it: look for a"
-                    " stranger in `zenmesh members`, and expel it"
+                    Coded(
+                        Code.REVOKED_TICKET_USED,
+                        f"the revoked ticket {one.id.hex()[:8]} was used at a voter that did not know of it: look for"
+                        " a stranger in `zenmesh members`, and expel it",
+                    )
                 )
 
     def add(self, issued: Issued, out: Outbox) -> None:

@@ -13,6 +13,7 @@ from mesh.protocol.governance.proofs import name_of
 from mesh.protocol.members.terms import backups_of
 from wire.time import Instant
 from zenmesh import results
+from zenmesh.common.coded_rows import warning_fields
 from zenmesh.common.version import VERSION
 
 
@@ -29,7 +30,7 @@ def membership(context: Context, health: HealthOf, now: Instant) -> results.Memb
         "members": [
             _row(context, member, health, now) for _, member in sorted(chain.state.membership.everyone.items())
         ],
-        "warnings": [*expiry.warnings(context, now), *margin.warnings(context, now)],
+        **warning_fields([*expiry.warnings(context, now), *margin.warnings(context, now)]),
     }
 
 

@@ -17,6 +17,7 @@ from mesh.protocol.peers.relaying import carrier_of
 from wire.ids import PeerId
 from wire.time import SECOND, Instant
 from zenmesh import results
+from zenmesh.common.coded_rows import warning_fields
 
 P2P = "/p2p/"
 
@@ -73,7 +74,7 @@ class Status(Service):
             "quorum": quorum(context, now),
             "uptime_s": (now - context.started) // SECOND,
             "counters": dict(sorted(context.counters.items())),
-            "warnings": [warning for service in self._services for warning in service.warnings(now)],
+            **warning_fields(warning for service in self._services for warning in service.warnings(now)),
             "work": self.work(),
         }
         for service in self._services:

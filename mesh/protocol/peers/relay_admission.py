@@ -36,8 +36,14 @@ from mesh.protocol.peers.relay_io import FULL, GONE, IN_USE, NO_MEMBER, REFUSED
 from wire import keys
 from wire.errors import RemoteError
 from wire.ids import PeerId, SwarmId, sha256
+from zenmesh.codes import Code
+from zenmesh.common.old_sentences import recognise
 
-_COUNTED_AS = {REFUSED: "tokens_refused", FULL: "nodes_refused", IN_USE: "nodes_refused"}
+_COUNTED_AS: dict[str, str] = {
+    Code.RELAY_TOKEN_REFUSED: "tokens_refused",
+    Code.RELAY_FULL: "nodes_refused",
+    Code.RELAY_IN_USE: "nodes_refused",
+}
 
 
 class Rank(IntEnum):
@@ -124,7 +130,7 @@ class Places:
 
     def _refuse(self, peer: PeerId, refusal: str, *, final: bool = True) -> str:
         self.release(peer)
-        self._stats[_COUNTED_AS.get(refusal, "non_members_refused")] += final
+        self._stats[_COUNTED_AS.get(recognise("relay", refusal), "non_members_refused")] += final
         return refusal
 
     # the membership

@@ -7,15 +7,16 @@ import msgspec
 from mesh.protocol.peers.relay_address import RelayAddress
 from mesh.protocol.peers.relay_credentials import Credentials
 from zenmesh import results
+from zenmesh.codes import Code
+from zenmesh.common.old_sentences import frozen, recognise
 
-REFUSED = "it does not accept the token"
-FULL = "it serves as many nodes as it may"
-GONE = "this node's swarm is no longer a member"
-NO_MEMBER = "it admits only the members of its federation, and nodes with a valid ticket"
-IN_USE = "another node is connected with the same ticket or for the same swarm"
-OTHER_PEER = "another peer answers there"
-# These are retried rarely, because a relay allows an IP address only a few failures.
-FINAL = (REFUSED, FULL, GONE, NO_MEMBER, IN_USE, OTHER_PEER)
+# A relay's answer is only a sentence, so these never change.
+REFUSED = str(frozen("relay", Code.RELAY_TOKEN_REFUSED))
+FULL = str(frozen("relay", Code.RELAY_FULL))
+GONE = str(frozen("relay", Code.RELAY_MEMBER_GONE))
+NO_MEMBER = str(frozen("relay", Code.RELAY_MEMBERS_ONLY))
+IN_USE = str(frozen("relay", Code.RELAY_IN_USE))
+OTHER_PEER = str(frozen("relay", Code.OTHER_PEER))
 
 
 class UseRelays(msgspec.Struct, frozen=True, kw_only=True):
@@ -39,6 +40,11 @@ class RelayState(msgspec.Struct, frozen=True):
     error: str = ""
     checks_members: bool = False  # the relay follows this federation, and is not behind this node
 
+    @property
+    def code(self) -> str:
+        """The code of a refusal, or "". Refused dials are retried rarely: a relay allows an address few failures."""
+        return recognise("relay", self.error)
+
     def row(self) -> results.RelayStatus:
         """Return its row in `status`, without the token."""
         return {
@@ -47,6 +53,7 @@ class RelayState(msgspec.Struct, frozen=True):
             "peer_id": self.relay.peer,
             "connected": self.connected,
             "error": self.error or None,
+            "error_code": self.code or None,
             "checks_members": self.checks_members,
         }
 

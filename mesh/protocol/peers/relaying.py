@@ -17,11 +17,13 @@ from collections import Counter
 from collections.abc import Callable
 
 from wire.ids import PeerId
+from zenmesh.codes import Code
+from zenmesh.common.old_sentences import frozen
 
 MOST_ASKED = 3  # the most members that one dial asks to be its carrier
 MAX_PIPES = 256  # that one member carries
 PIPES_OF_ONE = 32  # the most pipes from one member, and the most pipes to one member
-NOT_NEAR = "it relays only between members that have a direct link to it"
+NOT_NEAR = str(frozen("relay", Code.RELAY_NOT_LINKED))  # the answer has no code
 _BEFORE, _BEHIND = "/p2p/", "/p2p-circuit"
 
 

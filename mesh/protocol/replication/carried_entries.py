@@ -23,6 +23,7 @@ from mesh.protocol.replication.writer import Writer
 from wire import cbor
 from wire.text import counted
 from wire.time import Instant
+from zenmesh.codes import Code, Coded
 
 
 class CarriedEntry(Struct, frozen=True, array_like=True):
@@ -59,7 +60,10 @@ class CarriedEntries(Service):
 
     def warnings(self, now: Instant) -> Iterator[str]:
         if self._values and self._context.signing:
-            yield f"this swarm's memory has no room for {counted(len(self._values), 'key')} from its last federation"
+            yield Coded(
+                Code.MEMORY_CLOSED,
+                f"this swarm's memory has no room for {counted(len(self._values), 'key')} from its last federation",
+            )
 
     def _write(self, now: Instant, out: Outbox) -> None:
         context, size = self._context, self._context.config.flush_ops

@@ -30,6 +30,7 @@ from mesh.protocol.replication.writer import Finish, Write, Writer
 from wire.errors import UsageError
 from wire.time import Instant
 from zenmesh import results
+from zenmesh.codes import Code, Coded
 
 MAX_STEP = 10**15  # of one addition: the total of a swarm has 63 bits
 MAX_SHOWN = (1 << 63) - 1  # only a Byzantine member can cause a larger sum
@@ -143,11 +144,14 @@ class SharedMemory(Service):
     def warnings(self, now: Instant) -> Iterator[str]:
         standing = self._context.chain.standing
         if standing.write_limit(self._context.me.swarm):
-            yield _NO_WRITE
+            yield Coded(Code.MEMORY_CLOSED, _NO_WRITE)
         if any(not policy.write and not policy.positions for policy in standing.policies.values()):
             yield (
-                "a policy with `write: false` has no effect: decide it again under rules of version"
-                f" {WRITE_POLICY} (`set_protocol_version`)"
+                Coded(
+                    Code.OLD_RULES,
+                    "a policy with `write: false` has no effect: decide it again under rules of version"
+                    f" {WRITE_POLICY} (`set_protocol_version`)",
+                )
             )
 
     # writing

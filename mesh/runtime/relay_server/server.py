@@ -23,7 +23,7 @@ from libp2p.peer.id import ID
 from consensus.light_client import LightClient
 from mesh.protocol.peers.relay_admission import Places
 from mesh.protocol.peers.relay_credentials import MAX_REQUEST, AdmissionReply, AdmissionRequest
-from mesh.protocol.peers.relay_io import FULL, REFUSED
+from mesh.protocol.peers.relay_io import REFUSED
 from mesh.runtime.dial_back import DialBack
 from mesh.runtime.hardening.yamux import hurry
 from mesh.runtime.host import make_host, running
@@ -36,6 +36,8 @@ from mesh.runtime.words import hear, say
 from wire.errors import StoreError
 from wire.ids import PeerId
 from wire.types import GIB, MIB
+from zenmesh.codes import Code
+from zenmesh.common.old_sentences import recognise
 
 SILENCE_S = 30.0  # a node that is silent this long is disconnected; it repeats its token every 5 s
 LINGER_S = 1.0  # time for the node to read a refusal
@@ -203,6 +205,7 @@ async def _request(stream: Any, limit: int) -> AdmissionRequest:
 async def _answer(stream: Any, reply: AdmissionReply) -> None:
     """Send a reply. An old node gets a reason that it knows: after any other, it would try again at once."""
     if stream.get_protocol() == ADMISSION:
-        await say(stream, reply.refusal if reply.refusal in ("", FULL) else REFUSED)
+        is_full = recognise("relay", reply.refusal) == Code.RELAY_FULL
+        await say(stream, REFUSED if reply.refusal and not is_full else reply.refusal)
     else:
         await write_message(stream, reply)

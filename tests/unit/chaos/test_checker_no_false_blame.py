@@ -9,7 +9,7 @@ from types import SimpleNamespace
 from chaos.checkers import Checker
 from chaos.checkers.no_false_blame import NoFalseBlame
 from chaos.links import Conditions, Connection
-from mesh.protocol.effects import Disconnect, Effect, Penalize, Publish
+from mesh.protocol.effects import Disconnect, Effect, Excuse, Penalize, Publish
 from tests.support.hand_made import HOMES, CheckerHarness, Is, Releases, Rule, each_rule
 from wire.errors import Offence
 from wire.ids import PeerId
@@ -22,9 +22,9 @@ def charged(whom: str, offence: Offence = Offence.SIGNATURE) -> Effect:
     return Penalize(peer=HOMES[whom].peer, offence=offence, detail="for no reason")
 
 
-def closed(whom: str, reason: str = "not-a-member") -> Effect:
+def closed(whom: str, reason: str = "not-a-member", excuse: Excuse | None = None) -> Effect:
     peer = HOMES[whom].peer if whom in HOMES else PeerId(whom)
-    return Disconnect(peer=peer, reason=reason)
+    return Disconnect(peer=peer, reason=reason, excuse=excuse)
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,17 +78,17 @@ RULES = {
         said=("it closes its link to s2, which is honest: not-a-member",),
     ),
     **{
-        f"but for what is nobody's fault: {reason}": Rule(
-            good=(Releases("s1", closed("s2", reason)),),
-            bad=(Releases("s1", closed("s2", f"banned: {reason}")),),
-            said=(f"it closes its link to s2, which is honest: banned: {reason}",),
+        f"but for what is nobody's fault: {excuse.value}": Rule(
+            good=(Releases("s1", closed("s2", "too many links", excuse)),),
+            bad=(Releases("s1", closed("s2", "too many links")),),
+            said=("it closes its link to s2, which is honest: too many links",),
         )
-        for reason in ("no answer to 6 probes", "no HELLO in time: a lane", "too many links", "its place is needed")
+        for excuse in Excuse
     },
     **{
         f"unless nothing kept the answer away while the node waited: {reason}": Rule(
-            good=(Linked(disturbed=3 * SECOND, hello=hello), Releases("s1", closed("s2", reason))),
-            bad=(Linked(disturbed=SECOND, hello=hello), Releases("s1", closed("s2", reason))),
+            good=(Linked(disturbed=3 * SECOND, hello=hello), Releases("s1", closed("s2", reason, Excuse.SILENCE))),
+            bad=(Linked(disturbed=SECOND, hello=hello), Releases("s1", closed("s2", reason, Excuse.SILENCE))),
             said=(f"it closes its link to s2, which is honest: {reason}",),
         )
         for reason, hello in (("no answer to 6 probes", True), ("no HELLO in time", False))

@@ -23,7 +23,6 @@ from frontends.chat.transcript import Transcript
 from frontends.chat.view import View
 from frontends.chat.waits import wait_of_turn
 from mesh.agents.gateway.failures import BAD_KEY
-from mesh.protocol.task_events import FETCHING
 
 COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 ESCAPES = "\x1b]8;;http://evil.test\x1b\\x\x1b]52;c;QQ==\x07\x1b[2J\x9b2J\r\x01\u202e"
@@ -147,7 +146,10 @@ def test_a_wait_for_a_valid_key_says_where_the_key_is() -> None:
 
 def test_each_step_of_a_turn_is_named() -> None:
     transcript = Transcript()
-    assert re.search(r"Sending your files to alice .*\n  ━{6}─{18} 25%", waiting(transcript, note=f"{FETCHING}: 25%"))
+    assert re.search(
+        r"Sending your files to alice .*\n  ━{6}─{18} 25%",
+        waiting(transcript, note="its directory is on the way: 25%"),
+    )
     wait = {"kind": "wait", "over": False}
     for event, words in [
         ({**wait, "what": "setup"}, "Waiting for the set-up"),

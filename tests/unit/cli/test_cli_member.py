@@ -197,7 +197,7 @@ def test_status_says_what_an_operator_should_look_at(alpha: Machine, capsys: pyt
     told = capsys.readouterr().out
     assert "eve asks to be admitted: `zenmesh federation admit eve`. For a laptop, add `--no-vote`\n" in told
     assert "- check NTP\n" in told
-    assert "is read-only, and cannot write or vote: asking the other members\n" in told
+    assert "cannot write or vote: read-only: asking the other members\n" in told
 
 
 def test_status_of_a_former_member_says_so_once(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
@@ -254,7 +254,15 @@ def test_joining_twice_is_refused(beta: Machine, alpha: Machine, monkeypatch: py
 def test_status_begins_with_a_slow_disk(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
     status = alpha.json("status")
     quorum = {**status["quorum"], "can": ["own"], "remedy": "repair the network"}
-    show_status({**status, "quorum": quorum, "slow_sync_s": 4.0, "warnings": [slow_disk_warning(4.0)]})
+    show_status(
+        {
+            **status,
+            "quorum": quorum,
+            "slow_sync_s": 4.0,
+            "warnings": [slow_disk_warning(4.0)],
+            "warning_codes": ["slow_disk"],
+        }
+    )
     told = capsys.readouterr().out
     assert "Needs attention:\n- this node's disk took up to 4.0 s" in told
     assert told.count("4.0 s") == 1

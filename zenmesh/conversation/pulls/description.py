@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, cast
 
+from zenmesh.codes import without_label
 from zenmesh.common.text import shortened
 from zenmesh.files.git.commit_writer import plain_message
 from zenmesh.files.git.inert import BREAK, inert
@@ -127,7 +128,7 @@ def _check(facts: Facts, commit: str, remarks: Sequence[str]) -> Iterator[str]:
         yield f"{command} **passed** on the files of {commit[:12]}{by}."
     else:
         yield f"{commit[:12]} is **not checked as it is**. {command} passed{by}, but:"
-        yield _block("\n".join(f"- {one.removeprefix('warning: ')}" for one in remarks), _MAX_REMARKS)
+        yield _block("\n".join(f"- {without_label(one)}" for one in remarks), _MAX_REMARKS)
 
 
 def _cost(facts: Facts) -> str:

@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, cast
 
 from zenmesh.client.submission import is_rewind, work_of
 from zenmesh.client.task import UNFINISHED, Task
+from zenmesh.codes import Code
+from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.text import counted
 from zenmesh.conversation.drafts import Drafts
 from zenmesh.conversation.pulls.authorship import Authorship
@@ -165,7 +167,7 @@ def review_work(review: Review, to: Destination) -> Work:
     tip = repository.commit_of(f"refs/heads/{review['branch']}") or repository.commit_of(accepted)
     if not tip:
         raise UsageError(f"{to.top} no longer has the branch {review['branch']}")
-    remarks = [warning for warning in review.get("warnings", ()) if "check" in warning]
+    remarks = [str(warning) for warning in warnings_in(review) if warning.code == Code.UNCHECKED]
     if not repository.commit_of(accepted) or repository.tree_of(tip) != repository.tree_of(accepted):
         remarks.append("the owner has changed the branch since")
     (secrets := Secrets()).add_untracked_files(to.top)

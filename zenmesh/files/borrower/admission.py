@@ -14,7 +14,7 @@ from zenmesh.files.borrower.conversation import Conversation
 from zenmesh.files.borrower.working_tree import working_tree
 from zenmesh.files.git import git
 from zenmesh.files.git.ignore_text import is_misnamed
-from zenmesh.files.git.rules import EXCLUDED, HELD, IGNORED, WITHHELD, matcher, under
+from zenmesh.files.git.rules import Refusal, matcher, under
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.errors import Conflict
 from zenmesh.files.trees.paths import (
@@ -31,7 +31,7 @@ from zenmesh.files.trees.paths import (
 NOT_SENT = "was not sent, and you have a file of your own there"
 IN_INDEX = "was not sent, and your repository has that path"
 DECIDES = "decides what you send, so only you change it"
-TAKEN_BY_INCLUDE = (IGNORED, HELD)
+TAKEN_BY_INCLUDE = (Refusal.IGNORED, Refusal.HELD)
 ANY = ("*",)  # an `include` that takes every ignored file
 
 
@@ -63,9 +63,9 @@ class Admission:
         for path, why in private.items():
             if sent.base(path) is not None:  # it was sent, and has become private since
                 why = why if path in own else ""
-            elif why != EXCLUDED and path in own:
+            elif why is not Refusal.EXCLUDED and path in own:
                 why = NOT_SENT
-            elif why == WITHHELD or (why != EXCLUDED and self._included(path)):
+            elif why is Refusal.WITHHELD or (why is not Refusal.EXCLUDED and self._included(path)):
                 why = ""
             if why:
                 refused[path] = why

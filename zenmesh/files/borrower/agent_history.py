@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from zenmesh.codes import Code, Coded
 from zenmesh.common.manifest import ManifestError
 from zenmesh.files.borrower.branch_files import Changes
 from zenmesh.files.borrower.history import was_sent
@@ -50,7 +51,7 @@ def read_work(tree: BaseTree, result: bytes, place: Path, tell: Tell) -> tuple[G
             known.update(commit.parents, [commit.id])
         _check_sent({work.commit_of(work.head), *other_work(work).values()} - known, tree.record, place)
     except ManifestError as error:
-        tell(f"the agent's commits are left out, and their changes become one: {error}")
+        tell(Coded(Code.LEFT_OUT, f"the agent's commits are left out, and their changes become one: {error}"))
         return tree.git, Work()
     return data, work
 

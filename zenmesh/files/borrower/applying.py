@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from zenmesh.codes import Code, Serious
 from zenmesh.files.borrower import journal, origins
 from zenmesh.files.borrower.conversation import Conversation
 from zenmesh.files.borrower.forks import fork_on_disk
@@ -73,7 +74,10 @@ def apply(
         name_other_work(result, store, tell)
         if switch := conversation.sent.checkout and switch_since(task, sent, place):
             tell(
-                f"warning: the task was sent from {branch_text(switch.was)}, and you are on {branch_text(switch.now)}"
+                Serious(
+                    Code.OTHER_FILES,
+                    f"the task was sent from {branch_text(switch.was)}, and you are on {branch_text(switch.now)}",
+                )
             )
         with explained(place), working_tree(place, lock=True) as tree, ExitStack() as stack:
             edits, rest = Edits(patch.edits, patch.renames), set[bytes]()
@@ -83,7 +87,12 @@ def apply(
                 applied, rest = applied.part(edits.edits), patch.edits.keys() - patch.applied - chosen
             earlier = stack.enter_context(journal.read(journal.file_of(place, applied.task)))
             if tree.remove_staging() and earlier is None:
-                tell("warning: the apply of another task was interrupted here. Run it again, or give it --undo")
+                tell(
+                    Serious(
+                        Code.WORK_AT_RISK,
+                        "the apply of another task was interrupted here. Run it again, or give it --undo",
+                    )
+                )
             before = dict(earlier.edits) if earlier else {}
             kept = {path: before.pop(path) for path in patch.left_out if path in before}  # applied by --include
             own = Overlay(tree, Merge(Edits(before, earlier.renames), tree).writes if earlier else {})
@@ -105,7 +114,12 @@ def apply(
         origins.note_applied(sent, result, place, applied=True, rest=rest)
         if hers:
             advice = f"`zenmesh task apply {task[:8]} --undo`" if task else "An undo"
-            tell(f"warning: this takes away your uncommitted work in {names_of(hers)}. {advice} brings it back")
+            tell(
+                Serious(
+                    Code.WORK_AT_RISK,
+                    f"this takes away your uncommitted work in {names_of(hers)}. {advice} brings it back",
+                )
+            )
         if conversation.sent.checkout is not None:
             _tell_what_git_sees(place, done, report)
         if checked is not None:
@@ -186,7 +200,10 @@ def _write(tree: WorkingTree, writes: Mapping[bytes, Blob | None], back: Journal
         journal.write(tree.directory, back)
     except OSError as error:
         tell(
-            f"warning: this cannot be undone, because {origins.state_directory()} refuses a journal: {error.strerror}"
+            Serious(
+                Code.WORK_AT_RISK,
+                f"this cannot be undone, because {origins.state_directory()} refuses a journal: {error.strerror}",
+            )
         )
     try:
         tree.change(writes)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from zenmesh.codes import Code, Coded, Serious
 from zenmesh.common.manifest import shown
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.comparison import Comparison, begin_comparison
@@ -19,7 +20,7 @@ from zenmesh.files.borrower.switching import current_branch
 from zenmesh.files.borrower.withheld import has_secret
 from zenmesh.files.git import git
 from zenmesh.files.git.encrypted import KEYS
-from zenmesh.files.git.rules import EXCLUDED, WITHHELD, Rules, matcher, outermost
+from zenmesh.files.git.rules import Refusal, Rules, matcher, outermost
 from zenmesh.files.trees.disk import Found, opened, walk
 from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, some
 from zenmesh.files.trees.memo import is_remembering, remembering
@@ -31,12 +32,21 @@ from zenmesh.files.trees.store import Chunks, deleted, size_of
 from zenmesh.files.trees.unpacking import check_out, unpack
 
 _ADVICE = f"To keep files here, use --repo, --exclude or {IGNORE_FILE}"
-_STAYS = "is left out, because it was ignored or not sent earlier. `--include PATTERN` sends it"
-_ENCRYPTED = "is encrypted in git, so it is left out. `--include PATTERN` sends it in plain text"
-_KEYS = "has the keys of encrypted files, so it is left out. `--include PATTERN` sends it"
-_SECRET = "looks like a private key or an .env file, so it is left out. `git add` or `--include PATTERN` sends it"
-_HIDDEN = "has edits that you hide from git, so it is left out. `--include PATTERN` sends it with them"
-_MISSPELLED = "has another case or Unicode form on the disk than in git: left out, until you rename it"
+_STAYS = Coded(Code.LEFT_OUT, "is left out, because it was ignored or not sent earlier. `--include PATTERN` sends it")
+_ENCRYPTED = Coded(
+    Code.LEFT_OUT, "is encrypted in git, so it is left out. `--include PATTERN` sends it in plain text"
+)
+_KEYS = Coded(Code.LEFT_OUT, "has the keys of encrypted files, so it is left out. `--include PATTERN` sends it")
+_SECRET = Coded(
+    Code.LEFT_OUT,
+    "looks like a private key or an .env file, so it is left out. `git add` or `--include PATTERN` sends it",
+)
+_HIDDEN = Coded(
+    Code.LEFT_OUT, "has edits that you hide from git, so it is left out. `--include PATTERN` sends it with them"
+)
+_MISSPELLED = Coded(
+    Code.LEFT_OUT, "has another case or Unicode form on the disk than in git: left out, until you rename it"
+)
 
 Filter = Callable[[Found], bool]
 
@@ -103,7 +113,7 @@ def pack_allowed(
                 reader.read(found)
             root = packer.finish(origin=origins.name_of(place), rules=digest)
     for warning in choice.warnings():
-        tell(f"warning: {warning}")
+        tell(warning)
     return root, rules
 
 
@@ -143,14 +153,14 @@ class _Repository:
         }  # a rule may name either
         tracked = {path: other for path, other in on_disk.items() if path in known.tracked and other not in refused}
         for path in sorted(_with_own_rule(survey).intersection(tracked) if tracked else ()):
-            refused[tracked.pop(path)] = EXCLUDED
+            refused[tracked.pop(path)] = Refusal.EXCLUDED
             report(path, _MISSPELLED)
         paths.difference_update(on_disk.keys() - on_disk.values(), refused)
         self._paths = paths
         self._respelled = {_first_difference(path, other) for path, other in tracked.items()}
-        for path in sorted(path for path, why in refused.items() if why == WITHHELD):
+        for path in sorted(path for path, why in refused.items() if why is Refusal.WITHHELD):
             report(path, _HIDDEN if path in known.tracked else _SECRET)
-        held = {path for path, why in refused.items() if why not in (EXCLUDED, WITHHELD)}
+        held = {path for path, why in refused.items() if why not in (Refusal.EXCLUDED, Refusal.WITHHELD)}
         for path in sorted(held & survey.encrypted):
             report(path, _ENCRYPTED)
         for path in outermost(held - survey.encrypted, self._paths):
@@ -171,10 +181,13 @@ class _Repository:
 
     def warnings(self) -> Iterator[str]:
         if self._empty is not None:
-            yield f"{shown(os.fsencode(self._empty))} is empty, or git ignores all of it"
+            yield Serious(Code.LEFT_OUT, f"{shown(os.fsencode(self._empty))} is empty, or git ignores all of it")
         if self._respelled:
             names = some([f"{shown(path)} as {shown(other)}" for path, other in sorted(self._respelled)])
-            yield f"sending {names}: the disk has another case or Unicode form than git, and so will a branch"
+            yield Serious(
+                Code.OTHER_FILES,
+                f"sending {names}: the disk has another case or Unicode form than git, and so will a branch",
+            )
 
 
 class _WholeDirectory:
@@ -206,11 +219,17 @@ class _WholeDirectory:
 
     def warnings(self) -> Iterator[str]:
         if self._sent_ignored:
-            yield f"sending what git ignores: {_named(self._sent_ignored)}. {_ADVICE}"
+            yield Serious(Code.POSSIBLE_SECRET, f"sending what git ignores: {_named(self._sent_ignored)}. {_ADVICE}")
         if self._sent_git:
-            yield f"sending {_named(self._sent_git)}, with the history and any tokens in its config. {_ADVICE}"
+            yield Serious(
+                Code.POSSIBLE_SECRET,
+                f"sending {_named(self._sent_git)}, with the history and any tokens in its config. {_ADVICE}",
+            )
         if self._secrets:
-            yield f"sending what looks like a private key or an .env file: {_named(self._secrets)}. {_ADVICE}"
+            yield Serious(
+                Code.POSSIBLE_SECRET,
+                f"sending what looks like a private key or an .env file: {_named(self._secrets)}. {_ADVICE}",
+            )
 
 
 def _check_not_excluded(place: Path, rules: Rules) -> None:

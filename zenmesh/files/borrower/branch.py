@@ -13,7 +13,9 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from zenmesh.codes import Code, Coded, Serious
 from zenmesh.common.manifest import shown
+from zenmesh.common.old_sentences import COMMIT_OF_SENT_CHANGES, COMMIT_OF_THE_REST, REFLOG_OF_BRANCH
 from zenmesh.files.borrower.agent_history import AgentHistory, read_work
 from zenmesh.files.borrower.branch_files import BranchFiles, Changes
 from zenmesh.files.borrower.conversation import Conversation
@@ -37,8 +39,8 @@ from zenmesh.files.trees.blobs import Edit, Edits
 from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, some
 from zenmesh.files.trees.store import Chunks
 
-HERS = "Add the uncommitted changes that were sent"
-LEFT = "The agent left these changes uncommitted."
+HERS = COMMIT_OF_SENT_CHANGES
+LEFT = COMMIT_OF_THE_REST
 _FORMAT = "--format=%H %T %P%n%B"
 
 Describe = Callable[[str, str], str]  # returns a message for the change from one tree to another, or nothing
@@ -56,19 +58,25 @@ class Branch:
     removed: list[str] = field(default_factory=list)  # the files with changes that she has taken back since
 
 
-def check_branch(directory: Path, name: str, conversation: str = "") -> str:
-    """Raise DirectoryError unless a task of `conversation` may write the branch. Return its commit, if it exists."""
+def check_branch(
+    directory: Path, name: str, conversation: str = "", whose: str = "conversation", advice: str = ""
+) -> str:
+    """Raise DirectoryError unless a task of `conversation` may write the branch. Return its commit, if it exists.
+
+    The error says `whose` work was expected, and may end with other `advice`.
+    """
     ref, told = f"refs/heads/{name}", shown(os.fsencode(name))
-    if not check_name(directory, name, "name another one, or apply the task without --branch", may_exist=True):
+    if not check_name(
+        directory, name, advice or "name another one, or apply the task without --branch", may_exist=True
+    ):
         return ""
     tip = git.commit_of(directory, ref)
     last = git.run(
         directory, "log", "--no-show-signature", "--walk-reflogs", "-1", "--format=%H %gs", ref, "--"
     ).stdout
     if not conversation or last.strip() != f"{tip} {_reason(conversation)}".encode():
-        raise DirectoryError(
-            f"the branch {told} exists, and has other work than this conversation's: name another one"
-        )
+        why = f"the branch {told} exists, and has other work than this {whose}'s"
+        raise DirectoryError(Coded(Code.BRANCH_TAKEN, f"{why}: {advice or 'name another one'}"))
     return tip
 
 
@@ -128,14 +136,20 @@ def make_branch(
                 )
                 if names := some(list(map(shown, submodules))):
                     tell_of_check(
-                        f"warning: the check ran with your changes in the submodule {names}, which the branch lacks"
+                        Serious(
+                            Code.UNCHECKED,
+                            f"the check ran with your changes in the submodule {names}, which the branch lacks",
+                        )
                     )
                 _tell_moved_base(opened.place, tip, tell)
         else:
             tip = builder.build_other(data, work, others.pop(source), report)
             if checked is not None:
                 tell_of_check(
-                    f"warning: the check ran in the agent's working tree, and not on {shown(source.encode())}"
+                    Serious(
+                        Code.UNCHECKED,
+                        f"the check ran in the agent's working tree, and not on {shown(source.encode())}",
+                    )
                 )
         tell_other_work(work, others, tell)
         if tip is None:
@@ -148,7 +162,12 @@ def make_branch(
             tell(f"commits of {shown(os.fsencode(name))} were replaced by the agent's new ones; it was at {old[:12]}")
         commits = [(one.id, one.message.partition("\n")[0]) for one in builder.log(tip)]
         if builder.removed:
-            tell(f"warning: the branch has changes that your files no longer have: {names_of(builder.removed)}")
+            tell(
+                Serious(
+                    Code.OTHER_FILES,
+                    f"the branch has changes that your files no longer have: {names_of(builder.removed)}",
+                )
+            )
         hers, removed = (sorted(map(os.fsdecode, paths)) for paths in (builder.hers, builder.removed))
         return Branch(name, commits, unchecked, hers, removed)
 
@@ -161,12 +180,17 @@ def _has_changes(conversation: Conversation, result: bytes, store: Chunks, work:
 def _tell_moved_base(place: Path, tip: str, tell: Tell) -> None:
     """Warn if the user has commits that the branch lacks."""
     if (head := git.commit_of(place, "HEAD")) and git.run(place, "rev-list", "-1", head, f"^{tip}").stdout:
-        tell(f"warning: you are at {head[:8]} now, which the branch lacks. The check did not run on a merge of both")
+        tell(
+            Serious(
+                Code.OTHER_FILES,
+                f"you are at {head[:8]} now, which the branch lacks. The check did not run on a merge of both",
+            )
+        )
 
 
 def _reason(conversation: str) -> str:
     """Return the reflog message that marks a branch as this conversation's, until something else moves the branch."""
-    return f"zenmesh: conversation {conversation}"
+    return REFLOG_OF_BRANCH.format(conversation)
 
 
 @dataclass(frozen=True, slots=True)
@@ -272,7 +296,10 @@ class _Builder:
             ]
 
     def _files(self, report: Report, refused: Collection[bytes] = (), aside: Collection[bytes] = ()) -> BranchFiles:
-        return BranchFiles(self._conversation, self._tree, self._writer.modes_in(self._start), report, refused, aside)
+        modes = self._writer.modes_in(self._start)
+        return BranchFiles(
+            self._conversation, self._tree, modes, lambda path, one: report(path, one.sentence), refused, aside
+        )
 
     def _unless_empty(self, first: str, tip: str) -> str | None:
         return None if tip == first and not self._old else tip or None

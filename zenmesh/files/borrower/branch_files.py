@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import NamedTuple
 
 from zenmesh.files.borrower.admission import ANY, Admission, unsafe
 from zenmesh.files.borrower.conversation import Conversation
@@ -13,15 +14,31 @@ from zenmesh.files.git import git
 from zenmesh.files.git.base_tree import BaseTree
 from zenmesh.files.git.commit_writer import why_git_refuses
 from zenmesh.files.git.commits import Commit, GitData, digest_of
-from zenmesh.files.git.rules import EXCLUDED, under
+from zenmesh.files.git.rules import Refusal, under
 from zenmesh.files.trees.blobs import Blob, Edit
+from zenmesh.files.trees.errors import left_out
 from zenmesh.files.trees.paths import parents
 
 _SUBMODULE = b"160000"
-_SECRET = "looks like a private key or an .env file: left out of the branch, until you `git add` it"
 _IN_THE_WAY = "is in the place of a file that the agent must not change"
 
 Changes = dict[bytes, Blob | None]  # None deletes
+
+
+class Omission(NamedTuple):
+    """Why a path is left out. The advice around it is only for the user of a branch."""
+
+    why: str
+    alternative: str = ""
+    remedy: str = ""
+
+    @property
+    def sentence(self) -> str:
+        return left_out(self.why + self.alternative, self.remedy)
+
+
+_SECRET = Omission("looks like a private key or an .env file", remedy=" of the branch, until you `git add` it")
+_ONLY_APPLY = ", so only `task apply` without --branch takes it"
 
 
 class BranchFiles:
@@ -37,7 +54,7 @@ class BranchFiles:
         conversation: Conversation,
         tree: BaseTree,
         tracked: Mapping[bytes, bytes],
-        report: Callable[[bytes, str], None],
+        report: Callable[[bytes, Omission], None],
         refused: Collection[bytes] = (),
         aside: Collection[bytes] = (),
     ) -> None:
@@ -60,7 +77,7 @@ class BranchFiles:
         paths = *filter(is_dirty, tracked.keys() - self._submodules), *new
         for path in sorted(filter(conversation.rules.exclusion(), later.union(paths))):
             self._private.add(path)
-            self._leave_out(path, f"{EXCLUDED}: left out")
+            self._leave_out(path, Omission(Refusal.EXCLUDED))
         # People hide local passwords in such files, and a branch gets pushed.
         self._unwatched = {one for one in git.unwatched_in(conversation.place) if tree.base(one) or tree.sent(one)}
         self._aside = {path for path in aside if path in new and tree.base(path) == tree.sent(path)}
@@ -70,7 +87,7 @@ class BranchFiles:
     def of_commit(self, data: GitData, commit: Commit) -> Changes:
         """Return the changes of one of the agent's commits."""
         for name, _ in commit.submodules:
-            self._leave_out(name.encode("latin-1"), "is a submodule, which only you add or move: left out")
+            self._leave_out(name.encode("latin-1"), Omission("is a submodule, which only you add or move"))
         return self.taken({one.path: data.blob(one) for one in commit.changes if one.path not in self._refused})
 
     def of_working_tree(
@@ -119,24 +136,25 @@ class BranchFiles:
         refused = Admission(self._conversation, include).refusals(new)
         refused = dict.fromkeys(self._over_private_files(filter(new.get, new)), _IN_THE_WAY) | refused
         for path, blob in new.items():
-            if why := refused.get(path) or self._why_not(path, blob):
-                refused[path] = why
-                self._leave_out(path, f"{why}: left out")
+            omission = Omission(refused[path]) if refused.get(path) else self._why_not(path, blob)
+            if omission.why:
+                refused[path] = omission.why
+                self._leave_out(path, omission)
         taken = (path for path in changes if path not in refused and path not in self._private)
         return {path: changes[path] for path in taken if not self._in_submodule(path)}
 
-    def _why_not(self, path: bytes, blob: Blob | None) -> str:
+    def _why_not(self, path: bytes, blob: Blob | None) -> Omission:
         if self._in_submodule(path):
-            return "is in a submodule, so only `task apply` without --branch takes it"
+            return Omission("is in a submodule", _ONLY_APPLY)
         if path in self._unwatched:
-            return "is marked skip-worktree or assume-unchanged, so only `task apply` without --branch takes it"
+            return Omission("is marked skip-worktree or assume-unchanged", _ONLY_APPLY)
         if path in self._private:
-            return "is ignored by git, so only `task apply` without --branch takes it"
+            return Omission("is ignored by git", _ONLY_APPLY)
         if path in self._tracked and not self._was_sent(path):
-            return "was not sent"
+            return Omission("was not sent")
         if blob is not None and not all(map(self._may_be_deleted, self._in_the_way(path))):
-            return _IN_THE_WAY
-        return why_git_refuses(path, blob)
+            return Omission(_IN_THE_WAY)
+        return Omission(why_git_refuses(path, blob))
 
     def _over_private_files(self, paths: Iterable[bytes]) -> list[bytes]:
         """Return the paths that would replace an ignored file. A checkout or merge would delete it without asking."""
@@ -154,10 +172,10 @@ class BranchFiles:
     def _may_be_deleted(self, path: bytes) -> bool:
         return not (unsafe(path, None) or self._why_not(path, None))
 
-    def _leave_out(self, path: bytes, sentence: str) -> None:
+    def _leave_out(self, path: bytes, omission: Omission) -> None:
         if path not in self._left_out:
             self._left_out.add(path)
-            self._report(path, sentence)
+            self._report(path, omission)
 
     def _is_hers(self, path: bytes, blob: Blob | None) -> bool:
         is_own = blob == self._tree.base(path) or (path in self._private and blob == self._tree.own(path))

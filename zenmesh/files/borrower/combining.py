@@ -21,6 +21,7 @@ from hashlib import sha1
 import msgspec
 from msgspec.structs import replace
 
+from zenmesh.codes import Code, Coded
 from zenmesh.common.manifest import Checkout, Entry, Kind, ManifestError, order, read_root, shown
 from zenmesh.files.borrower.admission import unsafe
 from zenmesh.files.borrower.forks import files_of, paths_of
@@ -102,7 +103,7 @@ def combine(sent: bytes, parts: Sequence[Part], store: Chunks) -> Combined:
         history.mark(newest)
         for tip in newest:
             history.merge(tip, tips[tip])
-        return history.store(tuple(dict.fromkeys(left_out)))
+        return history.store(tuple(dict.fromkeys(map(str, left_out))))
 
 
 def _for_later(patch: Patch, later: SentTree | None) -> dict[bytes, Edit]:
@@ -133,7 +134,10 @@ class _History:
         same_rules = len({read_root(self._store.get(root)).rules for root in (part.sent, self._sent)}) == 1
         edits = Edits(_for_later(patch, None if same_rules else self._tree.tree))
         for path in sorted(patch.edits.keys() - edits.edits.keys()):
-            report(path, "is not among the files of this task, so an earlier change of it is left out")
+            report(
+                path,
+                Coded(Code.LEFT_OUT, "is not among the files of this task, so an earlier change of it is left out"),
+            )
         fork = Fork(files_of(earlier.tree), partial(self._moved_since, earlier), self._unsafe)
         merge = Merge(edits, self._files, fork=fork)
         # Under other rules, a commit may have a copy of a file that this task's lender must not get.

@@ -10,6 +10,7 @@ import re
 from collections.abc import Collection, Container, Mapping, Sequence
 from typing import NamedTuple
 
+from zenmesh.codes import Code, Serious
 from zenmesh.common.manifest import shown
 from zenmesh.files.borrower.agent_history import AgentHistory, read_work
 from zenmesh.files.borrower.branch_files import BranchFiles, Changes
@@ -113,7 +114,7 @@ class Plan:
         def leave_out(path: bytes, why: str) -> None:
             if path in self.final:
                 del self.final[path]
-                self.refused[path] = why.partition(", so only")[0].partition(": left out")[0]
+                self.refused[path] = why
 
         for path, blob in list(self.final.items()):
             if blob and self._old[path] is None and looks_secret(path, blob.size, blob.read):
@@ -122,7 +123,8 @@ class Plan:
                 leave_out(path, "was changed by the agent, and you have moved or deleted it")
             elif why := why_git_refuses(path, blob):  # `rules` take the work of earlier turns for hers
                 leave_out(path, why)
-        rules = BranchFiles(conversation, self._base, self.writer.modes_in(self.start), leave_out)
+        modes = self.writer.modes_in(self.start)
+        rules = BranchFiles(conversation, self._base, modes, lambda path, omission: leave_out(path, omission.why))
         for changes in (*map(self._changes_of, self.history.commits), self.final):
             rules.taken({path: blob for path, blob in changes.items() if path in self.final}, ())
         if self.merge:
@@ -189,7 +191,11 @@ class Plan:
         dirty = self._base.record.dirty if self._base.record else frozenset()
         edited = {one for one in submodules if digest_of(one) in dirty or under([one], self.refused)}
         if names := some(sorted(map(shown, edited))):
-            tell(f"warning: the check ran with changes in the submodule {names}, which the commit lacks")
+            tell(
+                Serious(
+                    Code.UNCHECKED, f"the check ran with changes in the submodule {names}, which the commit lacks"
+                )
+            )
 
     def _follow(self, work: Work) -> None:
         """Take the history that leads to the agent's HEAD."""

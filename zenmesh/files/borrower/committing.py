@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
+from zenmesh.codes import Code, Serious
 from zenmesh.common.text import counted
 from zenmesh.files.borrower.branch import Branch
 from zenmesh.files.borrower.commit_notes import CommitNotes, Made
@@ -202,7 +203,9 @@ class _Maker:
             identity = writer.identity | variables_of(step.author)
             tip = self._own.commit_aside(self._top, tree, parents, text, identity, self._tell)
         if text != masked and not step.author:
-            self._tell("warning: your message seems to have a secret. `git commit --amend` edits it")
+            self._tell(
+                Serious(Code.POSSIBLE_SECRET, "your message seems to have a secret. `git commit --amend` edits it")
+            )
         self.made[step.id] = Made(tip, writer.ask("log", "-1", "--format=%s", tip, "--"), tree)
         return tip
 

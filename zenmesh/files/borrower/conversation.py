@@ -45,6 +45,7 @@ class Conversation:
     ) -> None:
         self.root, self._store = sent, store
         self.sent = SentTree(sent, store)
+        self.is_local = local
         self.origin = origins.recall(sent) if local else None
         self.survey: Survey | None = None
         self._place: Path | None = None

@@ -15,6 +15,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Literal
 
+from zenmesh.codes import Code, Coded, Serious
 from zenmesh.common.manifest import ManifestError, shown
 from zenmesh.files.borrower.admission import ANY, TAKEN_BY_INCLUDE, Admission
 from zenmesh.files.borrower.conversation import Conversation
@@ -24,15 +25,14 @@ from zenmesh.files.git.commit_writer import why_git_refuses
 from zenmesh.files.git.commits import GitData, Work
 from zenmesh.files.git.diffing import cut_warning, lines_of, missing_from, patch_of, renames_in
 from zenmesh.files.git.returned import edits_of, may_have_edits, tree_id
-from zenmesh.files.git.rules import matcher
+from zenmesh.files.git.rules import Refusal, matcher
 from zenmesh.files.git.unreadable import warnings_of
 from zenmesh.files.trees.blobs import Blob, Edit, Edits
-from zenmesh.files.trees.errors import Report, Tell, explained
+from zenmesh.files.trees.errors import Report, Tell, explained, left_out
 from zenmesh.files.trees.memo import remembering
 from zenmesh.files.trees.store import Chunks
 
 INCLUDE_TAKES_IT = ". `--include PATTERN` takes it"
-NOT_CHECKED = "was not part of the check"
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,12 +91,8 @@ class Patch(Edits):
         checked: str | None = None,
     ) -> Patch:
         """Return the patch by the rules that travelled with the files. A node has no others."""
-
-        def without_advice(path: bytes, what: str) -> None:
-            report(path, what.removesuffix(INCLUDE_TAKES_IT))
-
         conversation = Conversation(sent, store, local=False)
-        return cls(sent, result, store, without_advice, conversation, target=target, checked=checked)
+        return cls(sent, result, store, report, conversation, target=target, checked=checked)
 
     @property
     def tree(self) -> dict[bytes, Edit]:
@@ -161,7 +157,7 @@ class Patch(Edits):
         included = matcher(include)
         for path, edit in (self.checked_tree or {}).items():
             if edit.result != changed[path] and not included(path):
-                refused.setdefault(path, NOT_CHECKED)
+                refused.setdefault(path, Refusal.NOT_CHECKED)
         return refused
 
     def _committed(self) -> set[bytes]:
@@ -174,11 +170,17 @@ class Patch(Edits):
     def _tell_left_out(self, refusals: Mapping[bytes, str], report: Callable[[bytes, str], None]) -> None:
         """Report each edit that is left out, and each deletion whose renamed file is left out."""
         for path, edit in self.left_out.items():
-            option = refusals[path] in (*TAKEN_BY_INCLUDE, NOT_CHECKED) and edit.base is None
-            report(path, f"{refusals[path]}: left out" + INCLUDE_TAKES_IT * option)
+            may_include = refusals[path] in (*TAKEN_BY_INCLUDE, Refusal.NOT_CHECKED) and edit.base is None
+            advice = INCLUDE_TAKES_IT if may_include and self.conversation.is_local else ""
+            report(path, left_out(refusals[path], advice))
         for new, old in renames_in(self._returned).items() if self.left_out else ():
             if new in self.left_out and old in self.edits:
-                report(old, f"is deleted. Warning: the agent moved it to {shown(new)}, which is left out")
+                report(
+                    old,
+                    Coded(
+                        Code.LEFT_OUT, f"is deleted. Warning: the agent moved it to {shown(new)}, which is left out"
+                    ),
+                )
 
 
 def diff(
@@ -207,7 +209,7 @@ def diff(
         text = patch_of(part, patch.prefix, limit)
         missing = missing_from(text, part.edits, patch.prefix) if len(text) == limit else []
         for warning in warnings_of({path: part.edits[path] for path in sorted(part.edits.keys() - missing)}):
-            tell(f"warning: {warning}")
+            tell(Serious(Code.UNREADABLE, warning))
         if missing:
             tell(cut_warning(missing))
         return text

@@ -29,7 +29,7 @@ from zenmesh.files.borrower.working_tree import working_tree
 from zenmesh.files.git.rules import Rules, outermost
 from zenmesh.files.trees.blobs import Edit, Edits
 from zenmesh.files.trees.disk import opened, walk
-from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, some
+from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, left_out, some
 from zenmesh.files.trees.store import Chunks
 
 _KEPT = "conflicts with what git has put there. The agent keeps its version, and an apply will show the conflict"
@@ -67,7 +67,7 @@ def send_next_turn(
         edits = _carried(patch, switch, task, tell)
         for path, edit in patch.left_out.items():  # the agent keeps a file of its own that the user did not take
             if why := unsafe(patch.prefix + path, edit.result):
-                report(path, f"{why}: left out")
+                report(path, left_out(why))
             elif edit.base is None:
                 edits[path] = edit
         if not edits:

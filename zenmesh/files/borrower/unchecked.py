@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 
+from zenmesh.codes import Code, Serious
 from zenmesh.common.manifest import Entry, Kind, shown
 from zenmesh.files.borrower.conversation import Conversation
 from zenmesh.files.borrower.git_sending import differing_paths
@@ -40,7 +41,9 @@ def still_checked(sent: bytes, result: bytes | None, checked: str | None, root: 
 def tell_unchecked(patch: Patch, place: str, landed: Mapping[bytes, Blob | None], tell: Tell) -> None:
     """Warn unless `place` has exactly the checked files. It has the tree of `patch`, except for `landed`."""
     if (checked := patch.checked_tree) is None:
-        tell(f"warning: the check may have passed on other files than {place} has: run it again there")
+        tell(
+            Serious(Code.UNCHECKED, f"the check may have passed on other files than {place} has: run it again there")
+        )
         return
     sent = patch.conversation.sent
     paths: dict[str, list[str]] = {"with": [], "without": [], "with another version of": []}
@@ -51,7 +54,7 @@ def tell_unchecked(patch: Patch, place: str, landed: Mapping[bytes, Blob | None]
                 shown(path)
             )
     if causes := "; ".join(f"{how} {some(names)}" for how, names in paths.items() if names):
-        tell(f"warning: the check passed on other files than {place} has. It ran {causes}")
+        tell(Serious(Code.UNCHECKED, f"the check passed on other files than {place} has. It ran {causes}"))
 
 
 def tell_unchecked_on_disk(patch: Patch, tell: Tell) -> None:

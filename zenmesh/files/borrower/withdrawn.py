@@ -11,7 +11,7 @@ from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.conversation import Conversation, place_of
 from zenmesh.files.borrower.history import paths_in_history
 from zenmesh.files.git.commits import GitData
-from zenmesh.files.git.rules import EXCLUDED
+from zenmesh.files.git.rules import Refusal
 from zenmesh.files.git.sent_tree import SentTree
 from zenmesh.files.trees.errors import DirectoryError, explained, some
 from zenmesh.files.trees.store import Chunks
@@ -38,7 +38,7 @@ def withdrawn_from(sent: bytes, store: Chunks) -> str:
         found = {
             path
             for path, why in rules.refused(paths).items()
-            if why == EXCLUDED or survey is None or os.path.lexists(survey.place / os.fsdecode(path))
+            if why is Refusal.EXCLUDED or survey is None or os.path.lexists(survey.place / os.fsdecode(path))
         }
         record = GitData(sent, store).sent()
         if survey is not None and record is not None and record.history is not None and rules.has_exclusions:

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from zenmesh.codes import Code, Coded
 from zenmesh.common.manifest import shown
 from zenmesh.files.git import git
 from zenmesh.files.trees.errors import DirectoryError
@@ -39,7 +40,9 @@ def check_name(
         raise DirectoryError(f"'{shown(own)}' is not a valid branch name")
     taken = ask("for-each-ref", "--format=%(refname:strip=2)", "refs/heads").splitlines()
     if clash := next((other for other in taken if own in parents(other) or other in parents(own)), None):
-        raise DirectoryError(f"git cannot have a branch {shown(own)} beside {shown(clash)}: {advice}")
+        raise DirectoryError(
+            Coded(Code.BRANCH_TAKEN, f"git cannot have a branch {shown(own)} beside {shown(clash)}: {advice}")
+        )
     if own in taken and not may_exist:
         why = "exists"
     elif target := ask("symbolic-ref", "--quiet", ref):
@@ -49,7 +52,7 @@ def check_name(
     else:
         why = _use_of(own, directory / os.fsdecode(ask("rev-parse", "--git-common-dir")))
     if why:
-        raise DirectoryError(f"the branch {shown(own)} {why}: {advice}")
+        raise DirectoryError(Coded(Code.BRANCH_TAKEN, f"the branch {shown(own)} {why}: {advice}"))
     return own in taken
 
 

@@ -8,6 +8,7 @@ import tempfile
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 
+from zenmesh.codes import Code, Coded
 from zenmesh.common.manifest import GIB, MIB, Checkout, Kind, shown
 from zenmesh.files.git import git
 from zenmesh.files.git.git_writer import GitWriter
@@ -58,7 +59,9 @@ def missing_from(start: bytes, paths: Iterable[bytes], prefix: bytes = b"") -> l
 def cut_warning(missing: list[bytes], named: int = _NAMED) -> str:
     """Return a sentence that names the files of `missing_from`."""
     more = f" and {len(missing) - named:,} more" * (len(missing) > named)
-    return f"the diff is cut. It lacks all or a part of {', '.join(map(shown, missing[:named]))}{more}"
+    return Coded(
+        Code.UNREADABLE, f"the diff is cut. It lacks all or a part of {', '.join(map(shown, missing[:named]))}{more}"
+    )
 
 
 def lines_of(change: Edits) -> tuple[int, int]:

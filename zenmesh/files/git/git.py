@@ -23,7 +23,7 @@ from typing import IO
 from zenmesh.common.manifest import KIB, MIB, Checkout, shown
 from zenmesh.files.git.command import git_command, scratch_command
 from zenmesh.files.trees.blobs import Blob
-from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained
+from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, left_out
 from zenmesh.files.trees.memo import remembered
 from zenmesh.files.trees.paths import MAX_LINKS, parents
 
@@ -193,14 +193,14 @@ def known_in(directory: Path) -> Known:
             untracked = row.startswith(b"? ")
             path = prefix + (row[2:] if untracked else row.partition(b"\t")[2])
             if path.endswith(b"/"):
-                known.foreign[path] = "is a nested repository, not a submodule: left out"
+                known.foreign[path] = left_out("is a nested repository, not a submodule")
             elif untracked or not row.startswith(b"160000", 2):
                 (known.untracked if untracked else known.tracked).add(path)
                 if row.startswith(UNWATCHED):
                     known.unwatched[path] = row.split(b" ", 3)[2]
             elif (place := directory / os.fsdecode(path)).is_symlink() or not (place / ".git").exists():
                 remedy = "`git submodule update --init --recursive` gets it"
-                known.foreign[path] = f"is a submodule that is not checked out: left out. {remedy}"
+                known.foreign[path] = left_out("is a submodule that is not checked out", f". {remedy}")
             elif path + b"/" not in known.submodules:  # in a merge conflict it is listed up to three times
                 known.submodules.append(path + b"/")
                 waiting.append(path + b"/")

@@ -13,6 +13,7 @@ from codecs import BOM_UTF16_BE, BOM_UTF16_LE, BOM_UTF32_BE, BOM_UTF32_LE
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
+from enum import StrEnum
 from functools import cache
 from pathlib import Path
 from typing import TypeVar
@@ -24,10 +25,16 @@ from zenmesh.files.git.ignoring import never_matches, rules_of
 from zenmesh.files.trees.errors import DirectoryError
 from zenmesh.files.trees.paths import IGNORE_FILE, parents
 
-EXCLUDED = f"is excluded by --exclude or {IGNORE_FILE}"
-IGNORED = "is ignored by your git rules"
-HELD = "was not sent in an earlier task"
-WITHHELD = "may have a secret of yours"
+
+class Refusal(StrEnum):
+    """The rule that keeps a path out. The value goes on with a sentence that begins with the path."""
+
+    EXCLUDED = f"is excluded by --exclude or {IGNORE_FILE}"
+    IGNORED = "is ignored by your git rules"
+    HELD = "was not sent in an earlier task"
+    WITHHELD = "may have a secret of yours"
+    NOT_CHECKED = "was not part of the check"
+
 
 MAX_IGNORE_BYTES = MIB
 
@@ -83,15 +90,15 @@ class Rules:
 
     def refused(self, paths: Collection[bytes], passed: GitRules | None = None) -> dict[bytes, str]:
         """Return the files that must not be sent, each with the reason. `passed` are git rules checked already."""
-        found = dict.fromkeys(under(map(os.fsencode, self.withheld), paths), WITHHELD)
-        found |= dict.fromkeys(under(map(os.fsencode, self.held), paths), HELD)
+        found: dict[bytes, str] = dict.fromkeys(under(map(os.fsencode, self.withheld), paths), Refusal.WITHHELD)
+        found |= dict.fromkeys(under(map(os.fsencode, self.held), paths), Refusal.HELD)
         for rules in self.git:
             if rules != passed:
-                found |= dict.fromkeys(rules.ignored_among(paths), IGNORED)
+                found |= dict.fromkeys(rules.ignored_among(paths), Refusal.IGNORED)
         for path in list(filter(matcher(self.include), found)):
             del found[path]
         if self.has_exclusions:
-            found |= dict.fromkeys(filter(self.exclusion(), paths), EXCLUDED)
+            found |= dict.fromkeys(filter(self.exclusion(), paths), Refusal.EXCLUDED)
         return found
 
     def exclusion(self) -> Callable[[bytes], bool]:

@@ -127,7 +127,7 @@ def _with_new_faults(texts: Mapping[bytes, Blob], edits: Mapping[bytes, Edit], g
     found, suspects = dict[bytes, str](), dict[tuple[bytes, bytes], str]()
     for path, blob in texts.items():
         for line in _unusual_lines(blob):
-            if (why := _fault(line)) and not (why == WIDE_GAP and path.endswith(b".md")):  # tables are padded
+            if why := _fault(line, may_pad=path.endswith(b".md")):  # tables are padded
                 if len(suspects) >= _MAX_SUSPECTS:
                     found[path] = why
                     break
@@ -141,13 +141,15 @@ def _with_new_faults(texts: Mapping[bytes, Blob], edits: Mapping[bytes, Edit], g
     return {path: why for (path, digest), why in reversed(suspects.items()) if digest in new} | found
 
 
-def _fault(line: bytes) -> str:
+def _fault(line: bytes, *, may_pad: bool) -> str:
     text = decoded(line).removesuffix("\n").removesuffix("\r")
     if len(text) > MAX_LINE:
         return LONG_LINE
     if has_shapeless(text) and text != "\f":  # a page break
         return INVISIBLE
-    return WIDE_GAP if has_wide_gap(text) else KEYWORD if _KEYWORD.search(line) else ""
+    if has_wide_gap(text) and not may_pad:
+        return WIDE_GAP
+    return KEYWORD if _KEYWORD.search(line) else ""
 
 
 def _unusual_lines(blob: Blob | None) -> Iterator[bytes]:

@@ -18,7 +18,7 @@ from zenmesh.files.git.commits import FILE_NAME, MAX_RECORD, MODES, WORK, GitDat
 from zenmesh.files.git.git_writer import PACKS
 from zenmesh.files.git.ignoring import rule_for
 from zenmesh.files.trees.disk import CREATE, READ, names_in, opened, parent_of, read_pieces, stamp, walk, write_pieces
-from zenmesh.files.trees.errors import Tell, explained
+from zenmesh.files.trees.errors import Tell, explained, left_out
 from zenmesh.files.trees.packer import ListingWriter
 from zenmesh.files.trees.paths import in_git
 from zenmesh.files.trees.store import Caps, Chunks
@@ -164,7 +164,7 @@ def pack_work(top: int, store: Chunks, tell: Tell, caps: Caps) -> tuple[Listing,
             return writer.finish(), {path for path in forced if not in_git(path)}
     except (OSError, ManifestError) as error:
         if not isinstance(error, FileNotFoundError | NotADirectoryError):
-            tell(f"the agent's commits cannot be sent ({getattr(error, 'strerror', None) or error}): left out")
+            tell(left_out(f"the agent's commits cannot be sent ({getattr(error, 'strerror', None) or error})"))
         return Listing(), set()
 
 

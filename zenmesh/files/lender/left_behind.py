@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 
+from zenmesh.codes import Code
 from zenmesh.common.manifest import FILES, ManifestError, shown
+from zenmesh.common.old_sentences import MORE_NAMES, frozen, gaps_in
 from zenmesh.files.trees.caches import is_cache, is_disposable
 from zenmesh.files.trees.disk import parent_of, walk
 from zenmesh.files.trees.errors import NAMED, DirectoryError
 from zenmesh.files.trees.store import Chunks, Entries
 
 _IN_SUMMARY = 8  # names
-_SUMMARY = re.compile(r"new files that git ignores \((.*?)( and [\d,]+ more)?\): left out")
 _MAX_SEARCH = 100_000  # ignored files that are compared with the deleted ones
 _FEW = 100  # match moved files by name only up to this many files; in `node_modules`, names repeat by chance
 
@@ -37,7 +37,8 @@ def summary(paths: Sequence[bytes]) -> str:
 
 def without_caches(sentence: str) -> str:
     """Return a `summary` without the caches that older lenders name in each turn, or nothing if it has only those."""
-    if (found := _SUMMARY.fullmatch(sentence)) is None:
+    gaps = gaps_in("log", Code.IGNORED_FILES, sentence)
+    if not gaps or (found := MORE_NAMES.fullmatch(gaps[0])) is None:
         return sentence
     names = found[1].split(", ")
     if len(own := [name for name in names if not is_cache(name.encode(errors="replace"))]) == len(names):
@@ -47,7 +48,7 @@ def without_caches(sentence: str) -> str:
 
 
 def _sentence(names: str) -> str:
-    return f"new files that git ignores ({names}): left out"
+    return frozen("log", Code.IGNORED_FILES, names)
 
 
 def whole_directories(paths: Sequence[bytes]) -> list[bytes]:

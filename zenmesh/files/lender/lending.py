@@ -24,7 +24,7 @@ from zenmesh.files.lender.repository import PackJob, RepositoryWriter, UsedTree
 from zenmesh.files.lender.untouched import Untouched
 from zenmesh.files.trees.caches import is_cache
 from zenmesh.files.trees.disk import READ, Found, Skip, opened, stamp, walk
-from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained
+from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, left_out
 from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.packing import Reader
 from zenmesh.files.trees.paths import in_git, parents
@@ -158,7 +158,7 @@ def pack_changes(
             tell(summary(named))
         if staying:
             for old, new in moved_into(staying, gone, top, baseline.root, store):
-                report(old, f"is deleted, and may have moved to {shown(new)}, which git ignores: left out")
+                report(old, left_out(f"is deleted, and may have moved to {shown(new)}, which git ignores"))
         return packer.finish(git=commits)
 
 

@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from zenmesh.codes import Code, Coded, without_label
 from zenmesh.common.manifest import ManifestError, shown
 from zenmesh.files.borrower.other_work import other_work
 from zenmesh.files.borrower.patch import Change, Patch, Target, describe
@@ -62,7 +63,7 @@ class Proposal:
             sent = patch.conversation.sent.base
             patch.edits |= normalized(patch.edits, sent)
             if checked is not None:
-                tell_unchecked(patch, "the change", {}, lambda warning: tell(warning.removeprefix("warning: ")))
+                tell_unchecked(patch, "the change", {}, lambda warning: tell(without_label(warning)))
             patch.edits = {path: edit for path, edit in patch.edits.items() if edit.base != edit.result}
             if converted := some(list(map(shown, converted_by_checkout(patch.edits, sent)))):
                 tell(f"a checkout converts {converted}, as .gitattributes says: the diff has what git stores")
@@ -203,7 +204,12 @@ def _tell_other_work(data: GitData, tell: Tell) -> None:
         work = data.work() or Work()
         names = [shown(name.encode()) for name in other_work(work)] + ["its stash"] * bool(work.stashes)
         if names:
-            tell(f"the agent left work outside of its working tree, which is left out: {some(names)}")
+            tell(
+                Coded(
+                    Code.LEFT_OUT,
+                    f"the agent left work outside of its working tree, which is left out: {some(names)}",
+                )
+            )
 
 
 def _message(request: str) -> str:

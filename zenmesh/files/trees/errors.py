@@ -9,8 +9,9 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
-from zenmesh.codes import Code
+from zenmesh.codes import Code, Coded, prefixed
 from zenmesh.common.manifest import ManifestError, shown
+from zenmesh.common.old_sentences import frozen
 from zenmesh.errors import ZenmeshError
 
 Tell = Callable[[str], None]  # gets one sentence, which is safe to print
@@ -46,7 +47,7 @@ class Report:
     def __call__(self, path: bytes, what: str) -> None:
         self._counts[what] += 1
         if self._counts[what] <= NAMED:
-            self._tell(f"{shown(path)} {what}")
+            self._tell(prefixed(f"{shown(path)} ", what))
 
     def __enter__(self) -> Report:
         return self
@@ -54,7 +55,12 @@ class Report:
     def __exit__(self, *_error: object) -> None:
         for what, count in self._counts.items():
             if count > NAMED:
-                self._tell(f"each of {count - NAMED:,} more {what}")
+                self._tell(prefixed(f"each of {count - NAMED:,} more ", what))
+
+
+def left_out(what: str, advice: str = "") -> Coded:
+    """Say that something was not sent or not taken. A borrower finds such a line in a lender's log by its end."""
+    return Coded(Code.LEFT_OUT, frozen("log", Code.LEFT_OUT, what) + advice)
 
 
 def some(names: list[str]) -> str:

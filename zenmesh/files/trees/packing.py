@@ -11,12 +11,11 @@ from msgspec.structs import replace
 
 from zenmesh.common.manifest import GIB, MAX_FILE, Entry, Kind, shown
 from zenmesh.files.trees.disk import READ, REPLACED, UNREADABLE, Found, kind_of_file, opened, read_pieces, walk
-from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained
+from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, left_out
 from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.paths import LEADS_OUT, inner_target
 from zenmesh.files.trees.store import Caps, Chunks
 
-_NO_DATA = "is a socket or a named pipe"
 _LATEST = (1 << 63) - 1
 
 
@@ -43,8 +42,10 @@ class Reader:
                 inner = inner_target(self._top, found.path, exact)
                 link = entry_of(found.path, Kind.LINK, found.status)
                 self._add(replace(link, content=inner, target=b"" if exact == inner else exact))
+            elif stat.S_ISSOCK(mode) or stat.S_ISFIFO(mode):
+                self._leave_out(found.path, "is a socket or a named pipe", has_data=False)
             else:
-                self._leave_out(found.path, _NO_DATA if stat.S_ISSOCK(mode) or stat.S_ISFIFO(mode) else "is a device")
+                self._leave_out(found.path, "is a device")
         except PermissionError:
             self._leave_out(found.path, UNREADABLE)
         except OSError as error:
@@ -66,8 +67,8 @@ class Reader:
     def _add(self, entry: Entry, pieces: Iterable[bytes] | None = None) -> None:
         self._packer.add(entry, pieces)
 
-    def _leave_out(self, path: bytes, why: str) -> None:
-        self._report(path, f"{why}: left out")
+    def _leave_out(self, path: bytes, why: str, *, has_data: bool = True) -> None:
+        self._report(path, left_out(why))
 
 
 class RelocatingReader(Reader):
@@ -87,10 +88,10 @@ class _Version1Reader(Reader):
         else:
             self._packer.add(replace(entry, mode=None, mtime_ns=None, target=b""), pieces)
 
-    def _leave_out(self, path: bytes, why: str) -> None:
+    def _leave_out(self, path: bytes, why: str, *, has_data: bool = True) -> None:
         if not self.strict:
             super()._leave_out(path, why)
-        elif why != _NO_DATA:
+        elif has_data:
             raise DirectoryError(f"{shown(os.path.join(self._top, path))} {why}")
 
 

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from zenmesh.common.manifest import SMALL, Entry, Kind, ManifestError
 from zenmesh.files.trees.disk import CREATE, DIRECTORY, empty, opened, remove, write_pieces
-from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained
+from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, left_out
 from zenmesh.files.trees.paths import LEADS_OUT, in_git, is_git_head, safe_target
 from zenmesh.files.trees.store import Caps, Chunks, Contents, entries_of
 
@@ -162,7 +162,7 @@ def _for_a_person(entries: Iterable[Entry], contents: Contents, report: Report) 
         if entry.kind is Kind.LINK:
             entry = replace(entry, target=safe_target(entry))
             if not entry.target:
-                report(entry.path, f"{LEADS_OUT}: left out")
+                report(entry.path, left_out(LEADS_OUT))
                 continue
         above, _, name = entry.path.rpartition(b"/")
         pieces = [entry.target] if entry.kind is Kind.LINK else contents.of(entry)

@@ -34,6 +34,7 @@ from wire.ids import PeerId, sha256
 from wire.time import Instant, seconds
 from wire.types import Channel, MessageType
 from zenmesh import results
+from zenmesh.codes import Code, Coded
 
 TICKET_S = 120  # so long a replaced secret can still admit a machine
 MAX_GIVEN = 256  # in half of that time
@@ -82,8 +83,11 @@ class FleetAdmission(Service):
                 home = self._context.config.home_option
                 command = f"zenmesh federation expel {member.name} --reason reinstalled --yes{home}"
                 yield (
-                    f"{member.name} is offline, and another machine of that name has joined as {other}. If it was"
-                    f" reinstalled, one voter runs `{command}`. With several voters, each then votes on that"
+                    Coded(
+                        Code.MEMBER_ABSENT,
+                        f"{member.name} is offline, and another machine of that name has joined as {other}. If it was"
+                        f" reinstalled, one voter runs `{command}`. With several voters, each then votes on that",
+                    )
                 )
 
     def _is_online(self, member: Member) -> bool:

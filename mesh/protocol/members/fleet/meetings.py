@@ -23,6 +23,7 @@ from mesh.protocol.peers.links import Link
 from wire.ids import PeerId
 from wire.time import Instant, seconds
 from wire.types import Channel, MessageType
+from zenmesh.codes import Code, Coded
 
 MEET_AGAIN = seconds(30)
 REMEMBERED = seconds(300)  # discovery names a running machine again within this time
@@ -67,11 +68,16 @@ class FleetMeetings(Service):
             words = ["zenmesh", "join", met.address, "--abandon", "--secret-file", context.config.secret_file]
             command = f"run this on each machine of this one: `{shlex.join(words)}{context.config.home_option}`"
             if (said.members, said.federation) > (len(context.chain.members()), context.federation):
-                yield f"{twice}. To make them one, {command}"
+                yield Coded(Code.OTHER_FEDERATION, f"{twice}. To make them one, {command}")
             elif reach(context, now).refusal:
-                yield f"{twice}. If the voters of this federation are lost for good, {command}"
+                yield Coded(
+                    Code.OTHER_FEDERATION, f"{twice}. If the voters of this federation are lost for good, {command}"
+                )
             else:
-                yield f"{twice}. To make them one, its machines join this one: `zenmesh status` there has the command"
+                yield Coded(
+                    Code.OTHER_FEDERATION,
+                    f"{twice}. To make them one, its machines join this one: `zenmesh status` there has the command",
+                )
 
     def _secret_changed(self, changed: SecretChanged, now: Instant, out: Outbox) -> None:
         self._met.clear()

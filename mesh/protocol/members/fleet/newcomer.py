@@ -16,7 +16,7 @@ from consensus.tickets import parse_ticket
 from mesh.protocol.commands import Failure, FailureKind, GetPeers, GetStatus, Join, Operation, Outcome, Success
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.core.context import WallReading
-from mesh.protocol.effects import Effect, Joined, Trust
+from mesh.protocol.effects import Effect, Excuse, Joined, Trust
 from mesh.protocol.events import (
     AddressesChanged,
     Command,
@@ -161,7 +161,7 @@ class FleetNewcomer:
                     self._nearby[name] = None
             case PeerUp(peer=peer, address=address, inbound=inbound):
                 if not contacts.up(peer, address, inbound, now):
-                    out.disconnect(peer, "too many links")
+                    out.disconnect(peer, "too many links", Excuse.NO_ROOM)
                 elif not inbound:
                     self._request(peer, out)
             case PeerDown(peer=peer, reason=reason):

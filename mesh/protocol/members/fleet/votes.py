@@ -33,6 +33,7 @@ from wire import cbor
 from wire.errors import Overloaded, RemoteError
 from wire.ids import SwarmId
 from wire.time import Instant, seconds
+from zenmesh.codes import Code, Coded
 
 _REASON = "by the secret of the fleet"
 _CLOCKS_AGAIN = seconds(0.25)
@@ -79,7 +80,10 @@ class FleetVotes(Service):
             names = [self._context.name_of(swarm) for swarm in self._willing if not self._has_vote(swarm)]
             name = names[0] if names else "NAME"
             remedy = f"run this on the voters: `zenmesh federation admit {name}{self._context.config.home_option}`"
-            yield f"--expect asks for {expect} voters, and {voters} are left. To give a vote, {remedy}"
+            yield Coded(
+                Code.VOTERS_MISSING,
+                f"--expect asks for {expect} voters, and {voters} are left. To give a vote, {remedy}",
+            )
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         if self._holder.secret is None:

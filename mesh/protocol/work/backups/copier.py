@@ -29,6 +29,7 @@ from wire.ids import PeerId
 from wire.time import SECOND, Instant, seconds
 from wire.types import MessageType
 from zenmesh import results
+from zenmesh.codes import Code, Coded
 
 PATIENCE = seconds(2)
 LOOK_AGAIN = seconds(0.1)  # while something is held
@@ -203,9 +204,15 @@ class Copier(Service):
         for peer, backup in self._backups.items():
             behind = 0 if backup.behind_since is None else now - backup.behind_since
             if behind > PATIENCE and self._is_awaited(backup, now) and not self._held.is_empty:
-                yield f"tasks wait until more members or the backup {peer} answer, since it may have taken over"
+                yield Coded(
+                    Code.BACKUP_NOT_READY,
+                    f"tasks wait until more members or the backup {peer} answer, since it may have taken over",
+                )
             elif self._position and (behind > WARN_AFTER or backup.missing):
-                yield f"the backup {peer} lacks some of this node's work: see `zenmesh backup list`"
+                yield Coded(
+                    Code.BACKUP_NOT_READY,
+                    f"the backup {peer} lacks some of this node's work: see `zenmesh backup list`",
+                )
 
 
 def _wake(now: Instant, out: Outbox) -> None:

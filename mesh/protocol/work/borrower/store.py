@@ -42,6 +42,7 @@ from wire import cbor
 from wire.errors import StoreError
 from wire.time import Instant, seconds
 from wire.types import MIB
+from zenmesh.codes import Code, Coded
 
 SAVE_WITHIN = seconds(0.05)  # the longest delay for saving a change that nobody was told of
 ARCHIVE_WITHIN = seconds(0.5)
@@ -175,11 +176,16 @@ class TaskStore(Service):
 
     def warnings(self, now: Instant) -> Iterator[str]:
         if self._error:
-            yield f"ended tasks stay in memory, because their archive cannot be written: {self._error}"
+            yield Coded(
+                Code.ARCHIVE_TROUBLE,
+                f"ended tasks stay in memory, because their archive cannot be written: {self._error}",
+            )
         if crowded := self.crowded(batch=True):
-            yield f"{crowded}. At 100 % the oldest of them are removed"
+            yield Coded(Code.ARCHIVE_TROUBLE, f"{crowded}. At 100 % the oldest of them are removed")
         if evicted := self._context.counters["results_evicted"]:
-            yield f"the full task archive has removed {evicted} result(s) that nobody had fetched"
+            yield Coded(
+                Code.ARCHIVE_TROUBLE, f"the full task archive has removed {evicted} result(s) that nobody had fetched"
+            )
 
     # reading
 

@@ -28,6 +28,7 @@ from wire import cbor
 from wire.ids import PeerId
 from wire.time import Instant, seconds
 from wire.types import MessageType
+from zenmesh.codes import Code, Coded
 
 HERE = PeerId("")  # as the lender of a request: this node's own archive, chunks and journal
 AGAIN = seconds(2)  # the first pause before a request is repeated; it doubles each time
@@ -82,7 +83,10 @@ class DeletionRequests(Service):
     def warnings(self, now: Instant) -> Iterator[str]:
         ages = ((one.swarm, self._context.wall_ms(now) - one.at_ms) for one in self.awaited())
         if names := dict.fromkeys(name for name, age in ages if WARN_AFTER_MS < age < RESULT_S * 1000):
-            yield f"the copies of removed tasks are not yet deleted at {', '.join(names)}: your node goes on asking"
+            yield Coded(
+                Code.COPIES_REMAIN,
+                f"the copies of removed tasks are not yet deleted at {', '.join(names)}: your node goes on asking",
+            )
 
     def open(self) -> list[Request]:
         return list(self._open.values())

@@ -23,6 +23,7 @@ from mesh.protocol.work.messages import LeaseRequest
 from mesh.protocol.work.priorities import lease_priority
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant
+from zenmesh.codes import Code, Coded
 
 
 class Allocation(NamedTuple):
@@ -81,13 +82,16 @@ class Entitlement:
         for pool in self._roster.pools.values():
             for name in dict.fromkeys((*pool.lend_to, *(pool.move_to or ()))):
                 if name not in ("*", self._context.me.name) and chain.member(swarm_named(chain, name)) is None:
-                    yield f"the pool {pool.type} names {name}, but {self._why_nobody(name, pool)}"
+                    yield Coded(
+                        Code.POOL_NAMES_NOBODY,
+                        f"the pool {pool.type} names {name}, but {self._why_nobody(name, pool)}",
+                    )
             for swarm in self._context.others() if "*" in pool.lend_to else ():
                 if (why := self.blocks.why_distrusted(swarm)) and not (
                     self.is_blocked(swarm) or self.is_named(swarm, pool.lend_to)
                 ):
                     remedy = f"zenmesh lend {pool.type} --add {self._context.name_of(swarm)}"
-                    yield f"{why}, and gets no {pool.type}. If you trust it: `{remedy}`"
+                    yield Coded(Code.GUEST_DISTRUSTED, f"{why}, and gets no {pool.type}. If you trust it: `{remedy}`")
 
     def _why_nobody(self, name: str, pool: Pool) -> str:
         chain = self._context.chain

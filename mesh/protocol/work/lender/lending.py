@@ -198,6 +198,7 @@ class Lending(Service):
                 "task": None if agent.run is None else agent.run.order.task,
                 "cost": agent.pool.cost_milli / 1000,
                 "problem": agent.problem or None,
+                "problem_code": (agent.problem and agent.problem_code) or None,
                 "coding_agent": agent.pool.coding_agent or None,
                 "abilities": list(abilities_of(agent.pool)),
                 "models": list(models_of(agent.pool)),
@@ -381,11 +382,11 @@ class Lending(Service):
     def _close(self, loan: LentLease, why: str, now: Instant, out: Outbox) -> None:
         run = loan.run
         self._context.timers.cancel(("lease", loan.lease.id))
-        self._roster.close(loan, LentState.ENDED, why, out)
+        self._roster.close(loan, LentState.ENDED, str(why), out)
         if run is not None:
             self._runs.abandon(run, now, out, why)
         if why and (run is None or run.name not in self._roster.stopping):  # else the run's result reports the end
-            state = LeaseState(lease=loan.lease.id, alive=False, reason=why)
+            state = LeaseState(lease=loan.lease.id, alive=False, reason=str(why))
             self._direct.send(loan.borrower, MessageType.LEASE_STATE, state, now, out)
 
     # leases that move
@@ -466,7 +467,7 @@ class Lending(Service):
         agent = self._roster.agents.get(notice.agent)
         if agent is None:
             return
-        agent.ready, agent.problem = False, notice.reason
+        agent.ready, agent.problem, agent.problem_code = False, notice.reason, notice.code
         if agent.run is not None and not agent.run.started:
             self._runs.lose(agent.run, notice.reason, now, out)
         self._publish(now, out)

@@ -61,6 +61,7 @@ class Agent:
     worked: bool = False  # it has started a run since it last became ready
     retired: bool = False  # it is no longer in the configuration
     problem: str = ""  # why it cannot work
+    problem_code: str = ""
     loan: LentLease | None = None  # its lease; earlier releases offer this name, also as a parameter
     counter: int = 0  # the number of leases granted on it
     conversation: tuple[PeerId, str] | None = None  # (borrower, id) of its last run, whose process may be warm

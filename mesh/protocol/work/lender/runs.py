@@ -48,7 +48,6 @@ from mesh.protocol.effects import Instruct, RecordKind
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
-from mesh.protocol.task_events import FETCHING
 from mesh.protocol.work.lender.audit.history import LentStop
 from mesh.protocol.work.lender.backlog import Backlogs, unstarted
 from mesh.protocol.work.lender.conversations import ANOTHER_TURN
@@ -60,7 +59,7 @@ from mesh.protocol.work.lender.questions import Questions
 from mesh.protocol.work.lender.roster import Covers, LentLease, Run, run_name, task_in
 from mesh.protocol.work.lender.state import LenderState
 from mesh.protocol.work.lender.steering import Steering
-from mesh.protocol.work.lender.unfinished import BOOKED, RESTARTED, Turn, Unfinished
+from mesh.protocol.work.lender.unfinished import RESTARTED, Turn, Unfinished
 from mesh.protocol.work.messages import (
     CONVERSATION_S,
     MAX_ATTACHMENT,
@@ -84,7 +83,7 @@ from wire.time import SECOND, Instant
 from wire.types import MessageType
 from zenmesh import results
 from zenmesh.codes import Code, Coded, code_in
-from zenmesh.common.old_sentences import frozen
+from zenmesh.common.old_sentences import frozen, recognise
 
 UPSTREAM_PAUSE_S = 15  # unless the model's server names a time
 MAX_RETRY_AFTER_S = 24 * 3600
@@ -451,7 +450,8 @@ class Runs(Service):
         Only the note says it, since a task's progress is that of its agent.
         """
         percent = min(map(self._lender.files.permille, _directories(run.order)), default=0) // 10
-        if run.note != (note := f"{FETCHING}: {percent}%" if percent else FETCHING):
+        note = str(frozen("note", Code.FETCHING_FILES, f": {percent}%" if percent else ""))  # older chats read it too
+        if run.note != note:
             self._run_progress(run, RunProgress(run=run.name, permille=0, note=note), now, out)
         self._context.timers.set(("on its way", run.name), now + SECOND, partial(self._tell_fetching, run))
 
@@ -595,7 +595,8 @@ class Runs(Service):
         borrower, run = turn.conversation.borrower, turn.conversation.run
         result = TaskResult(run, None, turn.why, lost=True, log=ended.log, others_wait=True, usage=turn.usage)
         counted = turn.counted or self._lender.metering.has(turn.name)
-        result = replace(result, uncounted=not counted, trouble=turn.why == BOOKED)
+        is_booked = (turn.why_code or recognise("cause", turn.why)) == Code.AGENT_BOOKED
+        result = replace(result, uncounted=not counted, trouble=is_booked)
         result = replace(result, ended_ms=self._context.wall_ms(now))
         if ended.value is not None or (turn.expired and ended.error and not ended.lost):
             result = replace(result, value=ended.value, error=ended.error, lost=False, trouble=False)

@@ -20,9 +20,10 @@ from mesh.protocol.work.lender.conversations import Conversation
 from mesh.protocol.work.lender.roster import Roster, run_name
 from mesh.protocol.work.messages import TaskMoved, TaskOutput
 from wire import cbor
+from zenmesh.codes import Code, Coded, code_in
 
 RESTARTED = "its node was restarted"
-BOOKED = "another swarm has booked its agent for this time"
+BOOKED = Coded(Code.AGENT_BOOKED, "another swarm has booked its agent for this time")
 
 
 class Turn(Struct, frozen=True, array_like=True, kw_only=True):
@@ -39,6 +40,7 @@ class Turn(Struct, frozen=True, array_like=True, kw_only=True):
     usage: Usage = NO_USAGE  # so far; it is not persisted as it grows
     counted: bool = False  # `usage` is final, since the node stopped cleanly
     lines: TaskOutput | None = None  # the live output that the borrower had not acknowledged
+    why_code: str = ""
 
     @property
     def name(self) -> str:
@@ -90,7 +92,7 @@ class Unfinished:
 
     def stop(self, name: str, why: str, *, expired: bool) -> None:
         """Record that the run has lost its lease."""
-        turn = self._turns[name] = replace(self._turns[name], why=why, expired=expired)
+        turn = self._turns[name] = replace(self._turns[name], why=str(why), why_code=code_in(why), expired=expired)
         self._roster.stopping[name] = turn.conversation.borrower, turn.conversation.id
 
     def close(self, name: str, out: Outbox) -> None:

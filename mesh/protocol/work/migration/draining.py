@@ -30,6 +30,7 @@ from mesh.protocol.work.migration.source import Move, Moves, MoveState
 from wire import cbor
 from wire.time import MILLISECOND, Instant, seconds
 from zenmesh import results
+from zenmesh.codes import Code, Coded
 
 LOOK_WHILE_MOVING = seconds(0.25)
 LOOK = seconds(2)
@@ -99,7 +100,7 @@ class Draining(Service):
 
     def warnings(self, now: Instant) -> Iterable[str]:
         if self._availability.draining:
-            yield "this node drains and takes no new work; `zenmesh drain --undo` ends that"
+            yield Coded(Code.DRAINING, "this node drains and takes no new work; `zenmesh drain --undo` ends that")
 
     def _pools_changed(self, notice: PoolsChanged, now: Instant, out: Outbox) -> None:
         self._lending.reconfigure(notice, now, out)

@@ -45,6 +45,7 @@ from wire.ids import PeerId, SwarmId
 from wire.time import MILLISECOND, Instant
 from wire.types import MessageType
 from zenmesh import results
+from zenmesh.codes import Code, Coded
 
 UNUSED = f"it expired, because no task used it in its first {UNUSED_MS // 60_000} minutes"
 NOT_LENT = "its agents are no longer lent on these terms"
@@ -152,7 +153,9 @@ class LentBookings(Service):
 
     def warnings(self, now: Instant) -> Iterable[str]:
         if self._lender.availability.draining and (given := self._given()):
-            yield f"{len(given)} booking(s) get no agent while this node drains: see `zenmesh leases`"
+            yield Coded(
+                Code.DRAINING, f"{len(given)} booking(s) get no agent while this node drains: see `zenmesh leases`"
+            )
 
     def rows(self) -> list[results.Booking]:
         """List the bookings of other swarms for display."""

@@ -27,6 +27,9 @@ from mesh.protocol.work.review_io import NO_ANSWER
 from mesh.protocol.work.transitions import Transitions
 from wire.ids import sha256
 from zenmesh import results
+from zenmesh.codes import Code, Coded, coded
+from zenmesh.common.coded_rows import warning_fields
+from zenmesh.common.old_sentences import recognise
 
 MAX_ANSWER = 16_000  # characters of the agent's answer that the owner reads
 
@@ -108,7 +111,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
         diff = clipped(change.diff, room)
         counts = change.files, change.added, change.removed
         cut = change.cut or diff != change.diff
-        warnings = change.missing, self._about_withheld(named=False), *change.notes
+        warnings = change.missing, self._about_withheld(named=False), change.unchecked, *change.notes
         told = tuple(clipped(one, 512) for one in first_of(list(filter(None, warnings)), MAX_WARNINGS))
         return Proposal(self.id, self.expires_ms, *counts, diff, cut, change.check, told)
 
@@ -123,13 +126,20 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
         base = clipped(self.draft.start.branch, 255) or "the base"
         if moved == NO_ANSWER:
             return f"git has not said in time whether {base} has moved on"
-        unchecked = ". The check did not run on a merge of both" if self.check else ""
-        return f"{base} has moved on to {moved[:8]}, which the change lacks{unchecked}"
+        lacks = f"{base} has moved on to {moved[:8]}, which the change lacks"
+        return Coded(Code.UNCHECKED, f"{lacks}. The check did not run on a merge of both") if self.check else lacks
 
     def row(self, *, with_diff: bool = True, moved: str = "") -> results.Review:
         """Return the review as a row of the API. `moved` is the commit of a base that moved."""
         draft, change = self.draft, self.change
-        warnings = draft.lacks, self._about_base(moved or self.moved), self._about_withheld(named=True), *change.notes
+        warnings = [
+            draft.lacks,
+            self._about_base(moved or self.moved),
+            self._about_withheld(named=True),
+            Coded(Code.UNCHECKED, change.unchecked),
+            *(Coded(recognise("warning", note), note) for note in change.notes),
+        ]
+        told = warning_fields(coded(warning, Code.REVIEW_NOTE) for warning in warnings)
         return {
             "id": self.id.hex(),
             "state": self.state.value,
@@ -163,7 +173,8 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
             "replaced_by": None if self.replaced_by is None else self.replaced_by.hex(),
             "told": not (self.is_open or self.is_owed),
             "note": self.note or None,
-            "warnings": list(filter(None, warnings)),
+            "warnings": told["warnings"],
+            "warning_codes": told["warning_codes"],
             "commit_count": change.commits,
             "builds_on": [
                 {"review": one.review, "branch": one.branch, "commit": one.commit} for one in draft.start.builds_on

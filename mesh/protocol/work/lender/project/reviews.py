@@ -190,7 +190,9 @@ class Reviews(Service):
             id=self._context.rng.bytes(16),
             swarm=self._context.name_of_peer(draft.borrower),
             draft=draft,
-            change=replace(change, tests=tests, added_tests=added, notes=notes),
+            change=replace(
+                change, tests=tests, added_tests=added, notes=notes, unchecked=clipped(change.unchecked, 2048)
+            ),
             digest=digest_of(change, files),
             answer=answer,
             check=result.check,
