@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import sys
@@ -16,6 +17,7 @@ from tests.support.coding import repository
 from tests.support.commands import command, conforms, machine
 from tests.support.trees import sh, write
 from wire.errors import UsageError
+from zenmesh.client.session import bytes_of
 
 URL = "http://127.0.0.1:1"
 BY_HAND = """\
@@ -347,7 +349,8 @@ def test_a_block_holds_for_every_pool_and_leaves_no_trace(home):
 
 def test_a_node_that_knows_no_blocks_is_called_too_old(home, monkeypatch):
     def refuse(*_):
-        raise UsageError("blocked = ['bob']: no such field; known are swarm, project")
+        message = "blocked = ['bob']: no such field; known are swarm, project"
+        bytes_of(400, json.dumps({"error": {"code": 2, "message": message, "retry_after_s": None}}).encode())
 
     monkeypatch.setattr("frontends.cli.lending.lend_change.ask", refuse)
     assert "your node is too old" in command("lent", "block", "bob").error(2)

@@ -26,6 +26,7 @@ STATUS: dict[str, Any] = {
     "read_only": None,
     "addresses": ["/ip4/192.0.2.1/tcp/4150"],
     "peers": [LINK],
+    "members": [{"swarm": "beta"}, {"swarm": "gamma"}],
 }
 
 
