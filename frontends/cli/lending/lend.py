@@ -18,6 +18,7 @@ from zenmesh.presets import PRESETS, listed
 
 if TYPE_CHECKING:
     from bootstrap.home.home import Home
+    from frontends.cli.lending.lend_change import Lent
     from mesh.protocol.agent_io import Pool
 
 Text = str | None
@@ -207,7 +208,11 @@ def lend(
             remove=remove or (),
             more=Lack(tuple(add_host or ()), tuple(add_tool or ())),
         )
-        hand_over(lent, as_json, lambda result: _show_pool(pool, result))
+        problem = _try_hard_work(home_of(home), pool, lent) if try_ else ""
+        if not (problem and as_json):
+            hand_over(lent, as_json, lambda result: _show_pool(pool, result))
+        if problem:
+            raise UsageError(f"{pool.type} is lent, but with its model for hard tasks {problem}")
         if try_ is None and not as_json and pool.model_api and _TRIED & given.keys():
             _offer_trial(home_of(home), pool)
 
@@ -229,6 +234,17 @@ def _install(home: str | None, preset: str | None) -> None:
         raise UsageError(f"--install needs --preset {'|'.join(PRESETS)}")
     home_of(home)  # report a wrong home before the download starts
     install_agent(PRESETS[preset], warn)
+
+
+def _try_hard_work(home: Home, pool: Pool, lent: Lent) -> str:
+    """Try the second model of an agent that chooses between two. Return the failure, or ""."""
+    from frontends.cli.lending.model_trial import model_for_hard_work, try_model
+
+    if not model_for_hard_work(pool):
+        return ""
+    tried = try_model(home, home.config(), pool.type)
+    lent["trial"] = f"{lent['trial']}; that of its model for hard tasks cost {tried.cost}"
+    return str(tried) if tried.problem else ""
 
 
 def _offer_trial(home: Home, pool: Pool) -> None:

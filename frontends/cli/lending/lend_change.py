@@ -235,7 +235,7 @@ def _check_models(pool: Pool, names: Iterable[str]) -> None:
 def _trial(home: Home, config: Config, pool: Pool) -> str:
     if not pool.model_api:
         raise UsageError(f"--try: agents of type {pool.type} have no model")
-    tried = try_model(home, config, pool.type)
+    tried = try_model(home, config, pool.type, as_hard_work=False)
     if tried.problem:
         raise UsageError(f"nothing was changed, because {tried}")
     return str(tried)

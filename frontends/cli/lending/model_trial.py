@@ -89,7 +89,12 @@ class Tried:
         return f"the trial failed, and cost {self.cost}: {self.problem}{remedy}"
 
 
-def try_model(home: Home, config: Config, type_: str) -> Tried:
+def model_for_hard_work(pool: Pool) -> str:
+    """Return the model that the pool's agent chooses for hard work, if it takes another for a tiny prompt."""
+    return PRESETS[pool.preset].trial_model if pool.preset and not pool.models else ""
+
+
+def try_model(home: Home, config: Config, type_: str, *, as_hard_work: bool = True) -> Tried:
     """Send one tiny prompt to the model of the pool `type_`, and return the outcome. Raises ConfigError."""
     sandbox = sandbox_of(home, config)
     pool = next(pool for pool in pools_of(home, config, sandbox) if pool.type == type_)
@@ -100,7 +105,8 @@ def try_model(home: Home, config: Config, type_: str) -> Tried:
         if not pool.models:
             return Tried(problem="the pool names no model to try", remedy="name one with --model")
         pool = replace(pool, mode=Mode.ONCE, command=_one_request(pool), runs_code=False)
-    return replace(_try(pool, sandbox), other_variables=tuple(other_in_service(home.path, pool.key_env)))
+    tried = _try(pool, sandbox, model_for_hard_work(pool) if as_hard_work else "")
+    return replace(tried, other_variables=tuple(other_in_service(home.path, pool.key_env)))
 
 
 def try_agent(home: Home, config: Config, type_: str) -> str:
@@ -120,12 +126,12 @@ def _scripted(request: Request) -> Raw:
     return token_count(request) or encoded(request, call or Say("OK"))
 
 
-def _try(pool: Pool, sandbox: Sandbox) -> Tried:
+def _try(pool: Pool, sandbox: Sandbox, model: str = "") -> Tried:
     scratch = Path(tempfile.mkdtemp(prefix="zenmesh-trial-"))
     level = LOGGER.level
     LOGGER.setLevel(logging.CRITICAL)  # the result reports the error
     try:
-        return trio.run(_take_turn, pool, sandbox, scratch)
+        return trio.run(_take_turn, pool, sandbox, scratch, model)
     finally:
         LOGGER.setLevel(level)
         files.remove(scratch)
@@ -136,7 +142,7 @@ def _one_request(pool: Pool) -> tuple[str, ...]:
     return (sys.executable, "-I", "-S", "-c", _ASK, path, json.dumps(smallest_request(path, pool.models[0])))
 
 
-async def _take_turn(pool: Pool, sandbox: Sandbox, scratch: Path) -> Tried:
+async def _take_turn(pool: Pool, sandbox: Sandbox, scratch: Path, model: str) -> Tried:
     send, reports = trio.open_memory_channel[msgspec.Struct](float("inf"))
     agents = Agents([pool], scratch / "agents", send.send_nowait, ChunkStore(scratch / "chunks"), sandbox)
     order = RunTask(
@@ -147,7 +153,7 @@ async def _take_turn(pool: Pool, sandbox: Sandbox, scratch: Path) -> Tried:
         input=json.dumps(PROMPT).encode(),
         duration_s=TURN_S,
         max_tokens=MAX_TOKENS,
-        model=PRESETS[pool.preset].trial_model if pool.preset and not pool.models else "",
+        model=model,
     )
     tried, usage, begun = Tried(problem="the agent did not start"), NO_USAGE, False
     async with trio.open_nursery() as nursery:

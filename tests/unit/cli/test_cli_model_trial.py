@@ -10,6 +10,7 @@ import pytest
 
 from bootstrap.system.service_variables import save_variables
 from frontends.cli import console
+from frontends.cli.lending import model_trial
 from tests.support import small_acp_agent
 from tests.support.commands import command, conforms, machine
 from tests.support.scripted_model import Raw, Say, ScriptedModel
@@ -64,6 +65,14 @@ def test_a_trial_that_fails_says_why_and_changes_nothing(home, model, answer, sa
     model.queue.append(answer)
     ran = command("lend", "x", "--try", "--model-url", model.url, *AGENT)
     assert (ran.code, said in ran.err, home.config().agents) == (2, True, ()), ran
+
+
+@pytest.mark.long
+def test_a_trial_does_not_pass_if_only_the_model_for_easy_tasks_answers(home, model, monkeypatch):
+    monkeypatch.setattr(model_trial, "model_for_hard_work", lambda pool: "pro")
+    ran = command("lend", "x", "--try", "--model-url", model.url, *AGENT)
+    assert (ran.code, "x is lent, but with its model for hard tasks the trial failed" in ran.err) == (2, True), ran
+    assert [pool.type for pool in home.config().agents] == ["x"]
 
 
 @pytest.mark.parametrize(("typed", "requests"), [("y\n", 1), ("\n", 0)])
