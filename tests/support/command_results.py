@@ -27,6 +27,7 @@ _Error = _object(
     kind=Literal[*(kind.name.lower() for kind in FailureKind)],
     code=(Annotated[int, Meta(ge=1, le=int(max(FailureKind)))], "the exit code"),
     message=(str, "what happened, why, and what to do"),
+    error_code=(str, "the code of the message, for programs"),
     retry_after_s=(float | None, "when trying again may work"),
 )
 Failed = _object("Failed", error=_Error)
