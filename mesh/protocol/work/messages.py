@@ -325,13 +325,13 @@ class Choices(Struct, frozen=True, array_like=True):
 
     def unmet(self, abilities: Collection[str], models: Sequence[str], efforts: Sequence[str]) -> str:
         """Say what an agent with these abilities, models and efforts lacks. Empty if it can take the task."""
-        lacks = {
-            Ability.MODEL: self.model and "has no choice of models",
-            Ability.EFFORT: self.effort and "has no choice of efforts",
-            Ability.PLAN: "has no plan mode" * self.plan,
-            Ability.DOCUMENTS: "takes no attachments" * bool(self.attachments),
-        }
-        why = [text for ability, text in lacks.items() if text and ability not in abilities]
+        needs = (
+            (self.model, Ability.MODEL, "has no choice of models"),
+            (self.effort, Ability.EFFORT, "has no choice of efforts"),
+            (self.plan, Ability.PLAN, "has no plan mode"),
+            (self.attachments, Ability.DOCUMENTS, "takes no attachments"),
+        )
+        why = [text for chosen, ability, text in needs if chosen and ability not in abilities]
         for what, chosen, offered in (("model", self.model, models), ("effort", self.effort, efforts)):
             if chosen and offered and chosen not in offered and "..." not in offered:
                 why.append(f"has no {what} {chosen!r}, but {', '.join(offered)}")
@@ -502,6 +502,10 @@ class TaskResult(Struct, frozen=True, array_like=True):
     error_code: ErrorCode = ""
 
     EARLIER_FIELDS = 16
+
+    @property
+    def is_good(self) -> bool:
+        return not (self.error or self.lost)
 
 
 class TaskAck(Struct, frozen=True, array_like=True):

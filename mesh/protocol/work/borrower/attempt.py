@@ -6,6 +6,7 @@ from msgspec import Struct
 
 from mesh.protocol.messages import Natural
 from mesh.protocol.spending import NO_USAGE, Usage
+from mesh.protocol.work.messages import TaskResult
 
 LAST = 1 << 32  # the checkpoint number of a final result: above all others
 
@@ -26,6 +27,12 @@ class Attempt(Struct, array_like=True, kw_only=True):
     checkpoint: Natural = 0  # the number of this attempt's last checkpoint; LAST once its result is here
     unfit: bool = False  # its pool lacks what the project needs
     cause_code: str = ""
+
+    def answer(self, result: TaskResult) -> None:
+        """Note that its result is being processed. An upstream error is no failure of the agent."""
+        self.answered = True
+        self.failed = not (result.is_good or result.trouble)
+        self.unfit = result.unfit and not result.is_good
 
 
 def task_of(run: str) -> str:

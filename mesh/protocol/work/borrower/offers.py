@@ -400,7 +400,6 @@ class ReceivedOffers:
 
     def refusal(self, want: Requirements, now: Instant) -> Failure | None:
         """Return a failure if such a task could never run. A node that still awaits offers assumes that it can."""
-        context = self._context
         if len(owners := [peer for peer, offer in self.matching(want) if offer.works_on]) > 1:
             message = f"the {want.type} agents of {self._names(owners)} have different projects: name one with --to"
             return Failure(kind=FailureKind.USAGE, message=message)
@@ -410,21 +409,34 @@ class ReceivedOffers:
             return Failure(kind=FailureKind.REJECTED, message=forbidden)
         if self._away_with(want):
             return None
-        offered = self._types(want)
-        there = f"there are: {', '.join(offered)}" if offered else "no agents are offered at all"
-        named = [member.peer for member in context.chain.members() if self._is_named(want, member.peer)]
-        if not named and (late := [peer for peer, swarm in context.may_follow.items() if swarm in want.swarms]):
-            return Failure(kind=FailureKind.REJECTED, message=f"{self._names(late)} must join this federation first")
-        if context.is_out() or (want.swarms and not named):
-            return Failure(kind=FailureKind.REJECTED, message=ONLY_OWN if context.is_out() else NAMED_HAVE_LEFT)
+        named = [member.peer for member in self._context.chain.members() if self._is_named(want, member.peer)]
+        why = self._why_no_member(want, named) or self.why_unmet(want) or self._too_old(want)
+        return Failure(kind=FailureKind.REJECTED, message=why or self._why_not_offered(want, named, now))
+
+    def _why_no_member(self, want: Requirements, named: list[PeerId]) -> str:
+        """Say so if this swarm, or all that the task names, are not in the federation."""
+        late = [peer for peer, swarm in self._context.may_follow.items() if swarm in want.swarms]
+        if late and not named:
+            return f"{self._names(late)} must join this federation first"
+        if self._context.is_out():
+            return ONLY_OWN
+        if want.swarms and not named:
+            return NAMED_HAVE_LEFT
+        return ""
+
+    def _why_not_offered(self, want: Requirements, named: list[PeerId], now: Instant) -> str:
+        """Say that the `named` members lend no such agent, what they lend instead, and how to get access."""
         if (want.swarm or want.swarms) and not any(map(self._direct.reaches, named)):
-            there = f"{'its node' if len(named) == 1 else 'their nodes'} cannot be reached now"
-        elif offline := self._offline(named, now):  # a restart has forgotten what they lend to this swarm alone
-            there += f" ({offline})"
+            there = "its node cannot be reached now" if len(named) == 1 else "their nodes cannot be reached now"
+        else:
+            offered = self._types(want)
+            there = f"there are: {', '.join(offered)}" if offered else "no agents are offered at all"
+            if offline := self._offline(named, now):  # a restart has forgotten what they lend to this swarm alone
+                there += f" ({offline})"
         message = f"{self._nobody(want, 'nobody')} agents of type {want.type!r} to this swarm; {there}"
         if closed := [(swarm, type_) for swarm, type_ in self.without_access() if type_ == want.type]:
-            message += f"; {access_text(closed, context.me.name)}"
-        return Failure(kind=FailureKind.REJECTED, message=self.why_unmet(want) or self._too_old(want) or message)
+            message += f"; {access_text(closed, self._context.me.name)}"
+        return message
 
     def warning(self, task: Task, lenders: Iterable[PeerId]) -> str:
         """Return a warning that names the `lenders` whose version lacks a feature that the task uses."""

@@ -30,7 +30,15 @@ from mesh.protocol.work.borrower.tasks import CHECKPOINT_WITHIN, Tasks
 from mesh.protocol.work.borrower.views.conversation import no_history
 from mesh.protocol.work.borrower.views.review import judged_turn
 from mesh.protocol.work.check_io import CHECKER
-from mesh.protocol.work.commands import PRIORITIES, TaskItem, TaskOptions, TaskState, TaskSubmit, TaskSubmitMany
+from mesh.protocol.work.commands import (
+    PRIORITIES,
+    AgentHistory,
+    TaskItem,
+    TaskOptions,
+    TaskState,
+    TaskSubmit,
+    TaskSubmitMany,
+)
 from mesh.protocol.work.comparison import Comparison
 from mesh.protocol.work.messages import MAX_VALUE, ONLY_WORDS, Checkpoint, Remark, ReviewState
 from mesh.protocol.work.packed_options import MAX_PACKED
@@ -248,6 +256,30 @@ class Submission(Service):
 
     def _draft(self, options: TaskOptions, parent: Task | None, now: Instant, turn: Derived = Derived.TURN) -> Task:
         """Return the task that `options` ask for, without its input. If they continue a task, it is a `turn`."""
+        draft = self._own_settings(options, now)
+        if parent is None:
+            draft.despite_block = self._despite_block(draft, options)  # before it inherits any swarms
+        if isinstance(options, TaskSubmit):
+            self._relate(draft, options, turn)
+        after = dict.fromkeys(self._answers.find(beginning).id for beginning in options.after)
+        draft.step.wait_for(list(after), merges=options.merge)
+        draft.name = options.name or ""
+        _check_step(draft)
+        draft.project = _project(draft, options)
+        _check_complete(draft)
+        draft.comparison = _comparison(draft, options)
+        if options.trial or _tries_project(draft):
+            draft.batch = True  # no conversation, so `--continue last` never finds it
+        if isinstance(options, TaskSubmit) and options.handover is not None:
+            draft.checkpoint = _handed_over(draft, options.handover, parent)
+        if parent is not None:
+            self._make_subtask(draft, options, parent)
+        if draft.personal and not self._may_use_personal(draft):
+            draft.personal = None
+        return draft
+
+    def _own_settings(self, options: TaskOptions, now: Instant) -> Task:
+        """Return a task with the settings that the request names, before it inherits any."""
         wall_ms = self._context.wall_ms(now)
         held = None if options.lease is None else self._tasks.borrowing.find_held(options.lease)
         decided = None if held is None else lease_priority(self._context.chain, held.lease.id)
@@ -271,8 +303,6 @@ class Submission(Service):
             deadline_ms=None if options.deadline_s is None else wall_ms + options.deadline_s * 1000,
             max_tokens=options.max_tokens,
             max_micro_usd=None if options.max_usd is None else micro_usd(options.max_usd),
-            batch=isinstance(options, TaskSubmitMany),
-            in_batch=(options.batch or "") if isinstance(options, TaskSubmitMany) else "",
             subtask_depth=options.subtask_depth,
             model=options.model or "",
             effort=options.effort or "",
@@ -289,48 +319,31 @@ class Submission(Service):
         draft.options = options
         if len(draft.packed_options) > MAX_PACKED:
             raise Refused(FailureKind.USAGE, f"the options for the agent have more than {MAX_PACKED:,} bytes")
-        draft.conversation_micro_usd = (
-            None if options.conversation_usd is None else micro_usd(options.conversation_usd)
-        )
-        if parent is None:
-            draft.despite_block = self._despite_block(draft, options)  # before it inherits any swarms
+        if options.conversation_usd is not None:
+            draft.conversation_micro_usd = micro_usd(options.conversation_usd)
+        if isinstance(options, TaskSubmitMany):
+            draft.batch = True
+            draft.in_batch = options.batch or ""
         if isinstance(options, TaskSubmit):
             draft.checks = options.checks or ""
-        if isinstance(options, TaskSubmit) and options.continues is not None:
-            derive(Derived.CHAT if options.keep_limits else turn, draft, self._answers.find(options.continues))
-        elif isinstance(options, TaskSubmit) and options.settings_of is not None:
-            derive_anew(draft, self._answers.find(options.settings_of))
-        if isinstance(options, TaskSubmit) and options.charge_to is not None:
-            draft.charged_to = self._answers.find(options.charge_to).id
-        if isinstance(options, TaskSubmit):
             draft.made_from = _root(options.made_from)
-        after = dict.fromkeys(self._answers.find(beginning).id for beginning in options.after)
-        draft.step.wait_for(list(after), merges=options.merge)
-        draft.name = options.name or ""
-        if draft.after and draft.continues:
-            raise Refused(FailureKind.USAGE, "a task cannot both continue a conversation and run after other tasks")
-        if draft.merges and not (draft.after and draft.repo):
-            raise Refused(FailureKind.USAGE, "a task with 'merge' needs 'after' and a repository")
-        draft.project = _project(draft, options)
-        if not draft.type:
-            raise Refused(FailureKind.USAGE, "task/submit needs the field 'type'")
-        if draft.repo and draft.files is None:
-            raise Refused(FailureKind.USAGE, "a task with 'repo' needs the field 'files'")
-        draft.comparison = _comparison(draft, options)
-        draft.batch |= options.trial or _tries_project(draft)  # no conversation, so `--continue last` never finds it
-        if isinstance(options, TaskSubmit) and (history := options.handover) is not None:
-            if not draft.repo or draft.continues or draft.after or draft.comparison or parent is not None:
-                raise Refused(FailureKind.USAGE, "'handover' is for a single new task with a repository")
-            draft.checkpoint = Checkpoint(history.coding_agent, state=bytes.fromhex(history.root))
-        if parent is not None:
-            if options.lease is not None:
-                raise Refused(FailureKind.REJECTED, "the subtask was not taken: it cannot name a lease")
-            derive(Derived.SUBTASK, draft, parent)
-            draft.despite_block = parent.despite_block
-            self._protect_open_agents(draft, parent)
-        if draft.personal and not self._may_use_personal(draft):
-            draft.personal = None
         return draft
+
+    def _relate(self, draft: Task, request: TaskSubmit, turn: Derived) -> None:
+        """Connect a task with those that it continues, replaces or is charged to."""
+        if request.continues is not None:
+            derive(Derived.CHAT if request.keep_limits else turn, draft, self._answers.find(request.continues))
+        elif request.settings_of is not None:
+            derive_anew(draft, self._answers.find(request.settings_of))
+        if request.charge_to is not None:
+            draft.charged_to = self._answers.find(request.charge_to).id
+
+    def _make_subtask(self, draft: Task, options: TaskOptions, parent: Task) -> None:
+        if options.lease is not None:
+            raise Refused(FailureKind.REJECTED, "the subtask was not taken: it cannot name a lease")
+        derive(Derived.SUBTASK, draft, parent)
+        draft.despite_block = parent.despite_block
+        self._protect_open_agents(draft, parent)
 
     def _despite_block(self, draft: Task, options: TaskOptions) -> tuple[bytes, ...]:
         """Return the blocked swarms that the user has named in this very request. A later block holds again."""
@@ -390,42 +403,47 @@ class Submission(Service):
     def _admit(self, options: TaskOptions, tasks: Sequence[Task], now: Instant) -> None:
         """Raise Refused unless these new tasks can run and have room."""
         first = tasks[0]
-        if self._context.me.peer in self._context.successors():
-            raise Refused(
-                FailureKind.REJECTED,
-                Coded(Code.NOT_QUEEN, "NotLeader: another node took over as queen: submit the task there"),
-            )
-        for name in _names(options):
-            _refuse(unknown_swarm(self._context, name))
-        if options.lease is not None and first.lease is None:
-            raise Refused(FailureKind.USAGE, f"no lease {options.lease} is held here: see `zenmesh leases`")
+        self._check_names(options, first)
         if first.continues:
             self._find_conversation(first, now)
-        if (limit := first.conversation_limit) is not None and limit.spent >= limit.micro_usd:
-            message = Coded(
-                Code.CONVERSATION_LIMIT,
-                f"this conversation has used its {dollars(limit.micro_usd)}: go on with a higher --conversation-usd",
-            )
-            raise Refused(FailureKind.REJECTED, message)
+        _check_conversation_limit(first)
         if isinstance(options, TaskSubmit):
             first.chat = chat_of(first, options.checked_tree, self._store, now)
-        if first.works_on and first.order(first.submitted_ms).brings_files:
-            raise Refused(FailureKind.REJECTED, f"the agent of this conversation {ONLY_WORDS}")
-        if first.read_only and (first.files or first.input_files or first.want_files or first.attachments):
-            raise Refused(FailureKind.USAGE, "a task with --read-only is a question: it sends and gets only words")
+        _check_only_words(first)
         if _tries_project(first):  # its pool starts on demand, so nothing is on offer yet
             self._check_room(tasks)
             return
         want = requirements_of(first)
-        if not (first.keeper or first.sent_back or first.requested):  # else it has a lender, and waits for that one
-            _refuse(self._offers.refusal(want, now))
-        elif unmet := self._offers.why_unmet(
-            requirements_of(replace(first, keeper="")) if first.turn.has_history else want
-        ):
-            raise Refused(FailureKind.REJECTED, unmet)
+        self._check_offers(first, want, now)
         for type_ in options.other_types:
             _refuse(self._offers.refusal(want._replace(type=type_), now))
         self._check_room(tasks)
+        self._note_offers(tasks, want)
+
+    def _check_names(self, options: TaskOptions, task: Task) -> None:
+        """Raise Refused unless this node is the queen, and knows the swarms and the lease that a request names."""
+        if self._context.me.peer in self._context.successors():
+            why = "NotLeader: another node took over as queen: submit the task there"
+            raise Refused(FailureKind.REJECTED, Coded(Code.NOT_QUEEN, why))
+        for name in _names(options):
+            _refuse(unknown_swarm(self._context, name))
+        if options.lease is not None and task.lease is None:
+            raise Refused(FailureKind.USAGE, f"no lease {options.lease} is held here: see `zenmesh leases`")
+
+    def _check_offers(self, task: Task, want: Requirements, now: Instant) -> None:
+        """Raise Refused if no agent on offer could ever take the task."""
+        if not (task.keeper or task.sent_back or task.requested):
+            _refuse(self._offers.refusal(want, now))
+            return
+        # It has a lender, and waits for that one. So only its choices are checked.
+        if task.turn.has_history:
+            want = requirements_of(replace(task, keeper=""))
+        if unmet := self._offers.why_unmet(want):
+            raise Refused(FailureKind.REJECTED, unmet)
+
+    def _note_offers(self, tasks: Sequence[Task], want: Requirements) -> None:
+        """Note in the new tasks what follows from the agents that may take them."""
+        first = tasks[0]
         matching = self._offers.matching(want)
         if any(offer.works_on for _, offer in matching) and not (first.batch or first.parent):
             first.turn.open_conversation()  # so that a chat can follow the queued task
@@ -436,43 +454,24 @@ class Submission(Service):
             task.warn(Code.SETTINGS_NOTE, unused)
 
     def _find_conversation(self, task: Task, now: Instant) -> None:
-        """Check that the task continues the last turn of its conversation. Failed turns may be skipped."""
+        """Give a turn the lender and the work of the turn that it continues. Raises Refused."""
         last = self._answers.find(task.continues)
         if last.copied and self._context.backup() is not None:
-            raise Refused(
-                FailureKind.REJECTED,
-                Coded(Code.NOT_QUEEN, "NotLeader: this node is a backup: continue it at the queen"),
-            )
+            why = "NotLeader: this node is a backup: continue it at the queen"
+            raise Refused(FailureKind.REJECTED, Coded(Code.NOT_QUEEN, why))
         turns = self._store.search(Search(conversation=task.conversation), _FAILED_TURNS)
         later = [turn for turn in turns if turn.number > last.number]
-        newest = next((turn for turn in later if turn.state not in _REPEATABLE), last)
-        short = newest.id[:8]
-        if not newest.ended:
-            message = f"task {short} of this conversation has not ended: `zenmesh task wait {short}`"
-            raise Refused(FailureKind.REJECTED, message)
-        if newest is not last:
-            raise Refused(FailureKind.REJECTED, f"this conversation has a later turn: use --continue {short}")
+        _check_is_last(last, later)
         self._tasks.count_turns(task)
         add_news(task, turns, self._store)
         origin = self._tasks.origin(last)
-        task.keeper = (later[0] if later else last).keeper or origin.keeper
+        newest = later[0] if later else last
+        task.keeper = newest.keeper or origin.keeper
         if self._store.has_files(origin, now):
             task.turn.start_from(origin)
         if self._tasks.awaits_checkpoint(origin, now):
             task.not_before_ms = origin.ended_ms + CHECKPOINT_WITHIN // MILLISECOND
-        worked = [
-            turn
-            for turn in later
-            if turn.turn.has_history and turn.checkpoint not in (turn.began_with, task.checkpoint)
-        ]
-        if task.turn.has_history and worked:
-            other = worked[0].id[:8]
-            task.warn(
-                Code.LATER_WORK,
-                f"this turn starts without the work of the later task {other}: --continue {other} has it",
-            )
-        elif not (task.keeper or task.turn.has_history or task.works_on or last.turn.may_be_unheard):
-            task.warn(Code.NO_HISTORY, no_history(last.id))
+        _warn_of_lost_work(task, last, later)
 
     def _check_room(self, tasks: Sequence[Task]) -> None:
         batch, (waiting, size) = tasks[0].batch, self._store.load_in_memory()
@@ -496,6 +495,66 @@ def subtask_keys(parent: Task) -> str:
 def _tries_project(task: Task) -> bool:
     """Return True for a task that only runs a project's commands, in this node's own sandbox."""
     return task.type == CHECKER and task.project is not None and not (task.swarms or task.comparison)
+
+
+def _check_is_last(last: Task, later: Sequence[Task]) -> None:
+    """Raise Refused unless `last` has ended, and all later turns have failed or were cancelled."""
+    newest = next((turn for turn in later if turn.state not in _REPEATABLE), last)
+    short = newest.id[:8]
+    if not newest.ended:
+        message = f"task {short} of this conversation has not ended: `zenmesh task wait {short}`"
+        raise Refused(FailureKind.REJECTED, message)
+    if newest is not last:
+        raise Refused(FailureKind.REJECTED, f"this conversation has a later turn: use --continue {short}")
+
+
+def _warn_of_lost_work(task: Task, last: Task, skipped: Sequence[Task]) -> None:
+    """Warn if a turn starts without the work of a skipped turn, or without any history."""
+    if task.turn.has_history:
+        for other in skipped:
+            if other.turn.has_history and other.checkpoint not in (other.began_with, task.checkpoint):
+                short = other.id[:8]
+                why = f"this turn starts without the work of the later task {short}: --continue {short} has it"
+                task.warn(Code.LATER_WORK, why)
+                return
+    elif not (task.keeper or task.works_on or last.turn.may_be_unheard):
+        task.warn(Code.NO_HISTORY, no_history(last.id))
+
+
+def _check_step(draft: Task) -> None:
+    if draft.after and draft.continues:
+        raise Refused(FailureKind.USAGE, "a task cannot both continue a conversation and run after other tasks")
+    if draft.merges and not (draft.after and draft.repo):
+        raise Refused(FailureKind.USAGE, "a task with 'merge' needs 'after' and a repository")
+
+
+def _check_complete(draft: Task) -> None:
+    if not draft.type:
+        raise Refused(FailureKind.USAGE, "task/submit needs the field 'type'")
+    if draft.repo and draft.files is None:
+        raise Refused(FailureKind.USAGE, "a task with 'repo' needs the field 'files'")
+
+
+def _handed_over(draft: Task, history: AgentHistory, parent: Task | None) -> Checkpoint:
+    """Return the checkpoint with the history that a new conversation begins with."""
+    if not draft.repo or draft.continues or draft.after or draft.comparison or parent is not None:
+        raise Refused(FailureKind.USAGE, "'handover' is for a single new task with a repository")
+    return Checkpoint(history.coding_agent, state=bytes.fromhex(history.root))
+
+
+def _check_conversation_limit(task: Task) -> None:
+    limit = task.conversation_limit
+    if limit is not None and limit.spent >= limit.micro_usd:
+        why = f"this conversation has used its {dollars(limit.micro_usd)}: go on with a higher --conversation-usd"
+        raise Refused(FailureKind.REJECTED, Coded(Code.CONVERSATION_LIMIT, why))
+
+
+def _check_only_words(task: Task) -> None:
+    """Raise Refused if a task for a lender's project has files."""
+    if task.works_on and task.order(task.submitted_ms).brings_files:
+        raise Refused(FailureKind.REJECTED, f"the agent of this conversation {ONLY_WORDS}")
+    if task.read_only and (task.files or task.input_files or task.want_files or task.attachments):
+        raise Refused(FailureKind.USAGE, "a task with --read-only is a question: it sends and gets only words")
 
 
 def _project(draft: Task, options: TaskOptions) -> Project | None:

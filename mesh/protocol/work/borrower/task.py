@@ -416,6 +416,19 @@ class Task(Struct, array_like=True, kw_only=True):
             self.attempts[-1].ended_ms, self.attempts[-1].cause = wall_ms, cause[:SUMMARY]
             self.attempts[-1].cause_code = code_in(cause)
 
+    def close(self, error: str, wall_ms: int) -> None:
+        """Note that it has ended, and drop what only a further run would need."""
+        self.leave(error or self.state.lower(), self.finished_ms or wall_ms)
+        self.error = str(error)
+        self.error_code = code_in(error)
+        self.ended_ms = wall_ms
+        self.revision += 1
+        self.prompt = self.turn.whole_prompt if self.turn.conversation_id else ""
+        self.input = b""
+        self.given = None
+        self.chat = None
+        self.news = b""
+
     def describe(self) -> None:
         """Compute the fields that must remain after the input is dropped."""
         self.summary = self.input[: 4 * SUMMARY].decode(errors="replace")[:SUMMARY]

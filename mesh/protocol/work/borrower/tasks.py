@@ -59,7 +59,7 @@ from mesh.protocol.work.borrower.waiters import AttachedClients, Waiters
 from mesh.protocol.work.check_io import CHECKER
 from mesh.protocol.work.commands import PRIORITIES, TaskState
 from mesh.protocol.work.files import Files
-from mesh.protocol.work.messages import MAX_AHEAD, LeaseRefusal, ReviewState, TaskCancel, TaskResult
+from mesh.protocol.work.messages import MAX_AHEAD, LeaseRefusal, ReviewState, TaskCancel, TaskOrder, TaskResult
 from mesh.protocol.work.permits import with_permit
 from wire import cbor
 from wire.errors import StoreError
@@ -174,6 +174,10 @@ class Tasks(Service):
         task.revision += 1
         self.waiters.changed(task, now, out)
 
+    def _save(self, task: Task, now: Instant, out: Outbox) -> None:
+        self._store.save(task, now)
+        self.changed(task, now, out)
+
     def awaits_checkpoint(self, task: Task, now: Instant) -> bool:
         """Return True while the coding agent of a task that this node terminated may still send a checkpoint."""
         if not (task.ended and task.attempts) or task.attempts[-1].answered:
@@ -192,21 +196,23 @@ class Tasks(Service):
 
     def checkpoint_came(self, task: Task, now: Instant, out: Outbox) -> None:
         """Save a late checkpoint. A queued task or next turn starts from it, perhaps at another lender."""
-        self._store.save(task, now)
-        self.changed(task, now, out)
-        if self.queue.group_of(task) is not None:
-            self._enqueue(task, now)
-        for turn in self._store.all_active() if task.ended else ():
-            if turn.continues and not turn.attempts and self.origin(turn).id == task.id:
-                turn.turn.start_from(task)
-                turn.keeper = task.keeper or turn.keeper
-                if turn.keeper or turn.turn.has_history:
-                    turn.withdraw_warning(Code.NO_HISTORY)
-                if not self.awaits_checkpoint(task, now):
-                    self._enqueue(turn, now)
-                self._store.save(turn, now)
-                self.changed(turn, now, out)
+        self._save(task, now, out)
+        self._regroup(task, now)
+        if task.ended:
+            for turn in self._store.all_active():
+                if turn.continues and not turn.attempts and self.origin(turn).id == task.id:
+                    self._pass_work(task, turn, now, out)
         self.may_begin(now, out)
+
+    def _pass_work(self, ended: Task, later: Task, now: Instant, out: Outbox) -> None:
+        """Let a turn that has not begun start from the work of the turn before."""
+        later.turn.start_from(ended)
+        later.keeper = ended.keeper or later.keeper
+        if later.keeper or later.turn.has_history:
+            later.withdraw_warning(Code.NO_HISTORY)
+        if not self.awaits_checkpoint(ended, now):
+            self._enqueue(later, now)
+        self._save(later, now, out)
 
     # waiting
 
@@ -229,8 +235,7 @@ class Tasks(Service):
         if task.comparison:
             out.notify(TaskCompares(task))
         self._enqueue(task, now)
-        self._store.save(task, now)
-        self.changed(task, now, out)
+        self._save(task, now, out)
 
     def _enqueue(self, task: Task, now: Instant, delay: int = 0, *, picky: bool = True) -> None:
         def again(then: Instant, out: Outbox) -> None:
@@ -254,6 +259,11 @@ class Tasks(Service):
         self.queue.put(task, want)
         if want.failed or want.prefers:
             self._context.timers.set(("queue", task.id), now + WAIT_FOR_OTHERS, again)
+
+    def _regroup(self, task: Task, now: Instant) -> None:
+        """Queue a waiting task anew, since it may need another lender now."""
+        if self.queue.group_of(task) is not None:
+            self._enqueue(task, now)
 
     def _await_count(self, task: Task, now: Instant) -> None:
         """Keep a task out of the queue while all that it may still spend is reserved. See `release`."""
@@ -353,18 +363,24 @@ class Tasks(Service):
 
     def _look(self, now: Instant, out: Outbox) -> None:
         """Fail queued tasks that can never start. Request agents again for the rest, in case a message was lost."""
-        admitted = self._context.chain.member_state(self._context.me.swarm) is not None
-        for group in self.queue.groups() if admitted else ():  # else the chain is too short to say who has left
-            group.absent = group.absent + LOOK_AGAIN if self._lender_is_away(group.want) else 0
-            if group.tasks and (why := self._why_elsewhere(group)):
-                for task in list(group.tasks):
-                    self._leave_lender(task, why, now, out)
-            if group.tasks and (why := self._why_impossible(group)):
-                for task in list(group.tasks):
-                    self.terminate(task, TaskState.FAILED, coded(why, Code.NO_LENDER), now, out)
+        if self._context.chain.member_state(self._context.me.swarm) is not None:  # else it cannot tell who has left
+            for group in self.queue.groups():
+                self._look_at(group, now, out)
         self._check_types(now, out)
         self.borrowing.requests.look_again()
         self.may_begin(now, out)
+
+    def _look_at(self, group: Group, now: Instant, out: Outbox) -> None:
+        if self._lender_is_away(group.want):
+            group.absent += LOOK_AGAIN
+        else:
+            group.absent = 0
+        if group.tasks and (why := self._why_elsewhere(group)):
+            for task in list(group.tasks):
+                self._leave_lender(task, why, now, out)
+        if group.tasks and (why := self._why_impossible(group)):
+            for task in list(group.tasks):
+                self.terminate(task, TaskState.FAILED, coded(why, Code.NO_LENDER), now, out)
 
     def _lender_is_away(self, want: Requirements) -> bool:
         """Return True if the conversation's lender is unreachable, or only other coding agents are on offer."""
@@ -384,31 +400,44 @@ class Tasks(Service):
 
     def _why_elsewhere(self, group: Group) -> str:
         """Say why a conversation must leave the lender that has its workspace, if another lender can take it."""
-        want, task, keeper = group.want, group.tasks[0], PeerId(group.want.keeper)
+        task, keeper = group.tasks[0], PeerId(group.want.keeper)
         if not (keeper and task.turn.has_history):
             return ""
         if task.lease is not None:
             borrowed = self.borrowing.find(task.lease)
-            return "" if borrowed is None or borrowed.lender == keeper else "is not the lender of its lease"
-        swarm = self._context.swarm_of(keeper) or self._context.may_follow.get(keeper)
-        if swarm is None or not task.admits(swarm):
-            return "has left the federation" if swarm is None else "is not named by --to"
-        others = self._offers.candidates(requirements_of(replace(task, keeper="")))
-        if not others.keys() - {keeper, *want.failed}:
+            if borrowed is not None and borrowed.lender != keeper:
+                return "is not the lender of its lease"
             return ""
+        if (swarm := self._swarm_of(keeper)) is None:
+            return "has left the federation"
+        if not task.admits(swarm):
+            return "is not named by --to"
+        others = self._offers.candidates(requirements_of(replace(task, keeper="")))
+        if others.keys() - {keeper, *group.want.failed}:
+            return self._why_unusable(group, keeper)
+        return ""
+
+    def _why_unusable(self, group: Group, keeper: PeerId) -> str:
+        """Say why it is no use to wait for the lender of a conversation."""
         if not self._direct.reaches(keeper):
             return "is not reachable" if group.absent >= LEAVE_LENDER_AFTER else ""
-        if sum(attempt.answered and attempt.lender == keeper for attempt in task.attempts) >= LEAVE_LENDER_FAILURES:
+        failures = sum(attempt.answered and attempt.lender == keeper for attempt in group.tasks[0].attempts)
+        if failures >= LEAVE_LENDER_FAILURES:
             return "has failed it"
-        return "" if self._offers.candidates(want) else "cannot take it now"
+        if not self._offers.candidates(group.want):
+            return "cannot take it now"
+        return ""
+
+    def _swarm_of(self, peer: PeerId) -> bytes | None:
+        """Return the swarm of a member, or of a node that may still follow into this federation."""
+        return self._context.swarm_of(peer) or self._context.may_follow.get(peer)
 
     def _leave_lender(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
         name = self._context.name_of_peer(PeerId(task.keeper))
         task.keeper = ""
         task.warn(Code.CONVERSATION_MOVED, f"{name} {why}, so the conversation goes on from its checkpoint elsewhere")
         self._enqueue(task, now)
-        self._store.save(task, now)
-        self.changed(task, now, out)
+        self._save(task, now, out)
 
     def _why_impossible(self, group: Group) -> str:
         context, task = self._context, group.tasks[0]
@@ -419,23 +448,25 @@ class Tasks(Service):
             return NAMED_HAVE_LEFT
         if context.is_out() and not self._offers.matching(group.want):
             return ONLY_OWN
-        gone = group.absent >= LENDER_GONE and task.deadline_ms is None
-        if not task.keeper:
-            return f"{self._offers.why_waiting(group.want)}: continue it later, or start a new one" if gone else ""
+        waited_enough = group.absent >= LENDER_GONE and task.deadline_ms is None
+        if task.keeper:
+            return self._why_lost(task, waited_enough)
+        if waited_enough:
+            return f"{self._offers.why_waiting(group.want)}: continue it later, or start a new one"
+        return ""
+
+    def _why_lost(self, task: Task, waited_enough: bool) -> str:
+        """Say why a turn cannot get to the lender of its conversation."""
         keeper = PeerId(task.keeper)
-        swarm, name = context.swarm_of(keeper) or context.may_follow.get(keeper), context.name_of_peer(keeper)
+        swarm, name = self._swarm_of(keeper), self._context.name_of_peer(keeper)
         if swarm is None:
-            return Coded(
-                Code.CONVERSATION_LOST,
-                "its conversation is lost, because the node that had it has left: start a new one",
-            )
+            why = "its conversation is lost, because the node that had it has left: start a new one"
+            return Coded(Code.CONVERSATION_LOST, why)
         if not task.admits(swarm):
             return Coded(Code.CONVERSATION_AWAY, f"its conversation is at {name}, which --to does not name")
-        if gone and not (task.turn.has_history and task.attempts):
-            return Coded(
-                Code.CONVERSATION_AWAY,
-                f"its conversation is at {name}, which is not reachable: continue it later, or start a new one",
-            )
+        if waited_enough and not (task.turn.has_history and task.attempts):
+            why = f"its conversation is at {name}, which is not reachable: continue it later, or start a new one"
+            return Coded(Code.CONVERSATION_AWAY, why)
         return ""
 
     def _plan_deadline(self, task: Task, now: Instant) -> None:
@@ -471,7 +502,9 @@ class Tasks(Service):
         }
 
     def _on_granted(self, notice: Granted, now: Instant, out: Outbox) -> None:
-        for borrowed in notice.leases if notice.request.for_task else ():
+        if not notice.request.for_task:
+            return
+        for borrowed in notice.leases:
             self.granted(borrowed, notice.request.want, now, out)
 
     def _on_declined(self, notice: Declined, now: Instant, out: Outbox) -> None:
@@ -492,20 +525,21 @@ class Tasks(Service):
 
     def declined(self, want: Requirements, refusal: LeaseRefusal | None, now: Instant, out: Outbox) -> None:
         task = self._store.active(want.name)
-        waits = task is not None and task.state is TaskState.QUEUED and task.keeper == want.keeper
-        if task is not None and waits and want.keeper and refusal is not None:
-            if refusal.moved_to:
-                self.relocate(task, PeerId(refusal.moved_to), now)
-            elif refusal.gone and task.turn.has_history:
-                self._leave_lender(task, "no longer has it", now, out)
-            elif refusal.gone:
-                name = self._context.name_of_peer(PeerId(want.keeper))
-                why = Coded(
-                    Code.CONVERSATION_LOST,
-                    f"its conversation has ended at {name}: start a new one, without --continue",
-                )
-                self.terminate(task, TaskState.FAILED, why, now, out)
+        is_from_keeper = task is not None and bool(want.keeper) and want.keeper == task.keeper
+        if task is not None and refusal is not None and is_from_keeper and task.state is TaskState.QUEUED:
+            self._follow_conversation(task, refusal, now, out)
         self.may_begin(now, out)
+
+    def _follow_conversation(self, task: Task, refusal: LeaseRefusal, now: Instant, out: Outbox) -> None:
+        """Act on a refusal by the lender of the task's conversation, if she no longer has it."""
+        if refusal.moved_to:
+            self.relocate(task, PeerId(refusal.moved_to), now)
+        elif refusal.gone and task.turn.has_history:
+            self._leave_lender(task, "no longer has it", now, out)
+        elif refusal.gone:
+            name = self._context.name_of_peer(PeerId(task.keeper))
+            why = f"its conversation has ended at {name}: start a new one, without --continue"
+            self.terminate(task, TaskState.FAILED, Coded(Code.CONVERSATION_LOST, why), now, out)
 
     def relocate(self, task: Task, keeper: PeerId, now: Instant) -> None:
         """Record that a task's conversation has moved between two turns. The task must be fully loaded."""
@@ -540,7 +574,8 @@ class Tasks(Service):
         self.queue.discard(task)
         self._context.timers.cancel(("queue", task.id))
         self._cut_off.pop(task.id, None)
-        task.state, task.not_before_ms = TASKS.step(task.id, task.state, state, out, **fields), 0
+        task.state = TASKS.step(task.id, task.state, state, out, **fields)
+        task.not_before_ms = 0
 
     def _run(self, task: Task, borrowed: BorrowedLease, now: Instant, out: Outbox) -> bool:
         """Start a run on a lease. If its agent is busy and the task may not wait there, only return False."""
@@ -548,7 +583,6 @@ class Tasks(Service):
             self.terminate(task, TaskState.FAILED, RESTORED, now, out)
             return False
         context = self._context
-        swarm, wall_ms = context.name_of_peer(borrowed.lender), context.wall_ms(now)
         works_on = self._offers.works_on(borrowed.lender, task.type)
         if works_on and not borrowed.run:
             task.change.begin_at(context.swarm_of(borrowed.lender) or NOBODY)
@@ -558,30 +592,44 @@ class Tasks(Service):
             self.count_turns(task)
         if (tools := self._gets_project_tools(task, borrowed.lender, now)) != task.options.project_tools:
             task.options = dataclasses.replace(task.options, project_tools=tools)
-        order = task.order(wall_ms, ahead=bool(borrowed.run))
+        order = task.order(context.wall_ms(now), ahead=bool(borrowed.run))
         if order.ahead and (works_on or not order.may_wait()):
             return False
-        self._step(task, TaskState.RUNNING, out, swarm=swarm, agent=borrowed.lease.agent, attempt=task.attempt + 1)
-        task.attempt, task.on, task.epoch = task.attempt + 1, borrowed.lease.id, 0
+        self._begin_attempt(task, borrowed, now, out)
+        self._send_order(task, order, borrowed, now, out)
+        self.changed(task, now, out)
+        return True
+
+    def _begin_attempt(self, task: Task, borrowed: BorrowedLease, now: Instant, out: Outbox) -> None:
+        context, lease = self._context, borrowed.lease
+        swarm = context.name_of_peer(borrowed.lender)
+        self._step(task, TaskState.RUNNING, out, swarm=swarm, agent=lease.agent, attempt=task.attempt + 1)
+        task.attempt += 1
+        task.on = lease.id
+        task.epoch = 0
         task.run = f"{task.id}.{task.attempt}-{context.rng.bytes(4).hex()}"
-        task.arrive(borrowed.lender, swarm, borrowed.lease.agent, wall_ms)
+        task.began_with = task.checkpoint
+        task.arrive(borrowed.lender, swarm, lease.agent, context.wall_ms(now))
         task.warn(Code.LENDER_TOO_OLD, self._offers.warning(task, [borrowed.lender]))
-        task.began_with, self._store.live(task).question = task.checkpoint, None
+        self._store.live(task).question = None
         if borrowed.yields and not borrowed.run:
             self._warn_of_booking(task, borrowed, now)
         self.borrowing.start(borrowed, task.run, out)
         self._offer_files(task)
-        self.reserve(task, in_parts=(in_parts := self._direct.knows(borrowed.lender, Feature.ALLOWANCES)))
-        order = replace(order, allowance=task.budget.allowance if in_parts else None)
+
+    def _send_order(self, task: Task, order: TaskOrder, borrowed: BorrowedLease, now: Instant, out: Outbox) -> None:
+        """Reserve what the run may spend, store the task, and send its signed order."""
+        in_parts = self._direct.knows(borrowed.lender, Feature.ALLOWANCES)
+        self.reserve(task, in_parts=in_parts)
+        if in_parts:
+            order = replace(order, allowance=task.budget.allowance)
         self._store.save(task, now)
         if task.keeper or task.checkpoint or task.reserved or task.works_on:
             self._store.commit(now, out)  # else a crash could repeat the turn, or its cost
         order = replace(order, lease=borrowed.lease.id, run=task.run, attached_s=self.attendance.left_s(task, now))
         permitted = [swarm.hex() for swarm in self._offers.permitted(task)]
-        order = with_permit(context, order, task.type, permitted, task.budget_milli, now)
+        order = with_permit(self._context, order, task.type, permitted, task.budget_milli, now)
         self._direct.send(borrowed.lender, MessageType.TASK, order, now, out)
-        self.changed(task, now, out)
-        return True
 
     def _gets_project_tools(self, task: Task, lender: PeerId, now: Instant) -> bool:
         """Return True if the agent may ask a project, or its user is there to allow that. Later turns keep them."""
@@ -614,8 +662,7 @@ class Tasks(Service):
         task.attempts[-1].cause_code = ""
         task.set_waiting(self._store.live(task).question is not None, self._context.wall_ms(now))
         self._adopt(task, now, out)
-        self._store.save(task, now)
-        self.changed(task, now, out)
+        self._save(task, now, out)
 
     def follow(self, task: Task, to: PeerId, agent: str, now: Instant, out: Outbox) -> None:
         """Record that the run moved to another lender. Refuse a move that violates a block, the budget or `--to`."""
@@ -634,8 +681,7 @@ class Tasks(Service):
             self._adopt(task, now, out)
         task.agent = task.attempts[-1].agent = agent
         out.notify(RunMoved(task))
-        self._store.save(task, now)
-        self.changed(task, now, out)
+        self._save(task, now, out)
 
     def _refuse_move(self, task: Task, to: PeerId, now: Instant, out: Outbox) -> None:
         self._direct.send(to, MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)
@@ -661,52 +707,107 @@ class Tasks(Service):
 
     def finish(self, task: Task, stay: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
         """Process the result of a run, after its files have arrived."""
-        current, good = result.run == task.run, not (result.error or result.lost)
-        if good or task.turn.takes(stay.lender, result.run, LAST):
+        if result.is_good or task.turn.takes(stay.lender, result.run, LAST):
             task.turn.keep_work(result)
             self._store.save(task, now)
-        if result.lost and not (current and task.state is TaskState.RUNNING):
-            if self.queue.group_of(task) is not None:  # it may need another lender now
-                self._enqueue(task, now)
-            return  # this lost attempt was already counted
-        stay.answered, stay.failed, stay.unfit = True, not good and not result.trouble, result.unfit and not good
-        if good:
-            self._offers.succeeded(PeerId(stay.lender), task.type)
-        elif not current:
+        if result.lost and (
+            result.run != task.run or task.state is not TaskState.RUNNING
+        ):  # this loss was already counted
+            self._regroup(task, now)
             return
-        elif not (result.trouble or stay.unfit):
-            self._offers.attempt_failed(task, PeerId(stay.lender), now)
-        borrowed, run = self._lease_of(task), task.run
-        task.log = result.log or (task.log if result.lost else "")
-        if not current:
-            self._overtake(task, stay, now, out)
-        if result.lost and result.unstarted and task.attempt == 1 and borrowed and run in borrowed.returnable:
+        stay.answer(result)
+        if result.run == task.run:
+            self._finish_current(task, stay, result, now, out)
+        elif result.is_good:
+            self._finish_earlier(task, stay, result, now, out)
+
+    def _finish_current(self, task: Task, attempt: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
+        if result.is_good:
+            self._offers.succeeded(PeerId(attempt.lender), task.type)
+        elif attempt.failed and not attempt.unfit:
+            self._offers.attempt_failed(task, PeerId(attempt.lender), now)
+        if result.log or not result.lost:
+            task.log = result.log
+        borrowed = self._lease_of(task)
+        if self._never_started(task, result, borrowed):
             self._take_back(task, now, out)
         elif result.lost:
-            task.lost += 0 if result.trouble else AGENT_LOST
-            # After an upstream error the lender pauses its own offer, so `retry_after_s` need not delay other
-            # lenders.
-            delay = self._backoff(task, 0 if result.trouble else result.retry_after_s)
-            self._again(task, result.error, delay, now, out)
-        elif stay.unfit and self._has_other_lender(task):
-            self._again(task, result.error, 0, now, out)
-            if task.keeper and not task.ended:
-                self._leave_lender(task, "lacks what the project needs", now, out)
+            self._retry_lost(task, result, now, out)
+        elif attempt.unfit and self._has_other_lender(task):
+            self._retry_elsewhere(task, result, now, out)
         elif result.error and task.retries > 0 and not task.budget.used_up:
-            task.retries, task.lost = task.retries - 1, 0
-            self._again(task, result.error, self._backoff(task, result.retry_after_s), now, out)
+            self._retry_failed(task, result, now, out)
         else:
-            keep_result(task, stay, result)
-            self._keep_for_user(task, stay, result, now)
-            if good and task.works_on and result.proposal is not None:
-                task.change.propose(stay.lender, result.proposal)
-                self._store.save_event(task, Reviewed(state=ReviewState.WAITING.value))
-            task.value_only = not self._direct.knows(PeerId(stay.lender), Feature.BYTES)
-            self._end(task, TaskState.DONE if good else TaskState.FAILED, error_of(task, result), now, out)
+            self._conclude(task, attempt, result, now, out)
+        self._go_on(task, borrowed, result.run, result, now, out)
+
+    def _finish_earlier(self, task: Task, winner: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
+        """End the task with the good result of an abandoned attempt, and cancel the current one."""
+        self._offers.succeeded(PeerId(winner.lender), task.type)
+        task.log = result.log
+        borrowed, wall_ms = self._lease_of(task), self._context.wall_ms(now)
+        self._direct.send(PeerId(task.lender), MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)
+        task.leave("an earlier attempt was done first", wall_ms)
+        task.at = winner.swarm
+        task.agent = winner.agent
+        winner.ended_ms = wall_ms
+        winner.cause = "done"
+        winner.cause_code = ""
+        self._conclude(task, winner, result, now, out)
+        self._go_on(task, borrowed, task.run, None, now, out)
+
+    def _never_started(self, task: Task, result: TaskResult, borrowed: BorrowedLease | None) -> bool:
+        """Return True if the lender gives back a first attempt that was sent ahead."""
+        if borrowed is None or task.run not in borrowed.returnable:
+            return False
+        return result.lost and result.unstarted and task.attempt == 1
+
+    def _retry_lost(self, task: Task, result: TaskResult, now: Instant, out: Outbox) -> None:
+        if result.trouble:  # the lender pauses its own offer, so `retry_after_s` need not delay other lenders
+            delay = self._backoff(task, 0)
+        else:
+            task.lost += AGENT_LOST
+            delay = self._backoff(task, result.retry_after_s)
+        self._again(task, result.error, delay, now, out)
+
+    def _retry_elsewhere(self, task: Task, result: TaskResult, now: Instant, out: Outbox) -> None:
+        self._again(task, result.error, 0, now, out)
+        if task.keeper and not task.ended:
+            self._leave_lender(task, "lacks what the project needs", now, out)
+
+    def _retry_failed(self, task: Task, result: TaskResult, now: Instant, out: Outbox) -> None:
+        task.retries -= 1
+        task.lost = 0
+        self._again(task, result.error, self._backoff(task, result.retry_after_s), now, out)
+
+    def _conclude(self, task: Task, attempt: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
+        """End the task with this result."""
+        keep_result(task, attempt, result)
+        self._keep_for_user(task, attempt, result, now)
+        task.value_only = not self._direct.knows(PeerId(attempt.lender), Feature.BYTES)
+        if not result.is_good:
+            self._end(task, TaskState.FAILED, error_of(task, result), now, out)
+            return
+        if task.works_on and result.proposal is not None:
+            task.change.propose(attempt.lender, result.proposal)
+            self._store.save_event(task, Reviewed(state=ReviewState.WAITING.value))
+        self._end(task, TaskState.DONE, "", now, out)
+
+    def _go_on(
+        self,
+        task: Task,
+        borrowed: BorrowedLease | None,
+        run: str,
+        result: TaskResult | None,
+        now: Instant,
+        out: Outbox,
+    ) -> None:
+        """Free the lease of a run that is over, and start the tasks that can start now."""
         if borrowed is not None:
-            self._free(borrowed, run, result if current else None, now, out)
-        if borrowed is None or not borrowed.ahead or not task.ended:  # else no agent is free, and no other task waits
-            self.may_begin(now, out)
+            self._free(borrowed, run, result, now, out)
+            if borrowed.ahead and task.ended:  # no agent has become free, and no task was queued
+                return
+        self.may_begin(now, out)
 
     def _has_other_lender(self, task: Task) -> bool:
         """Return True if another suitable lender is left. A conversation can go there only with its history."""
@@ -722,14 +823,6 @@ class Tasks(Service):
             task.decided_alone = tuple(text for id_, text in live.asked.items() if task.turn.remark(id_) is None)
         if task.repo and task.project is None and not task.works_on and (names := missing_commands(live.lines())):
             task.warn(Code.NO_PROJECT_SETTINGS, NO_SETTINGS.format(", ".join(names[:NAMED_COMMANDS])))
-
-    def _overtake(self, task: Task, winner: Attempt, now: Instant, out: Outbox) -> None:
-        """Cancel the current attempt, because an earlier attempt has delivered its result first."""
-        self._direct.send(PeerId(task.lender), MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)
-        task.leave("an earlier attempt was done first", self._context.wall_ms(now))
-        task.at, task.agent = winner.swarm, winner.agent
-        winner.ended_ms, winner.cause = self._context.wall_ms(now), "done"
-        winner.cause_code = ""
 
     def _backoff(self, task: Task, retry_after_s: int) -> int:
         """Return the delay before a retry: exponential with jitter, and at least `retry_after_s`."""
@@ -751,10 +844,13 @@ class Tasks(Service):
             self._run_next(borrowed, None, now, out)
         if result is None or borrowed.held is not None:
             return
-        if not borrowed.run:
-            (self.borrowing.release if result.error else self.borrowing.linger)(borrowed, now, out)
-        elif not result.error:
-            self._send_ahead(borrowed, min(result.room, MAX_AHEAD), now, out)
+        if borrowed.run:
+            if not result.error:
+                self._send_ahead(borrowed, min(result.room, MAX_AHEAD), now, out)
+        elif result.error:
+            self.borrowing.release(borrowed, now, out)
+        else:
+            self.borrowing.linger(borrowed, now, out)
 
     def _send_ahead(self, borrowed: BorrowedLease, room: int, now: Instant, out: Outbox) -> None:
         """Send queued tasks to the lender's backlog (`lender/backlog.py`). Stop at the first that cannot go there."""
@@ -767,11 +863,12 @@ class Tasks(Service):
     def _take_back(self, task: Task, now: Instant, out: Outbox) -> None:
         """Requeue a task that was sent ahead and never started. It does not count as an attempt."""
         self._step(task, TaskState.QUEUED, out, why="given back unstarted")
-        task.attempt, task.attempts, task.on = 0, (), None
+        task.attempt = 0
+        task.attempts = ()
+        task.on = None
         task.run = task.lender = task.at = task.agent = ""
         self._enqueue(task, now)
-        self._store.save(task, now)
-        self.changed(task, now, out)
+        self._save(task, now, out)
 
     def _again(
         self,
@@ -799,10 +896,11 @@ class Tasks(Service):
             self._cut_off.pop(task.id, None)
             task.on = None
         live = self._store.live(task)
-        live.permille, live.note, task.not_before_ms = 0, "", wall_ms + delay // MILLISECOND
+        live.permille = 0
+        live.note = ""
+        task.not_before_ms = wall_ms + delay // MILLISECOND
         self._enqueue(task, now, delay)
-        self._store.save(task, now)
-        self.changed(task, now, out)
+        self._save(task, now, out)
 
     def _useless(self, task: Task) -> str:
         if task.lost >= MAX_LOST:
@@ -811,11 +909,9 @@ class Tasks(Service):
             return LEASE_ENDED
         if task.budget.micro_usd_left == 0:
             return Coded(task.budget.limit_code, "it has no money left for another attempt")
-        return (
-            Coded(Code.OUT_OF_TOKENS, "it has no tokens left for another attempt")
-            if task.budget.tokens_left == 0
-            else ""
-        )
+        if task.budget.tokens_left == 0:
+            return Coded(Code.OUT_OF_TOKENS, "it has no tokens left for another attempt")
+        return ""
 
     # the end of a task
 
@@ -834,26 +930,33 @@ class Tasks(Service):
     def _end(
         self, task: Task, state: TaskState, error: str, now: Instant, out: Outbox, logged: str = REPORTED
     ) -> None:
-        wall_ms = self._context.wall_ms(now)
-        live = self._store.live(task)
-        task.lines, task.permille, task.note = live.lines(), live.permille, live.note
-        if state is not TaskState.DONE:  # for a DONE task, the result lists the delivered remarks
-            task.heard = tuple(remark.id for remark in task.remarks if remark.id in (*live.heard, *task.heard))
-        self._step(task, state, out, **({"why": logged[:SUMMARY]} if error else {}))
-        task.leave(error or state.lower(), task.finished_ms or wall_ms)
-        task.prompt = task.turn.whole_prompt if task.turn.conversation_id else ""
-        task.error, task.error_code = str(error), code_in(error)
-        task.ended_ms, task.input, task.given, task.chat = wall_ms, b"", None, None
-        task.news = b""
-        task.revision += 1
+        self._keep_progress(task, state)
+        if error:
+            self._step(task, state, out, why=logged[:SUMMARY])
+        else:
+            self._step(task, state, out)
+        task.close(error, self._context.wall_ms(now))
         self._context.timers.cancel(("deadline", task.id))
         self._context.counters[f"tasks_{state.lower()}"] += 1
         self._store.save(task, now)
         self.count_attempt(task, NO_USAGE, now)
         if task.remarks and self.on_end is not None:
             self.on_end(task, now, out)
-        children = [child for child in self._store.all_active() if child.parent == task.id] if task.subtasks else []
-        for child in sorted(children, key=lambda child: child.state is TaskState.RUNNING):  # none takes a freed agent
-            self.terminate(child, TaskState.CANCELLED, ORPHANED, now, out)
+        if task.subtasks:
+            self._cancel_subtasks(task, now, out)
         out.notify(TaskEnded(task))
         self.waiters.changed(task, now, out)
+
+    def _keep_progress(self, task: Task, state: TaskState) -> None:
+        """Copy into the record what a task that ends in `state` has only in memory."""
+        live = self._store.live(task)
+        task.lines = live.lines()
+        task.permille = live.permille
+        task.note = live.note
+        if state is not TaskState.DONE:  # for a DONE task, the result lists the delivered remarks
+            task.heard = tuple(remark.id for remark in task.remarks if remark.id in (*live.heard, *task.heard))
+
+    def _cancel_subtasks(self, task: Task, now: Instant, out: Outbox) -> None:
+        children = [child for child in self._store.all_active() if child.parent == task.id]
+        for child in sorted(children, key=lambda child: child.state is TaskState.RUNNING):  # none takes a freed agent
+            self.terminate(child, TaskState.CANCELLED, ORPHANED, now, out)

@@ -153,28 +153,42 @@ class DiskQuota(Service):
         return (KEEP_MIB if pool is None else pool.keep_mib) * MIB // HISTORY_SHARE
 
     def _trim(self, changed: KeptChanged, now: Instant, out: Outbox) -> None:
-        lender, heir_of = self._lender, self._context.heir_of
-        key = heir_of(changed.borrower), changed.type
-        histories, drafts = lender.conversations.of_pool(*key), lender.drafts.of_pool(*key)
-        copies = [copy for copy in self._copies.values() if (heir_of(copy.borrower), copy.type) == key]
+        """Bring what a borrower keeps in a pool below its limit. Conversations get the room first, then copies."""
+        heir_of = self._context.heir_of
+        borrower = heir_of(changed.borrower)
+        copies = [
+            one for one in self._copies.values() if (heir_of(one.borrower), one.type) == (borrower, changed.type)
+        ]
+        roots, room = self._trim_conversations(borrower, changed.type, out)
+        if changed.replaced and not any(changed.replaced in copy.roots for copy in copies):
+            roots.append(changed.replaced)  # its turn was removed or trimmed, so no later deletion would name it
+        roots += self._trim_copies(copies, room - self._lender.results.size(borrower, changed.type), now)
+        if roots and not self._excess:
+            self._context.timers.set(self.name, now + DELETE_WITHIN, self._delete_excess)
+        self._excess += roots
+
+    def _trim_conversations(self, borrower: PeerId, type_: str, out: Outbox) -> tuple[list[bytes], int]:
+        """End the idle histories and drafts that do not fit. Return their roots, and the room that is left."""
+        lender = self._lender
+        histories, drafts = lender.conversations.of_pool(borrower, type_), lender.drafts.of_pool(borrower, type_)
         busy = {one.conversation for one in drafts if one.waits or lender.roster.has_turn(*one.key)}
-        room = self._room(changed.type) - sum(one.size for one in drafts if one.conversation in busy)
-        idle = [one for one in drafts if one.conversation not in busy]
-        kept: list[Conversation | Draft] = [*histories, *idle]
+        room = self._room(type_) - sum(one.size for one in drafts if one.conversation in busy)
+        kept: list[Conversation | Draft] = [*histories, *(one for one in drafts if one.conversation not in busy)]
         old, room = _beyond(room, kept)
         lender.conversations.end([one for one in old if isinstance(one, Conversation)], out)
         lender.drafts.end([one for one in old if isinstance(one, Draft)], out)
-        roots = [one.state if isinstance(one, Conversation) else one.changes for one in old]
-        if changed.replaced and not any(changed.replaced in copy.roots for copy in copies):
-            roots.append(changed.replaced)  # its turn was removed or trimmed, so no later deletion would name it
-        cached = _beyond(room - lender.results.size(*key), copies)[0] + copies[:-MAX_COPIES]
-        cached += [copy for copy in copies if copy.ends_ms <= self._context.wall_ms(now)]
-        for copy in cached:
-            if copy.run in self._copies and copy.run not in lender.roster.runs:
-                roots += self._copies.pop(copy.run).roots
-        if not self._excess and any(roots):
-            self._context.timers.set(self.name, now + DELETE_WITHIN, self._delete_excess)
-        self._excess += filter(None, roots)
+        roots = (one.state if isinstance(one, Conversation) else one.changes for one in old)
+        return list(filter(None, roots)), room
+
+    def _trim_copies(self, copies: list[Copy], room: int, now: Instant) -> list[bytes]:
+        """Forget the copies that do not fit, are too many or have expired. Return their roots."""
+        too_large, _ = _beyond(room, copies)
+        expired = [copy for copy in copies if copy.ends_ms <= self._context.wall_ms(now)]
+        roots: list[bytes] = []
+        for copy in (*too_large, *copies[:-MAX_COPIES], *expired):
+            if copy.run in self._copies and copy.run not in self._lender.roster.runs:
+                roots += filter(None, self._copies.pop(copy.run).roots)
+        return roots
 
     def _delete_excess(self, now: Instant, out: Outbox) -> None:
         roots, self._excess = self._excess, []

@@ -235,42 +235,55 @@ class Removals(Service):
                 self._store.save(whole, now)
 
     def _requests_for(self, removal: _Removal, tasks: list[Task], now: Instant) -> Iterator[Request]:
-        """Yield the requests for these tasks. A lender keeps a conversation while she has a part in another turn."""
-
-        def request(lender: PeerId, name: str, ids: Iterable[str], conversations: Iterable[str]) -> Request:
-            asked = DeleteCopies(self._context.rng.bytes(16), tuple(ids), tuple(dict.fromkeys(conversations)))
-            return Request(lender, name, asked, self._context.wall_ms(now))
-
-        ids = dict.fromkeys(task.id for task in tasks)
-        yield request(HERE, "", ids, ())
+        """Yield the requests to all nodes that have copies of these tasks, this node first."""
+        ids = list(dict.fromkeys(task.id for task in tasks))
+        yield self._request(HERE, "", ids, (), now)
         if removal.only_here:
             return
         queen = self._context.successors().get(self._context.me.peer)
-        handed = {task.id for task in tasks if queen and self._context.backup() and _is_handed_over(task, removal)}
-        if queen and handed:
-            yield request(queen, f"the queen {queen[-8:]}", sorted(handed), ())
-        if any(task.id not in handed and (queen or (task.copied and self._context.backup())) for task in tasks):
-            removal.warnings.append("the queen and the lenders keep their copies: run this on the queen's node too")
+        yield from self._ask_queen(removal, tasks, queen, now)
         named = tuple(dict.fromkeys(map(_conversation, tasks))) if removal.withdraws else ()
         for peer in self._backups():
-            yield replace(request(peer, _backup_name(peer), ids, ()), whole=named)
-        withdraws = removal.withdraws and queen is None
-        reviewed = {} if withdraws else {_conversation(task): task for task in tasks if task.is_open}
-        for task in reviewed.values():
-            removal.warnings.append(f"the change of task {task.id[:8]} waits for a review, so {task.at} keeps it")
+            yield replace(self._request(peer, _backup_name(peer), ids, (), now), whole=named)
+        if removal.withdraws and queen is None:
+            yield from self._ask_lenders(tasks, set(ids), now)
+        else:
+            yield from self._ask_lenders(_without_open_reviews(removal, tasks), set(ids), now)
+
+    def _ask_queen(
+        self, removal: _Removal, tasks: list[Task], queen: PeerId | None, now: Instant
+    ) -> Iterator[Request]:
+        """Yield the request to the queen who has replaced this node. Warn of the copies that only a queen removes."""
+        is_backup = self._context.backup() is not None
+        handed = set[str]()
+        if queen and is_backup:
+            handed = {task.id for task in tasks if _is_handed_over(task, removal)}
+        if queen and handed:
+            yield self._request(queen, f"the queen {queen[-8:]}", sorted(handed), (), now)
+        rest = [task for task in tasks if task.id not in handed]
+        if any(queen or (is_backup and task.copied) for task in rest):
+            removal.warnings.append("the queen and the lenders keep their copies: run this on the queen's node too")
+
+    def _ask_lenders(self, tasks: list[Task], removed: set[str], now: Instant) -> Iterator[Request]:
+        """Yield a request to each lender. She keeps a conversation while she has a part in a turn that stays."""
         talks = dict.fromkeys(_conversation(task) for task in tasks if not task.batch)
-        others = (turn for id_ in talks for turn in self._turns(id_) if turn.id not in ids)
+        others = (turn for id_ in talks for turn in self._turns(id_) if turn.id not in removed)
         staying = {(lender, _conversation(turn)) for turn in others for lender in self._lenders(turn)}
         by_lender: dict[PeerId, list[Task]] = {}
         names: dict[PeerId, str] = {}
         for task in tasks:
-            if _conversation(task) not in reviewed:
-                names |= (lenders := self._lenders(task))
-                for lender in lenders:
-                    by_lender.setdefault(lender, []).append(task)
+            for lender, name in self._lenders(task).items():
+                names[lender] = name
+                by_lender.setdefault(lender, []).append(task)
         for lender, own in by_lender.items():
             whole = (id_ for id_ in map(_conversation, own) if (lender, id_) not in staying)
-            yield request(lender, names[lender], (task.id for task in own), whole)
+            yield self._request(lender, names[lender], (task.id for task in own), whole, now)
+
+    def _request(
+        self, peer: PeerId, name: str, ids: Iterable[str], conversations: Iterable[str], now: Instant
+    ) -> Request:
+        asked = DeleteCopies(self._context.rng.bytes(16), tuple(ids), tuple(dict.fromkeys(conversations)))
+        return Request(peer, name, asked, self._context.wall_ms(now))
 
     def _backups(self) -> Iterator[PeerId]:
         """Yield the nodes of this swarm that may have copies. An earlier queen may become a backup again."""
@@ -372,6 +385,14 @@ def _is_handed_over(task: Task, removal: _Removal) -> bool:
     if removal.withdraws:  # the user has named its conversation
         return task.code != Code.QUEEN_REPLACED
     return task.state is TaskState.DONE and not task.copied
+
+
+def _without_open_reviews(removal: _Removal, tasks: list[Task]) -> list[Task]:
+    """Leave out the conversations whose change waits for a review, with a warning for each."""
+    reviewed = {_conversation(task): task for task in tasks if task.is_open}
+    for task in reviewed.values():
+        removal.warnings.append(f"the change of task {task.id[:8]} waits for a review, so {task.at} keeps it")
+    return [task for task in tasks if _conversation(task) not in reviewed]
 
 
 def _ended(task: Task) -> Task:

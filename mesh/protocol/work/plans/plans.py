@@ -126,44 +126,69 @@ class Plans(Service):
     # running
 
     def _run(self, request_id: int, operation: RunPlan, now: Instant, out: Outbox) -> None:
-        before, source = self._plans.get(operation.name), operation.source or ""
-        is_same = before is not None and (before.source == source or self._has_moved(before, operation))
-        if before is not None and before.open and not is_same:
+        before = self._plans.get(operation.name)
+        is_same = before is not None and self._is_same(before, operation)
+        plan, tasks, new = self._draft(operation, now)
+        again: dict[str, str] = {}
+        dropped: list[Step] = []
+        if before is not None:
+            again = self._why_again(before, plan, new, now)
+            kept = {task.id for task in tasks} | {step.task for step in plan.steps}
+            dropped = [step for step in before.steps if step.task not in kept]
+            if is_same and not before.is_done:
+                self._carry_costs(before, plan, kept)
+        if not operation.dry_run:
+            self._start(plan, new, dropped, now, out)
+        row = self._row(plan)
+        row["new"] = [task.name for task in new]
+        row["again"] = again
+        self._answers.reply(request_id, row, now, out)
+
+    def _is_same(self, before: Plan, operation: RunPlan) -> bool:
+        """Return True if the request runs this plan again. Raises Refused if it would replace one that runs."""
+        if before.source == (operation.source or "") or self._has_moved(before, operation):
+            return True
+        if before.open:
             message = f"a plan {operation.name} from another file is running: give this one another name"
             raise Refused(FailureKind.REJECTED, message)
+        return False
+
+    def _draft(self, operation: RunPlan, now: Instant) -> tuple[Plan, list[Task], list[Task]]:
+        """Return the plan, the task of each step, and those of them that are new. Nothing is queued."""
         most = None if operation.max_usd is None else micro_usd(operation.max_usd)
         if most is not None and len(operation.steps) > MAX_SHARING:
             raise Refused(FailureKind.USAGE, f"at most {MAX_SHARING} steps can share max_usd: give each its own")
         tasks, new = self._submission.plan_tasks(operation.name, operation.steps, most, now)
         plan = Plan(
-            name=operation.name, source=source, started_ms=self._context.wall_ms(now), steps=[], max_micro_usd=most
+            name=operation.name,
+            source=operation.source or "",
+            started_ms=self._context.wall_ms(now),
+            steps=[],
+            max_micro_usd=most,
+            node=self._context.me.peer,
         )
-        plan.node = self._context.me.peer
         for given, task in zip(operation.steps, tasks, strict=True):
             step = Step(name=given.name, task=task.id, type=task.type, needs=given.needs, merge=given.merge)
             step.repository = task.origin if task.repo else ""
             plan.steps.append(step)
             self._note_end(step, task)
         plan.warnings = tuple(unchecked_branches(tasks))
-        again = {} if before is None else self._why_again(before, plan, new, now)
-        kept = {task.id for task in tasks} | {step.task for step in plan.steps}
-        dropped = [step for step in (before.steps if before else ()) if step.task not in kept]
-        if before is not None and is_same and not before.is_done:
-            earlier = [*dropped, *(step for step in before.unsettled if step.task not in kept)]
-            plan.unsettled = tuple(step for step in earlier if self._budgets.reserved_by(step))
-            settled = (step for step in earlier if not self._budgets.reserved_by(step))
-            plan.earlier_micro_usd = before.earlier_micro_usd + sum(map(self._budgets.spent_by, settled))
-        if not operation.dry_run:
-            self._open[plan.name] = {step.task: step for step in plan.open}
-            for task in new:
-                self._tasks.add(task, now, out)
-            self._stop(dropped, "its plan was run again without it", now, out)
-            self._save(plan, now, out)
-            self._tasks.may_begin(now, out)
-        row = self._row(plan)
-        row["new"] = [task.name for task in new]
-        row["again"] = again
-        self._answers.reply(request_id, row, now, out)
+        return plan, tasks, new
+
+    def _carry_costs(self, before: Plan, plan: Plan, kept: set[str]) -> None:
+        """Count in a new run what the steps that it does not keep have spent, and have reserved."""
+        earlier = [step for step in (*before.steps, *before.unsettled) if step.task not in kept]
+        plan.unsettled = tuple(step for step in earlier if self._budgets.reserved_by(step))
+        settled = (step for step in earlier if not self._budgets.reserved_by(step))
+        plan.earlier_micro_usd = before.earlier_micro_usd + sum(map(self._budgets.spent_by, settled))
+
+    def _start(self, plan: Plan, new: list[Task], dropped: list[Step], now: Instant, out: Outbox) -> None:
+        self._open[plan.name] = {step.task: step for step in plan.open}
+        for task in new:
+            self._tasks.add(task, now, out)
+        self._stop(dropped, "its plan was run again without it", now, out)
+        self._save(plan, now, out)
+        self._tasks.may_begin(now, out)
 
     def _has_moved(self, before: Plan, operation: RunPlan) -> bool:
         """Return True if a plan has the same steps on the same repositories, and an earlier queen has run it last."""
