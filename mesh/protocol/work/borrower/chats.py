@@ -42,14 +42,14 @@ def _whole(id_: str, store: TaskStore) -> Task | None:
     return None if (found := store.get(id_)) is None else store.whole(found)
 
 
-def _unheard(turn: Task | None, store: TaskStore, now: Instant) -> Iterator[Words]:
+def _unheard(task: Task | None, store: TaskStore, now: Instant) -> Iterator[Words]:
     """Yield the prompts that no model has answered, the newest first. The adapter drops those that its agent got."""
-    if turn is not None and turn.prompt == CHECK and turn.check is not None and turn.check.exit_status:
-        yield Words(turn.id, f"I have run the project's check, and it failed. Its output:\n{turn.check.output}")
-    while turn is not None and (turn.turn.may_be_unheard or turn.prompt == CHECK):
-        if turn.prompt != CHECK:
-            yield Words(turn.id, turn.prompt, turn.attachments if store.has_files(turn, now) else ())
-        turn = _whole(turn.continues, store)
+    if task is not None and task.prompt == CHECK and task.check is not None and task.check.exit_status:
+        yield Words(task.id, f"I have run the project's check, and it failed. Its output:\n{task.check.output}")
+    while task is not None and (task.turn.may_be_unheard or task.prompt == CHECK):
+        if task.prompt != CHECK:
+            yield Words(task.id, task.prompt, task.attachments if store.has_files(task, now) else ())
+        task = _whole(task.continues, store)
 
 
 def _passed(last: Task, task: Task, tree: str | None) -> Check | None:

@@ -395,8 +395,10 @@ class ReceivedOffers:
         if not lacking:
             return ""
         needs = ", ".join(dict.fromkeys(lacking))
-        way_out = "; --no-settings leaves out your personal files" * (Feature.PERSONAL in lacking)
-        return f"this task needs {needed_for(*lacking)} at {self._names(old)} (features: {needs}){way_out}"
+        why = f"this task needs {needed_for(*lacking)} at {self._names(old)} (features: {needs})"
+        if Feature.PERSONAL in lacking:
+            why += "; --no-settings leaves out your personal files"
+        return why
 
     def refusal(self, want: Requirements, now: Instant) -> Failure | None:
         """Return a failure if such a task could never run. A node that still awaits offers assumes that it can."""

@@ -181,10 +181,11 @@ class Reservations(Service):
         if not order.got:
             why = "; ".join(order.refusals) or self._borrowing.why_waiting(order.want)
             message = f"no agent of type {wanted.type} is available: {why}"
-            advice = ". --within books the best offer" * order.offered
+            if order.offered:
+                message += ". --within books the best offer"
             wait_s = min(order.waits_s, default=None if order.refusals else 0)
             retry_after_s = None if wait_s is None else max(1.0, wait_s)
-            outcome = Failure(kind=FailureKind.REJECTED, message=message + advice, retry_after_s=retry_after_s)
+            outcome = Failure(kind=FailureKind.REJECTED, message=message, retry_after_s=retry_after_s)
         out.reply(order.request_id, outcome)
         out.notify(AgentsMayBeFree())
 

@@ -86,7 +86,9 @@ class Entitlement:
                         Code.POOL_NAMES_NOBODY,
                         f"the pool {pool.type} names {name}, but {self._why_nobody(name, pool)}",
                     )
-            for swarm in self._context.others() if "*" in pool.lend_to else ():
+            if "*" not in pool.lend_to:
+                continue
+            for swarm in self._context.others():
                 if (why := self.blocks.why_distrusted(swarm)) and not (
                     self.is_blocked(swarm) or self.is_named(swarm, pool.lend_to)
                 ):

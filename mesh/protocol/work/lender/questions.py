@@ -86,8 +86,9 @@ class Questions:
     def linked(self, peer: PeerId, now: Instant, out: Outbox) -> None:
         """Resend the open questions to `peer`, since its previous link may have lost them."""
         for name, questions in self._open.items():
-            for question in questions.values() if borrower_of(name) == peer else ():
-                self._send(peer, question, now, out)
+            if borrower_of(name) == peer:
+                for question in questions.values():
+                    self._send(peer, question, now, out)
 
     def close(self, run: Run) -> None:
         """Drop the open questions of a run that has ended or moved away."""

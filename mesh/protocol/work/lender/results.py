@@ -115,8 +115,9 @@ class Results:
         if lines is not None:
             size += sum(len(line.text) for line in lines.lines)
         self._put(name, kept := KeptResult(peer, self._context.wall_ms(now), result, moved, type_, size, lines))
-        for oldest in list(self.of(peer))[:-MAX_RESULTS] if len(self._kept) > MAX_RESULTS else ():
-            self._forget(oldest)
+        if len(self._kept) > MAX_RESULTS:
+            for oldest in list(self.of(peer))[:-MAX_RESULTS]:
+                self._forget(oldest)
         for root in kept.roots:
             self._files.offer(root, peer)
 

@@ -33,7 +33,9 @@ class MoveRetries(Service):
         self._departures = departures
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
-        for move in self._moves.all() if carrier_of(link.address) else ():
+        if not carrier_of(link.address):
+            return
+        for move in self._moves.all():
             if move.destination == link.peer and move.work is not None:
                 self._context.timers.set(("retry", move.id), now, partial(self._ended, move, move.work))
 

@@ -305,7 +305,7 @@ def _judge(comparison: Comparison, one: Candidate, checks: list[Task]) -> None:
     if whole.code == Code.NO_SANDBOX:
         comparison.no_sandbox = "".join(gaps_in("error", Code.NO_SANDBOX, whole.error)) or whole.error
         one.verdict = {True: Verdict.PASSED, False: Verdict.FAILED, None: Verdict.NOT_RUN}[one.claimed]
-        one.why = "its lender has not run this check" * (one.claimed is None)
+        one.why = "its lender has not run this check" if one.claimed is None else ""
     elif whole.state is TaskState.DONE:
         one.verdict = Verdict.PASSED if checks[-1].state is TaskState.DONE else Verdict.OWN_TESTS
     elif whole.check is None:
@@ -338,4 +338,6 @@ def _why_none(task: Task, comparison: Comparison) -> str:
         return f"there is no result to check: {first.why}"
     why = "no attempt has a change that passes the check" if comparison.candidates[1:] else "it fails the check"
     claims = {one.claimed for one in comparison.candidates if one.verdict is Verdict.FAILED}
-    return why + f". If your sandbox lacks something: {EQUIP}, then {check_again}" * (claims == {True})
+    if claims == {True}:
+        why += f". If your sandbox lacks something: {EQUIP}, then {check_again}"
+    return why

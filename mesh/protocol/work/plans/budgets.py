@@ -41,8 +41,9 @@ class Budgets:
             elif not step.merge:
                 beside += 1
         if (free := free - reserved) < LEAST_MICRO_USD:
-            held = f", of which {dollars(reserved)} is reserved for attempts that have not reported" * bool(reserved)
-            used = f"its plan has used up its {dollars(plan.max_micro_usd)}{held}"
+            used = f"its plan has used up its {dollars(plan.max_micro_usd)}"
+            if reserved:
+                used += f", of which {dollars(reserved)} is reserved for attempts that have not reported"
             return f"{used}: raise max_usd, and run it again"
         task.max_micro_usd = min(task.max_micro_usd or free, max(LEAST_MICRO_USD, free // beside))
         return ""

@@ -100,7 +100,9 @@ class Checks(Service):
 
     def _on_started(self, started: CheckerStarted, now: Instant, out: Outbox) -> None:
         checks, self._unconfirmed = self._unconfirmed, []
-        for check in checks if started.problem else ():
+        if not started.problem:
+            return
+        for check in checks:
             error = frozen("error", Code.NO_SANDBOX, started.problem)  # an older backup may take over, and read it
             self._tasks.terminate(check, TaskState.FAILED, error, now, out)
 

@@ -24,7 +24,9 @@ def unchecked_branches(steps: Sequence[Task]) -> Iterator[str]:
         branch, runs = f"the branch in {last.repository or 'its repository'}", _commands(last)
         skipped = [one.label for one in earlier if not one.merges and not _commands(one) <= runs]
         if skipped and not (last.merges and runs):
-            names = ", ".join(skipped[:NAMED]) + " and others" * (len(skipped) > NAMED)
+            names = ", ".join(skipped[:NAMED])
+            if len(skipped) > NAMED:
+                names += " and others"
             yield f"{branch} is not checked as a whole: its last step {last.label} does not run the check of {names}"
         elif not runs:
             yield f"{branch} is not checked: none of its steps has a check"

@@ -96,14 +96,14 @@ class ConversationList(Service):
         after = 0 if operation.after is None else self._answers.find(operation.after).number
         rows: list[results.Turn] = []
         room = TURNS_BYTES
-        for turn in reversed(turns):
-            if turn.number <= after or room < 0:
+        for task in reversed(turns):
+            if task.number <= after or room < 0:
                 break
-            whole = (self._store.whole(turn) if operation.results else None) or turn
+            whole = (self._store.whole(task) if operation.results else None) or task
             rows.append(
-                {**self._answers.row(whole, now, results=operation.results), "prompt": turn.turn.whole_prompt}
+                {**self._answers.row(whole, now, results=operation.results), "prompt": task.turn.whole_prompt}
             )
-            room -= len(whole.value or b"") + len(turn.turn.whole_prompt)
+            room -= len(whole.value or b"") + len(task.turn.whole_prompt)
         result = cast(results.ConversationTurns, self._row(turns, now))
         result["turns"] = rows[::-1]
         requested = (turn for one in requests_of(self._store, turns) for turn in self._store.with_next_turns(one))

@@ -124,7 +124,7 @@ class Steering(Service):
 
     def _known(self, turns: list[Task], id_: str) -> Task | None:
         """Return the turn that already has the remark with this id, if any."""
-        known = self._store.with_key(id_) or next((turn for turn in turns if turn.turn.remark(id_)), None)
+        known = self._store.with_key(id_) or next((task for task in turns if task.turn.remark(id_)), None)
         if known is not None and known.next_turn and known.turn.remark(id_) and id_ not in known.heard:
             return self._store.get(known.next_turn) or known
         return known
@@ -132,7 +132,7 @@ class Steering(Service):
     def _answer(self, request_id: int, operation: TaskAnswer, now: Instant, out: Outbox) -> None:
         turns = self._turns(operation.task)
         task, question = turns[0], self._store.question(turns[0])
-        given = next(((turn, one) for turn in turns if (one := turn.turn.remark(operation.id or ""))), None)
+        given = next(((task, one) for task in turns if (one := task.turn.remark(operation.id or ""))), None)
         if self._consents.is_answered_by(task, operation):
             self._consents.answer(task, operation, now, out)
         elif given is not None:
@@ -179,8 +179,9 @@ class Steering(Service):
             return turn
         self._check(turn, remark)
         turn.remarks, turn.plan = (*turn.remarks, remark), plan
-        for root in remark.attachments if turn.state is TaskState.RUNNING else ():
-            self._files.offer(root, PeerId(turn.lender))
+        if turn.state is TaskState.RUNNING:
+            for root in remark.attachments:
+                self._files.offer(root, PeerId(turn.lender))
         self._store.save(turn, now)
         self._store.commit(now, out)
         self._tell(turn, now, out)

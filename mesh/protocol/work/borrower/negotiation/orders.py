@@ -189,11 +189,12 @@ class BookingOrders(Service):
         said = [f"{name(one.lender)} offers {offer_text(one.window, one.starts_ms - wall_ms)}" for one in quotes]
         said += [f"{name(peer)}: {why}" for peer, why in order.refusals.items()]
         why = "; ".join(said[:NAMED_AT_MOST]) or self._borrowing.why_waiting(_wanted(order.operation))
-        advice = ". To take a later window, give a longer --within" * bool(quotes)
+        if quotes:
+            why += ". To take a later window, give a longer --within"
         late_ms = min((one.starts_ms - order.latest_ms for one in quotes), default=None)
         return Failure(
             kind=FailureKind.REJECTED,
-            message=f"no agent of type {order.operation.type} can be booked for that time: {why}{advice}",
+            message=f"no agent of type {order.operation.type} can be booked for that time: {why}",
             # A fixed time does not come nearer to an offer by waiting.
             retry_after_s=None if late_ms is None or order.operation.at_ms is not None else max(1.0, late_ms / 1000),
         )

@@ -27,5 +27,6 @@ def span_text(ms: int) -> str:
     seconds, parts = round(seconds / step) * step, []
     for unit, length in _UNITS:
         whole, seconds = divmod(seconds, length)
-        parts += [f"{whole}{unit}"] * bool(whole)
+        if whole:
+            parts.append(f"{whole}{unit}")
     return " ".join(parts)

@@ -85,7 +85,10 @@ class Draft(Struct, frozen=True, array_like=True, kw_only=True):
 
     def asked(self, id_: str, text: str) -> Draft:
         """Return the draft with this request added, unless an earlier attempt has added it."""
-        request = Request(id_, text[:MAX_REQUEST] + "…" * (len(text) > MAX_REQUEST), text == self.comment != "")
+        by_owner = bool(text) and text == self.comment
+        if len(text) > MAX_REQUEST:
+            text = text[:MAX_REQUEST] + "…"
+        request = Request(id_, text, by_owner)
         requests = [*self.requests, *([] if request in self.requests else [request])]
         while sum(len(one.text) + 256 for one in requests) > MAX_REQUESTS:
             del requests[1]

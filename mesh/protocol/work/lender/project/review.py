@@ -118,7 +118,8 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
     def _about_withheld(self, *, named: bool) -> str:
         if not (self.check and (paths := self.draft.start.withheld)):
             return ""
-        return "the check ran without the files that agents do not get" + f": {paths}" * named
+        warning = "the check ran without the files that agents do not get"
+        return f"{warning}: {paths}" if named else warning
 
     def _about_base(self, moved: str) -> str:
         if not moved:

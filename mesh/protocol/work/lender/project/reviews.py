@@ -144,7 +144,9 @@ class Reviews(Service):
                 lacking.append(f"the change of task {escaped(conversation[:8])}, which {why}")
         found.sort(key=lambda review: review.decided_ms)
         changes = (change for one in found for change in (*one.draft.start.builds_on, one.accepted))
-        warning = f"the agent started without {', and '.join(lacking[:3])}" + ", and others" * (len(lacking) > 3)
+        warning = f"the agent started without {', and '.join(lacking[:3])}"
+        if len(lacking) > 3:
+            warning += ", and others"
         return Needed(tuple(dict.fromkeys(changes)), warning if lacking else "")
 
     def _has_project(self, draft: Draft, pool: Pool) -> bool:
