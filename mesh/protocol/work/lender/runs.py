@@ -264,19 +264,16 @@ class Runs(Service):
         order, lent, agent = run.order, run.loan, run.loan.agent
         if run.started or run.awaited or not agent.ready:
             return
-        run.started, agent.ready, agent.worked = True, False, True
-        before = self._lender.conversations.held(run.borrower, order.conversation) if order.resumes else None
+        run.started = True
+        agent.ready = False
+        agent.worked = True
         run.confined |= bool(run.pool.knows or agent.pool.knows or order.works_on)
-        start = order.checkpoint or Checkpoint(run.pool.coding_agent)
-        state = start.state or (None if before is None else before.state)
-        turn, choices = self._open_turn(run, now, out), order.choices or Choices()
+        state = self._state_for(run)
+        turn = self._open_turn(run, now, out)
+        choices = order.choices or Choices()
         duration_s = min(order.duration_s, run.pool.max_duration_s, lent.left_s(now))
         words, attended = self._steering.start(run, duration_s, now)
         draft = self._lender.drafts.of_run(run)
-        chat = Chat() if order.chat is None or order.works_on else order.chat  # no borrower skips an owner's check
-        if run.checkpoint is not None:  # it has moved here, and its permit does not cover the other fields
-            chat = Chat(chat.checks)
-        project = order.project if run.pool.runs_commands and order.repo else None  # a variable can run code
         task = RunTask(
             agent=agent.name,
             run=run.name,
@@ -293,7 +290,7 @@ class Runs(Service):
             input_files=order.input_files,
             repo=order.repo,
             conversation=order.conversation,
-            state=state if run.checkpoint is None else None,
+            state=state,
             max_tokens=run.limits.tokens,
             max_micro_usd=run.limits.micro_usd,
             allowed=run.allowed,
@@ -302,9 +299,9 @@ class Runs(Service):
             calls=order.calls,
             saves=turn is not None,
             saves_meanwhile=turn is not None and not turn.private,
-            changes=start.changes or changes_of(order.after),
+            changes=_changes_for(order),
             after=order.after,
-            project=Project(image=draft.start.image) if draft and draft.start.image else project,
+            project=_project_for(run, draft),
             model=choices.model,
             effort=choices.effort or next(iter(run.pool.efforts), ""),
             plan=choices.plan,
@@ -315,10 +312,21 @@ class Runs(Service):
             builds_on=draft.start.builds_on if draft else (),
             personal=order.personal,
             options=order.options,
-            chat=chat,
+            chat=_chat_for(run),
             read_only=order.read_only,
         )
         out.add(Instruct(order=task))
+
+    def _state_for(self, run: Run) -> bytes | None:
+        """Return the root of the history that a run starts with. One that has moved here has it in its copy."""
+        order = run.order
+        if run.checkpoint is not None:
+            return None
+        if order.checkpoint is not None and order.checkpoint.state:
+            return order.checkpoint.state
+        if order.resumes and (before := self._lender.conversations.held(run.borrower, order.conversation)):
+            return before.state
+        return None
 
     def _open_turn(self, run: Run, now: Instant, out: Outbox) -> Turn | None:
         """Persist the run of a coding agent, if its borrower takes checkpoints."""
@@ -458,34 +466,35 @@ class Runs(Service):
     def _refusal(self, lent: LentLease, order: TaskOrder, now: Instant) -> TaskResult | None:
         """Return a result that refuses the order, or None. Repeats the lease's checks, which may be hours old."""
         peer, pool = lent.borrower, lent.agent.pool
-        later = partial(TaskResult, order.run, None, lost=True, trouble=True)
         if not _TASK_ID.fullmatch(order.task):
             return TaskResult(order.run, None, "the id of a task may have only letters, digits, '_', '.' and '-'")
         if stopped := self._why_stopped(peer, order.task):
             return TaskResult(order.run, None, stopped)
         if not self._lender.entitlement.may_keep(lent):
-            return later("this agent is no longer lent to you")
+            return _for_later(order, "this agent is no longer lent to you")
         if (instead := self._lender.reviews.instead(peer, order, pool)) is not None:
             return _fitting(instead)
-        one_at_a_time = pool.coding_agent or pool.works_on
-        if one_at_a_time and order.conversation and self._roster.has_turn(peer, order.conversation):
-            return later(ANOTHER_TURN)  # else that turn could end last, and overwrite the newer history
-        needs_state = order.resumes and (order.checkpoint is None or order.checkpoint.state is None)
-        absent = self._lender.conversations.absent(peer, order.conversation, pool.type) if needs_state else None
-        if absent is not None:
-            return TaskResult(order.run, None, absent.reason) if absent.gone else later(absent.reason)
-        if order.checkpoint is not None and order.checkpoint.coding_agent != (pool.coding_agent or None):
-            return later("its work so far is that of another coding agent")
-        if order.project and order.project.has_commands and not (pool.runs_commands and order.repo):
-            why = f"agents of type {pool.type} run no commands of a project: give --setup '' and --check ''"
-            return TaskResult(order.run, None, why)
-        if lack := unmet_by(pool, order):  # another lender may allow its image
-            return TaskResult(order.run, None, lack, lost=bool(order.image))
+        if refusal := self._turn_refusal(peer, order, pool) or _unfit_refusal(order, pool):
+            return refusal
         if (full := self.over_quota(peer, order, pool)) is not None:
             return full
         if (pause := self._lender.availability.pause(peer, pool, now)) is not None:
-            return later(pause.reason, retry_after_s=UPSTREAM_PAUSE_S)
+            return _for_later(order, pause.reason, UPSTREAM_PAUSE_S)
         return None
+
+    def _turn_refusal(self, peer: PeerId, order: TaskOrder, pool: Pool) -> TaskResult | None:
+        """Return a refusal if the order's conversation cannot go on here now."""
+        one_at_a_time = pool.coding_agent or pool.works_on
+        if one_at_a_time and order.conversation and self._roster.has_turn(peer, order.conversation):
+            return _for_later(order, ANOTHER_TURN)  # else that turn could end last, and overwrite the newer history
+        brings_state = order.checkpoint is not None and order.checkpoint.state is not None
+        if brings_state or not order.resumes:
+            return None
+        if (absent := self._lender.conversations.absent(peer, order.conversation, pool.type)) is None:
+            return None
+        if absent.gone:
+            return TaskResult(order.run, None, absent.reason)
+        return _for_later(order, absent.reason)
 
     def _fetched(self, run: Run, root: bytes, error: str, now: Instant, out: Outbox) -> None:
         self._fetching.remove(run)
@@ -732,6 +741,47 @@ class Runs(Service):
                 owner=owner_of(borrower, order.conversation, order.task),
             )
             out.add(Instruct(order=expected))
+
+
+def _changes_for(order: TaskOrder) -> bytes | None:
+    """Return the root of the changes that a run starts with: of an earlier attempt, or else of earlier tasks."""
+    if order.checkpoint is not None and order.checkpoint.changes:
+        return order.checkpoint.changes
+    return changes_of(order.after)
+
+
+def _project_for(run: Run, draft: Draft | None) -> Project | None:
+    if draft is not None and draft.start.image:
+        return Project(image=draft.start.image)
+    if run.pool.runs_commands and run.order.repo:  # else not even its variables, which can run code
+        return run.order.project
+    return None
+
+
+def _chat_for(run: Run) -> Chat:
+    order = run.order
+    if order.chat is None or order.works_on:  # no borrower skips an owner's check
+        return Chat()
+    if run.checkpoint is not None:  # it has moved here, and its permit does not cover the other fields
+        return Chat(order.chat.checks)
+    return order.chat
+
+
+def _for_later(order: TaskOrder, why: str, retry_after_s: int = 0) -> TaskResult:
+    """Return a refusal that does not count against the task."""
+    return TaskResult(order.run, None, why, lost=True, trouble=True, retry_after_s=retry_after_s)
+
+
+def _unfit_refusal(order: TaskOrder, pool: Pool) -> TaskResult | None:
+    """Return a refusal if the pool cannot do what the order asks for."""
+    if order.checkpoint is not None and order.checkpoint.coding_agent != (pool.coding_agent or None):
+        return _for_later(order, "its work so far is that of another coding agent")
+    if order.project and order.project.has_commands and not (pool.runs_commands and order.repo):
+        why = f"agents of type {pool.type} run no commands of a project: give --setup '' and --check ''"
+        return TaskResult(order.run, None, why)
+    if lack := unmet_by(pool, order):  # another lender may allow its image
+        return TaskResult(order.run, None, lack, lost=bool(order.image))
+    return None
 
 
 def _own_limit(run: Run) -> str:
