@@ -397,10 +397,10 @@ class ConversationTurns(ConversationInfo):
 
 
 class ExportedConversation(TypedDict):
-    """A new conversation of your own Claude Code or Codex, with the messages of one at a lender."""
+    """A new conversation of your own coding agent, with the messages of one at a lender."""
 
     conversation: str
-    program: Annotated[str, _doc("claude or codex")]
+    program: Annotated[str, _doc("the name of its preset")]
     session: Annotated[str, _doc("its id in that program")]
     file: str
     messages: int

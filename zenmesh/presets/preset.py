@@ -54,6 +54,7 @@ class Dialect:
     rewinds: bool = False  # `session/cancel` drops the whole turn from its history, so it is killed instead
     resumes_anywhere: bool = False  # it finds a session from any directory, so one may begin in a subdirectory
     session_meta: Json = field(default_factory=dict)  # the `_meta` of `session/new`
+    tool_meta: Json = field(default_factory=dict)  # the `_meta` of each tool of the adapter's MCP server
     prompt_last: bool = False  # the prompt's text goes after the attachments
     pdf: Literal["resource", "image", "file"] = "resource"  # the block for a PDF; "file" only names its path
     noise: str = ""  # a regular expression for chunks of a message that are not for the user

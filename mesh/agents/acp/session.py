@@ -196,7 +196,7 @@ class Session:
         tools = project_tools() if record.project_tools else {}
         if record.memory_prefix:
             tools |= memory_tools(record.memory_prefix)
-        return self._stack.enter_context(serving(tools))
+        return self._stack.enter_context(serving(tools, self.agent.dialect.tool_meta))
 
     async def _load(self, record: Record, work: str, servers: list[McpServer]) -> Opened | None:
         """Load the session, or return None. Drop from `record.heard` the messages that its history lacks."""

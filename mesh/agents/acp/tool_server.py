@@ -50,10 +50,10 @@ def project_tools() -> dict[str, Tool]:
 
 
 @contextmanager
-def serving(tools: Mapping[str, Tool]) -> Iterator[schema.HttpMcpServer]:
-    """Serve `tools` in this block, and yield the address for the agent. It needs a running event loop."""
+def serving(tools: Mapping[str, Tool], meta: Json) -> Iterator[schema.HttpMcpServer]:
+    """Serve `tools`, each with this `_meta`, and yield the address for the agent. It needs a running event loop."""
     loop = asyncio.get_running_loop()
-    with _Server(tools) as server:
+    with _Server(tools, meta) as server:
         loop.add_reader(server, server.handle_request)
         try:
             url = f"http://127.0.0.1:{server.server_address[1]}/mcp"
@@ -68,9 +68,9 @@ class _Server(ThreadingTCPServer):
     request_queue_size = 64  # a model may call many tools at once
     timeout = 0  # `handle_request` must not block the event loop
 
-    def __init__(self, tools: Mapping[str, Tool]) -> None:
+    def __init__(self, tools: Mapping[str, Tool], meta: Json) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
-        self.tools = tools
+        self.tools, self.meta = tools, meta
         self.authorization = f"Bearer {secrets.token_hex(16)}"
 
     def verify_request(self, request: object, client_address: Any) -> bool:
@@ -117,7 +117,7 @@ class _Handler(BaseHTTPRequestHandler):
         elif "id" not in request:  # a notification
             self._send(HTTPStatus.ACCEPTED)
         else:
-            result = _result(self.server.tools, request)
+            result = _result(self.server.tools, self.server.meta, request)
             outcome = {"error": _NO_SUCH_METHOD} if result is None else {"result": result}
             self._send(HTTPStatus.OK, json.dumps({"jsonrpc": "2.0", "id": request["id"], **outcome}).encode())
 
@@ -129,7 +129,7 @@ class _Handler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
 
-def _result(tools: Mapping[str, Tool], request: Json) -> Json | None:
+def _result(tools: Mapping[str, Tool], meta: Json, request: Json) -> Json | None:
     match request:
         case {"method": "initialize", "params": {"protocolVersion": wanted}}:
             return {
@@ -140,7 +140,7 @@ def _result(tools: Mapping[str, Tool], request: Json) -> Json | None:
         case {"method": "ping"}:
             return {}
         case {"method": "tools/list"}:
-            return {"tools": [_described(name, tool) for name, tool in tools.items()]}
+            return {"tools": [_described(name, tool) | {"_meta": meta} for name, tool in tools.items()]}
         case {"method": "tools/call", "params": {"name": str(name)} as call} if name in tools:
             try:
                 text, failed = tools[name].run(**_checked(tools[name], call.get("arguments") or {})), False
@@ -156,7 +156,6 @@ def _described(name: str, tool: Tool) -> Json:
         "description": tool.description,
         "inputSchema": {"type": "object", "properties": tool.required | tool.optional, "required": [*tool.required]},
         "annotations": {"readOnlyHint": not tool.writes},
-        "_meta": {"anthropic/alwaysLoad": True},  # else Claude Code's model must search for the tool first
     }
 
 

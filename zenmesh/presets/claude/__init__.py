@@ -84,6 +84,7 @@ PRESET = Preset(
         saves_each_turn=True,
         resumes_anywhere=True,
         session_meta={"claudeCode": {"options": {"title": SESSION_TITLE}}},
+        tool_meta={"anthropic/alwaysLoad": True},  # else its model must search for the tool first
         prompt_last=True,  # it looks for a command and for @files only in the last block
         plain_form=_plain_form,
         plan_drafts="/home/agent/.claude/plans/",
