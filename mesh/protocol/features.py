@@ -66,6 +66,7 @@ class Feature(StrEnum):
     CHATS = "chats", "0.6", "questions without a check, `/check`, a chat's directory"
     REVOCATIONS = "revocations", "0.7", "revoked tickets"
     PROJECTS = "projects", "0.7", "questions to a project, `--read-only`"
+    SAVED_PROGRESS = "saved-progress", "0.7", "saved progress that outlives its lender"
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # of this node

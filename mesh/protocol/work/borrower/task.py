@@ -223,6 +223,8 @@ class Task(Struct, array_like=True, kw_only=True):
     read_only: bool = False
     commit: str = ""  # of the lender's project, as its agent had it
 
+    saved_progress: Checkpoint | None = None  # the newest checkpoint of a `lines` agent, until the task ends
+
     # questions between projects
     ask: tuple[str, ...] = ()  # the projects that its agent may ask
     consents: tuple[tuple[str, bool], ...] = ()  # the user's answers to the questions of this node, by id
@@ -346,6 +348,8 @@ class Task(Struct, array_like=True, kw_only=True):
         roots += filter(None, (self.best_of.start, self.result_files, self.output_files))
         if self.checkpoint is not None:
             roots += self.checkpoint.roots
+        if self.saved_progress is not None:
+            roots += self.saved_progress.roots
         roots += filter(None, (self.step.unresolved, self.personal))
         if self.turn.may_be_unheard:
             roots += self.attachments
@@ -427,6 +431,7 @@ class Task(Struct, array_like=True, kw_only=True):
         self.input = b""
         self.given = None
         self.chat = None
+        self.saved_progress = None
         self.news = b""
 
     def describe(self) -> None:

@@ -593,8 +593,11 @@ class Tasks(Service):
         if (tools := self._gets_project_tools(task, borrowed.lender, now)) != task.options.project_tools:
             task.options = dataclasses.replace(task.options, project_tools=tools)
         order = task.order(context.wall_ms(now), ahead=bool(borrowed.run))
+        if task.saved_progress and self._direct.knows(borrowed.lender, Feature.SAVED_PROGRESS):  # else it starts anew
+            order = replace(order, checkpoint=order.checkpoint or task.turn.progress_for(borrowed.lender))
         if order.ahead and (works_on or not order.may_wait()):
             return False
+        task.began_with = order.checkpoint
         self._begin_attempt(task, borrowed, now, out)
         self._send_order(task, order, borrowed, now, out)
         self.changed(task, now, out)
@@ -608,7 +611,6 @@ class Tasks(Service):
         task.on = lease.id
         task.epoch = 0
         task.run = f"{task.id}.{task.attempt}-{context.rng.bytes(4).hex()}"
-        task.began_with = task.checkpoint
         task.arrive(borrowed.lender, swarm, lease.agent, context.wall_ms(now))
         task.warn(Code.LENDER_TOO_OLD, self._offers.warning(task, [borrowed.lender]))
         self._store.live(task).question = None

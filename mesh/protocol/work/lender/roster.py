@@ -136,6 +136,7 @@ class Run:
     admitted: Instant = 0
     entry: int = 0  # its number in the lender's history; 0: it has none
     saved: list[Checkpoint] = field(default_factory=list)  # its latest checkpoints, which the borrower may fetch
+    saves_progress: bool = False  # its agent is no coding agent, and its borrower gets checkpoints all the same
     edits: dict[str, tuple[int, int]] = field(default_factory=dict)  # the lines added and removed so far, by path
     checking: bool = False
 

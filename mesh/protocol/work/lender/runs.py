@@ -25,6 +25,7 @@ from mesh.protocol.agent_io import (
     EffectAsked,
     EffectDone,
     ExpectRun,
+    Mode,
     Pool,
     Project,
     RunCall,
@@ -77,6 +78,7 @@ from mesh.protocol.work.messages import (
     TaskResult,
     TaskSteer,
 )
+from mesh.protocol.work.saved_progress import LINES_AGENT, is_progress, lines_agent
 from mesh.protocol.work.senders import Sender, guarded
 from wire.ids import PeerId
 from wire.time import SECOND, Instant
@@ -268,7 +270,9 @@ class Runs(Service):
         agent.ready = False
         agent.worked = True
         run.confined |= bool(run.pool.knows or agent.pool.knows or order.works_on)
+        run.saves_progress = self._saves_progress(run)
         state = self._state_for(run)
+        progress = _progress_for(run)
         turn = self._open_turn(run, now, out)
         choices = order.choices or Choices()
         duration_s = min(order.duration_s, run.pool.max_duration_s, lent.left_s(now))
@@ -298,7 +302,9 @@ class Runs(Service):
             exact_output=bool(order.permit) or self._direct.knows(run.borrower, Feature.BYTES),
             calls=order.calls,
             saves=turn is not None,
-            saves_meanwhile=turn is not None and not turn.private,
+            saves_meanwhile=run.saves_progress or (turn is not None and not turn.private),
+            progress=progress.state,
+            was_here=progress.number > 0,
             changes=_changes_for(order),
             after=order.after,
             project=_project_for(run, draft),
@@ -322,11 +328,16 @@ class Runs(Service):
         order = run.order
         if run.checkpoint is not None:
             return None
-        if order.checkpoint is not None and order.checkpoint.state:
-            return order.checkpoint.state
+        if (start := _coding_checkpoint(order)) and start.state:
+            return start.state
         if order.resumes and (before := self._lender.conversations.held(run.borrower, order.conversation)):
             return before.state
         return None
+
+    def _saves_progress(self, run: Run) -> bool:
+        """Whether the borrower keeps the progress of this run's `lines` agent, and may give it to another lender."""
+        may_leave = run.pool.mode is Mode.LINES and not (run.pool.coding_agent or _is_private(run))
+        return may_leave and run.order.takes_checkpoints and self._direct.knows(run.borrower, Feature.SAVED_PROGRESS)
 
     def _open_turn(self, run: Run, now: Instant, out: Outbox) -> Turn | None:
         """Persist the run of a coding agent, if its borrower takes checkpoints."""
@@ -337,7 +348,7 @@ class Runs(Service):
             conversation=self._lender.conversations.after(run, None, now),
             lease=run.order.lease,
             coding_agent=pool.coding_agent,
-            private=run.confined or (pool.move_to is not None and "*" not in pool.move_to),
+            private=_is_private(run),
             moved=run.moved,
         )
         self._unfinished.open(turn, out)
@@ -487,7 +498,8 @@ class Runs(Service):
         one_at_a_time = pool.coding_agent or pool.works_on
         if one_at_a_time and order.conversation and self._roster.has_turn(peer, order.conversation):
             return _for_later(order, ANOTHER_TURN)  # else that turn could end last, and overwrite the newer history
-        brings_state = order.checkpoint is not None and order.checkpoint.state is not None
+        start = _coding_checkpoint(order)
+        brings_state = start is not None and start.state is not None
         if brings_state or not order.resumes:
             return None
         if (absent := self._lender.conversations.absent(peer, order.conversation, pool.type)) is None:
@@ -551,10 +563,12 @@ class Runs(Service):
     def _run_saved(self, run: Run, notice: RunSaved, now: Instant, out: Outbox) -> None:
         if not self._direct.reaches(run.borrower):
             self._unfinished.keep_lines(run.name, self._output.unacknowledged(run.name), out)
-        if (turn := self._unfinished.get(run.name)) is None or turn.private:
+        turn = self._unfinished.get(run.name)
+        if not run.saves_progress and (turn is None or turn.private):
             return
         number = run.saved[-1].number + 1 if run.saved else 1
-        run.saved.append(Checkpoint(turn.coding_agent, notice.files, notice.state, number))
+        agent = run.pool.coding_agent or lines_agent(run.loan.agent.version)
+        run.saved.append(Checkpoint(agent, notice.files, notice.state, number))
         for root in run.saved[-1].roots:
             self._lender.files.offer(root, run.borrower)
         self._withdraw_saved(run, OFFERED_CHECKPOINTS)
@@ -774,7 +788,7 @@ def _for_later(order: TaskOrder, why: str, retry_after_s: int = 0) -> TaskResult
 
 def _unfit_refusal(order: TaskOrder, pool: Pool) -> TaskResult | None:
     """Return a refusal if the pool cannot do what the order asks for."""
-    if order.checkpoint is not None and order.checkpoint.coding_agent != (pool.coding_agent or None):
+    if (start := _coding_checkpoint(order)) and start.coding_agent != (pool.coding_agent or None):
         return _for_later(order, "its work so far is that of another coding agent")
     if order.project and order.project.has_commands and not (pool.runs_commands and order.repo):
         why = f"agents of type {pool.type} run no commands of a project: give --setup '' and --check ''"
@@ -794,6 +808,23 @@ def _directories(order: TaskOrder) -> list[bytes]:
     saved = [] if order.checkpoint is None else order.checkpoint.roots
     own = order.files, order.input_files, changes_of(order.after), order.personal
     return [root for root in (*own, *saved, *order.attachments) if root is not None]
+
+
+def _is_private(run: Run) -> bool:
+    """Whether the run's state may go only to swarms that its lender names."""
+    return run.confined or (run.pool.move_to is not None and "*" not in run.pool.move_to)
+
+
+def _progress_for(run: Run) -> Checkpoint:
+    """Return the saved progress that a run starts from. It is empty if this agent may not, or cannot, read it."""
+    given = run.order.checkpoint
+    if run.saves_progress and given is not None and given.coding_agent == lines_agent(run.loan.agent.version):
+        return given
+    return Checkpoint(LINES_AGENT)
+
+
+def _coding_checkpoint(order: TaskOrder) -> Checkpoint | None:
+    return None if order.checkpoint is None or is_progress(order.checkpoint) else order.checkpoint
 
 
 def _heard(ended: RunEnded) -> tuple[str, ...]:

@@ -11,6 +11,7 @@ from mesh.protocol.spending import Usage
 from mesh.protocol.work.borrower.attempt import LAST, Attempt
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.messages import Checkpoint, Remark, TaskResult
+from mesh.protocol.work.saved_progress import is_progress
 
 MAX_PROMPT = 32_000  # bytes of its input that an ended turn keeps
 
@@ -34,6 +35,7 @@ class Record(Protocol):
     first_turn: str
     attempts: tuple[Attempt, ...]
     checkpoint: Checkpoint | None
+    saved_progress: Checkpoint | None
     files: bytes | None
     want_files: bool
     result_files: bytes | None
@@ -105,12 +107,15 @@ class Turn:
     def keep_checkpoint(self, new: Checkpoint, number: int, *, lender_has_history: bool = False) -> None:
         """Store a checkpoint whose directories have arrived. Fill its missing parts from the previous checkpoint."""
         task, old = self._task, self._task.checkpoint
+        task.attempts[-1].checkpoint = number
+        if is_progress(new):
+            task.saved_progress = None if task.ended else new
+            return
         if old is not None and old.coding_agent == new.coding_agent:
             new = replace(new, changes=new.changes or old.changes)
             if not lender_has_history:
                 new = replace(new, state=new.state or old.state)
         task.checkpoint = new
-        task.attempts[-1].checkpoint = number
         if task.want_files:
             task.result_files = new.changes or changes_of(task.given)
         if new.state is not None and not task.batch:
@@ -121,12 +126,21 @@ class Turn:
         task, attempt = self._task, self._task.attempt_of(result.run)
         assert attempt is not None, "its lender was given the run"
         task.attempts[-1].checkpoint = LAST
+        if not result.lost:  # the saved progress may be the cause of an error
+            task.saved_progress = None
         if result.checkpoint is not None:
             self.keep_checkpoint(result.checkpoint, LAST, lender_has_history=result.conversation_s > 0)
         elif result.value is not None and not result.error:  # an old lender sends no checkpoint, so ours is stale
             task.checkpoint = None
         if result.conversation_s and (result.checkpoint is not None or task.ended):
             self.stay_with(attempt.lender)
+
+    def progress_for(self, lender: str) -> Checkpoint | None:
+        """Return the saved progress for the next attempt. Its number is 0 unless `lender` had the last one."""
+        saved = self._task.saved_progress
+        if saved is None or self._task.attempts[-1].lender == lender:
+            return saved
+        return replace(saved, number=0)
 
     def start_from(self, earlier: Record) -> None:
         """Start from an earlier turn's checkpoint. Omit its changes if this task's `files` already contain them."""
