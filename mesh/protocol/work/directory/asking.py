@@ -171,7 +171,8 @@ class Asking(Service):
         asker, text = call.asker, call.asked.text.strip()
         if asker is not None and asker.state is not TaskState.RUNNING:
             raise Refused(FailureKind.REJECTED, "this attempt of the task has ended")
-        project, again = self._projects.find(call.asked.project), partial(refusable(self._proceed), request_id, call)
+        project = self._projects.find(call.asked.project, for_task=asker is not None)
+        again = partial(refusable(self._proceed), request_id, call)
         if not self._may_ask(call, project, now, out):
             if asker is not None and now < call.until:
                 self._consents.wait(request_id, asker, call.until, again, now, out)

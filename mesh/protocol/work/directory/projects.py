@@ -75,15 +75,18 @@ class Projects:
         found.sort(key=lambda one: (one.takes_changes, not one.unavailable))
         return sorted({one.name: one for one in found}.values())
 
-    def find(self, name: str) -> OfferedProject:
-        """Return the project of this name, with or without its owner. Raises Refused."""
+    def find(self, name: str, *, for_task: bool = False) -> OfferedProject:
+        """Return the project of this name, with or without its owner. Raises Refused.
+
+        The error names the projects on offer, unless it is `for_task`: a lender may not know them all.
+        """
         projects = {one.name: one for one in self.all()}
         try:
             return projects[full_name(name, projects)]
-        except UsageError as error:
-            raise Refused(FailureKind.USAGE, str(error)) from None
-        except Rejected as error:
-            raise Refused(FailureKind.REJECTED, error.coded_message) from None
+        except (UsageError, Rejected) as error:
+            kind = FailureKind.USAGE if isinstance(error, UsageError) else FailureKind.REJECTED
+            unnamed = f"there is no single project {name!r}: use a name from the list of projects"
+            raise Refused(kind, unnamed if for_task else error.coded_message) from None
 
     def is_named(self, project: OfferedProject, names: Sequence[str] | None) -> bool:
         """Return True if a right names the project. A name without its owner counts only while it is unique."""

@@ -114,7 +114,7 @@ class Requesting(Service):
     def request(
         self, request_id: int, operation: RequestChange, now: Instant, out: Outbox, asker: Task | None = None
     ) -> None:
-        request = _Request(operation, asker, self._projects.find(operation.project))
+        request = _Request(operation, asker, self._projects.find(operation.project, for_task=asker is not None))
         self._proceed(now + operation.wait_s * SECOND, request_id, request, now, out)
 
     def _proceed(self, until: Instant, request_id: int, request: _Request, now: Instant, out: Outbox) -> None:

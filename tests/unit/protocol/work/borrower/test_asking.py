@@ -189,7 +189,8 @@ def test_without_a_right_or_a_user_an_agent_gets_no_tools():
 def test_a_short_name_grants_nothing_once_two_owners_have_it():
     turn = Turn({"beta": (CODER, project()), "gamma": (project(),)}, ask=("api", "gamma/api"))
     assert turn.listed() == ["gamma/api"]
-    assert "several projects" in turn.denied()
+    for name in ("api", "nothing"):
+        assert "beta" not in turn.denied(name=name), "an error names no project that the agent may not ask"
     assert "not there to be asked" in turn.denied(name="beta/api")
 
 
@@ -209,6 +210,7 @@ def test_an_owner_over_her_quota_says_so_at_once():
     assert "gamma/api cannot answer now" in turn.denied("And then?")
 
 
+@pytest.mark.long
 def test_an_owner_who_goes_away_gives_a_clear_answer():
     turn = Turn(ask=("api", "web"))
     turn.agents.takes = 100 * SECOND
