@@ -87,13 +87,13 @@ def request_lines(turn: Mapping[str, Any]) -> list[str]:
     short, head = turn["id"][:8], f"The request to {turn['requested_from']}"
     if lines := review_lines(turn):
         return [f"{head}: {lines[0]}", *lines[1:]]
-    return [
-        {
-            "DONE": f"{head} has led to no change: `zenmesh task wait {short}` shows the answer",
-            "FAILED": f"{head} has failed: {' '.join(str(turn['error']).split())}",
-            "CANCELLED": f"{head} is cancelled",
-        }.get(turn["state"], f"{head} is task {short}{': ' * bool(turn['reason'])}{turn['reason'] or ''}")
-    ]
+    if not turn["ended_ms"]:
+        text = f"{head} {'goes on as' if turn['continues'] else 'is'} task {short}"
+        return [": ".join(filter(None, (text, turn["reason"])))]
+    if turn["state"] == "DONE":
+        return [f"{head} has led to no change: `zenmesh task wait {short}` shows the answer"]
+    why = " ".join(str(turn["error"]).split())
+    return [f"{head} has failed: {why}" if turn["state"] == "FAILED" else f"{head} is cancelled"]
 
 
 def has_decision(turn: Mapping[str, Any]) -> bool:

@@ -32,7 +32,7 @@ def test_all_faults_are_told_with_their_lines(tmp_path):
         PlanFile(tmp_path / "p", text + 'needs = ["a", "aa"]\nrepo = "gone"\n')
     assert str(raised.value).replace(f"{tmp_path}/", "").split("\n") == [
         "p:1: there is no field 'max_us': did you mean max_usd?",
-        "p:2: step a: it needs a type or a swarm: `zenmesh agents` lists them",
+        "p:2: step a: it needs a type, a project or a swarm: `zenmesh agents` lists them",
         "p:6: step a: there is no field 'typ': did you mean type?",
         "p:7: step a: steps need each other: a needs b needs a",
         "p:9: step b: type must be a text in quotes, or a list of texts",
@@ -46,6 +46,18 @@ def test_a_swarm_stands_for_its_only_type(tmp_path):
     assert with_types(file, {"offers": [], "agents": offers})[0].fields["type"] == "api"
     with pytest.raises(UsageError, match="p:9: step first: alice offers several types: name one of api, web"):
         with_types(file, {"agents": offers, "offers": [{"swarm": "alice", "type": "web"}]})
+
+
+def test_a_project_stands_for_its_type_and_its_swarm(tmp_path):
+    step = '[steps.a]\ntext = "x"\nproject = "{}"\n'.format
+    docs = {"name": "alice/docs", "owner": "alice", "type": "reader", "takes_changes": False}
+    agents = {"offers": [], "agents": [], "projects": [docs]}
+    (found,) = with_types(PlanFile(tmp_path / "p", step("docs")), agents)
+    assert [found.fields[key] for key in ("type", "swarm", "read_only")] == ["reader", ["alice"], True]
+    with pytest.raises(UsageError, match="p:3: step a: no project 'doc' is on offer"):
+        with_types(PlanFile(tmp_path / "p", step("doc")), agents)
+    with pytest.raises(UsageError, match="a step at a project has no repo"):
+        PlanFile(tmp_path / "p", step("docs") + 'repo = "."')
 
 
 def test_the_steps_of_a_repository_build_on_each_other_and_end_in_one(tmp_path):
@@ -77,7 +89,7 @@ def test_a_draft_hides_nothing_and_sends_no_other_files(tmp_path):
 @pytest.mark.parametrize(
     ("fields", "fault"),
     [
-        ("swarm = []", "it needs a type or a swarm"),
+        ("swarm = []", "it needs a type, a project or a swarm"),
         ('type = "t"\nrepo = "~nobody-here/shop"', "there is no directory"),
         ('type = "t"\nrepo = "a\\u0000"', "repo must be a directory"),
         ('type = "t"\nbranch = "b"', "p:4: step a: branch is a field of the plan: move it above the first step"),

@@ -301,3 +301,10 @@ def test_a_renamed_file_has_its_exact_name_and_a_replaced_one_has_no_context(sce
     expect(page.locator(".fold button")).to_have_text(["Show 6 unchanged lines"])
     alice.decide("Reject")
     expect(alice.card("Request")).to_contain_text('In "über.py", line 10:')
+
+
+def test_the_projects_on_offer_are_listed_with_their_commits(scene: Scene) -> None:
+    scene.bob.open("agents")
+    for text in "alice/orders", MARKUP, "questions, changes", git(scene.project, "rev-parse", "main")[:8]:
+        expect(scene.bob.card("Projects")).to_contain_text(text)
+    scene.bob.shows_text_and_fits_a_phone()

@@ -4,12 +4,15 @@ from unittest.mock import Mock
 
 import pytest
 
-from frontends.cli.lending.lend_project import project_warnings
+from frontends.cli.lending.lend_project import name_warnings, project_warnings
+from mesh.protocol.agent_io import Pool
 from tests.support.trees import repository, sh, write
 
 
 def said(top):
-    return "\n".join(project_warnings(Mock(works_on=str(top), base="main"), Mock(hidden=())))
+    return "\n".join(
+        project_warnings(Pool(type="api", command=("sh",), works_on=str(top), base="main"), Mock(hidden=()))
+    )
 
 
 @pytest.mark.long
@@ -26,3 +29,10 @@ def test_an_ignore_file_that_the_base_lacks_is_pointed_out(tmp_path):
     assert "can also read hr/salaries, until you commit your .zenmeshignore on main" in said(api)
     sh(api, "git add -A; git commit -qm private")
     assert "salaries" not in said(api) + said(tmp_path / "bare")
+
+
+def test_two_repositories_with_one_name_are_pointed_out():
+    new = Pool(type="new", command=("sh",), works_on="/new/api", base="main", project="api")
+    same, other = (Pool(type=top, command=("sh",), knows=f"/{top}/api", project="api") for top in ("new", "old"))
+    (warning,) = name_warnings(new, [new, same, other])
+    assert warning.startswith("the project of old is called api too")

@@ -9,8 +9,8 @@ from mesh.protocol.agent_io import ProjectSeen
 from mesh.protocol.events import Notice
 from mesh.protocol.work.commands import GetAgents, TaskSubmit
 from mesh.protocol.work.lender.audit.history import LentShow
-from mesh.protocol.work.lender.project import reviews
-from mesh.protocol.work.review_commands import ListReviews
+from mesh.protocol.work.lender.project import drafts, reviews
+from mesh.protocol.work.review_commands import ListReviews, RejectReview
 from tests.support.borrower import ask, pool, refused, restart, sim_of, submit
 from wire.time import SECOND
 
@@ -75,3 +75,12 @@ def test_the_owner_reads_the_whole_question_also_after_a_restart():
     restart(sim, "beta")
     (run,) = ask(sim, "beta", LentShow(task=task["id"]))["runs"]
     assert (run["borrower"], run["read_only"], run["question"]) == ("alpha", True, words)
+
+
+def test_questions_push_out_no_change_of_their_borrower(sim, monkeypatch):
+    monkeypatch.setattr(drafts, "MAX_DRAFTS", 2)
+    change = question(sim)
+    ask(sim, "beta", RejectReview(review=change["review"]["id"]))
+    for _ in range(2):
+        question(sim, read_only=True)
+    assert question(sim, continues=change["id"])["warnings"] == []

@@ -29,7 +29,7 @@ from wire import cbor
 from wire.ids import PeerId
 from wire.time import Instant, seconds
 
-MAX_DRAFTS = 50  # per borrower; the one that expires first is dropped, unless its change awaits a review
+MAX_DRAFTS = 50  # per borrower; questions are dropped first, then the oldest whose change awaits no review
 MAX_REQUEST = 16_000  # characters of one request that are kept
 MAX_REQUESTS = 64_000  # characters of all requests together; the first one and the newest are kept
 LOOK_FOR_OLD = seconds(600)
@@ -143,7 +143,7 @@ class Drafts(Service):
     ) -> TaskOrder:
         """Add an order's request to its draft. Return the order with this node's files added."""
         draft = self._drafts.get((borrower, order.conversation))
-        if draft is None or (draft.type, draft.repo) != (pool.type, pool.works_on):
+        if draft is None or (draft.type, draft.repo, draft.read_only) != (pool.type, pool.works_on, order.read_only):
             draft = Draft(borrower=borrower, conversation=order.conversation, type=pool.type, repo=pool.works_on)
             draft = replace(draft, read_only=order.read_only)
             self._make_room(borrower, out)
@@ -169,7 +169,6 @@ class Drafts(Service):
             want_files=True,
             takes_checkpoints=True,
             resumes=has_history and has_begun,
-            read_only=draft.read_only,
             checkpoint=Checkpoint(pool.coding_agent, draft.changes),
         )
 
@@ -227,7 +226,7 @@ class Drafts(Service):
 
     def _make_room(self, borrower: PeerId, out: Outbox) -> None:
         drafts = self._of(borrower)
-        idle = sorted(filter(self._is_idle, drafts), key=lambda draft: draft.ends_ms)
+        idle = sorted(filter(self._is_idle, drafts), key=lambda draft: (not draft.read_only, draft.ends_ms))
         self.end(idle[: max(0, len(drafts) + 1 - MAX_DRAFTS)], out)
 
     def _is_idle(self, draft: Draft) -> bool:
