@@ -76,7 +76,7 @@ class LiveCluster:
         self._start(first)
         self.until(lambda looks: all(map(_operational, looks.values())), f"{first.name} runs", [first])
         for swarm in others:
-            swarm.zenmesh("join", first.zenmesh("invite"))
+            swarm.zenmesh("join", first.call("invite")["ticket"])
             self._start(swarm)
         self.agree()
         self.until(lambda looks: all(map(_has_its_agents, self.swarms)), "all agents are ready")
