@@ -137,11 +137,16 @@ class Player:
         return leader
 
     def _running(self) -> Iterator[tuple[tuple[bool, bool], int, str]]:
-        """Yield the rank, age and lender of each running task. The scenario's own come first, then lent ones."""
+        """Yield the rank, age and lender of each running task. The scenario's own come first, then lent ones.
+
+        A borrower does not see at once that a lender has died, so the lender must confirm that its agent works.
+        """
         awake = {swarm.name: swarm for swarm in self._cluster.awake}
+        agents = (row for swarm in awake.values() for row in swarm.ask("agents").get("agents", ()))
+        busy = {(row["swarm"], row["agent"]) for row in agents if row["state"] == "busy"}
         for name, swarm in awake.items():
             for row in swarm.ask("task/list", state="RUNNING", results=False).get("tasks", ()):
-                if row["swarm"] in awake:
+                if (row["swarm"], row["agent"]) in busy:
                     yield (row["type"] == worker.TYPE, row["swarm"] == name), row["submitted_ms"], row["swarm"]
 
     # processes
