@@ -46,8 +46,12 @@ def live_page(
     violations: Sequence[tuple[str, str, str]],
     command: str,
     ground: str,
+    began_ms: int = 0,
 ) -> str:
-    """Return the HTML page. `peers` maps peer ids to swarms. A violation is (check, swarm, message)."""
+    """Return the HTML page. `peers` maps peer ids to swarms. A violation is (check, swarm, message).
+
+    `began_ms` is the wall time of the scenario's time 0. The set-up before it has negative times.
+    """
     begin = min([deed.wall_ms for deed in deeds] + [line["wall_ms"] for lines in traced.values() for line in lines])
     trace = Trace(keep=True)
     for record in sorted(
@@ -58,7 +62,8 @@ def live_page(
     scenario = Scenario(name=name, seed=seed, swarms=swarms, actions=tuple(_faults(deeds, tuple(traced), begin, end)))
     title = f"{name}, live: {violations[0][0] if violations else 'held'}"
     broken = [Violation(check, end, swarm, what) for check, swarm, what in violations]
-    return page(trace, scenario, title=title, violations=broken, command=command, ground=ground)
+    zero = max(0, began_ms - begin) * MILLISECOND
+    return page(trace, scenario, title=title, violations=broken, command=command, ground=ground, zero=zero)
 
 
 def _deeds(deeds: Sequence[StoryStep], begin: int) -> Iterator[Record]:
@@ -66,7 +71,7 @@ def _deeds(deeds: Sequence[StoryStep], begin: int) -> Iterator[Record]:
         at = (deed.wall_ms - begin) * MILLISECOND
         if not deed.started:  # a start already shows as a mark on the swarm's lane
             kind = "cut" if deed.cut else "link" if deed.worse else "lie" if deed.lies else "step"
-            yield Record(at, "", Kind.FAULT, (kind, deed.text))
+            yield Record(at, "", Kind.FAULT, (kind, deed.text.removeprefix(f"{kind}: ")))
         yield from (Record(at, swarm, Kind.STATE, ("down", deed.text)) for swarm in deed.killed)
         yield from (Record(at, swarm, Kind.STATE, ("started", None)) for swarm in deed.started)
         yield from (Record(at, swarm, Kind.STATE, ("paused", deed.text)) for swarm in deed.paused)

@@ -38,10 +38,12 @@ def page(
     violations: Sequence[Violation],
     command: str = "",
     ground: str = "",
+    zero: int = 0,
 ) -> str:
     """Return the page's HTML. `command` repeats the run; it defaults to the command of a named scenario.
 
-    `ground` names the network of a live run. It is empty for a simulated run.
+    `ground` names the network of a live run. It is empty for a simulated run. The page opens at the time `zero`, and
+    counts from there.
     """
     records = with_violations(trace.records, violations)
     facts: dict[str, Any] = {
@@ -52,6 +54,7 @@ def page(
         "canary": scenario.canary,
         "digest": trace.digest,
         "ground": ground,
+        "zero": zero,
         "left_out": trace.count - len(trace.records),
         "command": command or again(scenario),
     }

@@ -8,10 +8,10 @@
   const HIDDEN_TYPES = new Set(["PING", "PONG"]), HIDDEN_KINDS = new Set(["disk", "node"]);
   const FATE = { arrived: 0, gossip: 1, lost: 2, never: 3 };
   const { hosts, records, kinds, spans, lanes } = data;
-  const END = Math.max(data.end, SECOND / 100);
+  const END = Math.max(data.end, SECOND / 100), ZERO = data.zero ?? 0;
 
   const text = (value) => (typeof value === "number" && value < 0 ? data.texts[-1 - value] : value);
-  const seconds = (at, digits = 3) => (at / SECOND).toFixed(digits);
+  const seconds = (at, digits = 3) => ((at - ZERO) / SECOND).toFixed(digits);
   const kindOf = (record) => kinds[record[2]];
   const valueOf = (record, name) => {
     const place = data.fields[record[2]].indexOf(name);
@@ -190,7 +190,7 @@
     pen.strokeStyle = colours.edge;
     pen.lineWidth = 1;
     pen.beginPath();
-    for (let at = Math.ceil(Math.max(0, view.from) / step) * step; at <= view.until; at += step) {
+    for (let at = ZERO + Math.ceil((Math.max(0, view.from) - ZERO) / step) * step; at <= view.until; at += step) {
       const x = Math.round(xOf(at)) + 0.5;
       pen.moveTo(x, AXIS - 4);
       pen.lineTo(x, AXIS);
@@ -415,7 +415,7 @@
   function drawMoment(mark, x, y, lastLabel) {
     if (x < lastLabel) return lastLabel;
     const record = records[mark.index];
-    const words = `${valueOf(record, "name")} ${valueOf(record, "detail") ?? ""}`.slice(0, 40);
+    const words = fitting(`${valueOf(record, "name")} ${valueOf(record, "detail") ?? ""}`.replace(/^step /, ""), 300);
     pen.globalAlpha = 0.35;
     pen.fillRect(x, y, 1, view.height);
     pen.globalAlpha = 1;
@@ -607,7 +607,7 @@
     const items = [...milestones];
     records.forEach((record, index) => {
       if (!told.has(kindOf(record))) return;
-      const words = [hosts[record[1]], ...record.slice(3).map(text)].filter((word) => word).join(" · ");
+      const words = [hosts[record[1]], ...record.slice(3).map(text)].filter((word) => word && word !== "step").join(" · ");
       items.push({ index, kind: kindOf(record), words });
     });
     items.sort((a, b) => a.index - b.index);
@@ -622,6 +622,7 @@
       });
       by("story").append(element("li", {}, button));
     }
+    if (ZERO) by("story").children[items.findIndex(({ index }) => records[index][0] >= ZERO)]?.scrollIntoView();
     if (items.length > MOST) by("story").append(element("li", { textContent: `and ${items.length - MOST} more` }));
   }
 
@@ -698,6 +699,6 @@
   if (violations.length) pin([violations[0].index]);
   new ResizeObserver(measure).observe(by("picture"));
   matchMedia("(prefers-color-scheme: dark)").addEventListener("change", measure);
-  show(-END * 0.02, END * 1.02);
+  show(ZERO - (END - ZERO) * 0.02, END + (END - ZERO) * 0.02);
   measure();
 })();

@@ -17,7 +17,7 @@ from frontends.demo import shop
 from tests.support import npm
 from tests.support.coding import KEY, last_task, lend, repository, wait_for_file
 from tests.support.documents import ROOT
-from tests.support.processes import QUICK, ZENMESH, Federation
+from tests.support.processes import QUICK, ZENMESH, Federation, zenmesh
 from tests.support.scripted_model import Call, Say, ScriptedModel, Shell
 from tests.support.terminal import Terminal
 from tests.support.web import chromium, site
@@ -128,3 +128,14 @@ def test_the_review_and_the_plan_of_the_demo(browser):
             save(bob, "plan.png")
         finally:
             demo.terminate()
+
+
+def test_a_change_of_leader(browser, tmp_path):
+    file = tmp_path / "leader.html"
+    assert (
+        zenmesh("chaos", "live", "leader", "--for", "8s", "--no-root", "--trace", str(file), timeout_s=300).code == 0
+    )
+    page = opened(browser, file.as_uri(), 720)
+    page.get_by_role("button", name="after a view change").first.click()
+    page.locator("canvas").press("Escape")
+    save(page, "timeline.png")

@@ -110,6 +110,7 @@ def _write_page(file: Path, scenario: Scenario, verdict: Verdict, again: str) ->
         violations=[(one.check, one.swarm, one.what) for one in verdict.broken],
         command=again,
         ground=verdict.ground,
+        began_ms=evidence.began_ms,
     )
     file.write_text(text, "utf-8")
 

@@ -1,9 +1,10 @@
-"""A node has several lanes to each member, so an idle one must hold nothing."""
+"""A lane batches the messages that wait. A node has several to each member, so an idle one must hold nothing."""
 
 import sys
 from collections import Counter
 from types import SimpleNamespace
 
+import cbor2
 import trio
 
 from mesh.runtime.lanes import Lane
@@ -31,3 +32,23 @@ async def test_a_written_message_is_released():
 
     assert message in written[0]
     assert left == references
+
+
+async def test_waiting_messages_leave_in_frames_of_fifty():
+    written = []
+
+    async def write(frame):
+        written.append(len(cbor2.loads(frame[5:])))  # after the length and the flag
+
+    async def open_stream():
+        return SimpleNamespace(write=write)
+
+    lane = Lane(PeerId("peer"), Channel.PRIORITY, Counter())
+    for number in range(120):
+        lane.put(bytes([number]))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(lane.run, open_stream)
+        await lane.drained()
+        nursery.cancel_scope.cancel()
+
+    assert written == [50, 50, 20]
