@@ -11,6 +11,7 @@ from msgspec import Struct
 from mesh.protocol.messages import Heartbeat
 from mesh.protocol.peers.links import Link
 from wire.ids import PeerId, SwarmId
+from zenmesh import results
 
 
 class Linked(Struct, frozen=True):
@@ -108,7 +109,7 @@ class VotingChanged(Struct, frozen=True):
 class VotesWait(Struct, frozen=True):
     """New proposals wait for the vote of this node's operator. They are rows of `zenmesh proposals`."""
 
-    rows: list[dict[str, object]]
+    rows: list[results.OpenProposal]
 
 
 class ClockSet(Struct, frozen=True):

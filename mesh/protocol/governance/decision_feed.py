@@ -13,6 +13,7 @@ from mesh.protocol.governance import decisions
 from mesh.protocol.outbox import Outbox
 from wire.ids import ZERO_DIGEST
 from wire.time import Instant, seconds
+from zenmesh import results
 
 MAX_FOLLOWERS = 1024
 PAGE = 64  # an answer ends with the block in which it reaches this many decisions
@@ -60,7 +61,7 @@ class DecisionFeed(Service):
             first = outcomes[0].height + 1
             message = f"the federation keeps its last {len(outcomes)} decisions: follow from height {first} or later"
             return Failure(kind=FailureKind.REJECTED, message=message)
-        rows: list[dict[str, object]] = []
+        rows: list[results.FollowedDecision] = []
         for height, decided in groupby(outcomes, lambda outcome: outcome.height):
             if height >= since and len(rows) < PAGE:
                 rows += [
@@ -68,4 +69,4 @@ class DecisionFeed(Service):
                     for index, outcome in enumerate(decided)
                 ]
                 since = height + 1
-        return Success(result={"decisions": rows, "next": since})
+        return Success(result=results.FollowedDecisions(decisions=rows, next=since))

@@ -22,6 +22,7 @@ from mesh.protocol.core.service import OnCommand, Service, at_once
 from mesh.protocol.governance import decisions
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant, seconds
+from zenmesh import results
 
 MAX_WAITERS = 1024
 
@@ -63,16 +64,16 @@ class DecisionWaiters(Service):
     def _ordered(self, proposal: ProposalId) -> Success:
         standing = self._context.chain.standing
         found = standing.outcomes.get(proposal) or standing.open[proposal]
-        return Success(result={"proposal": proposal.hex(), "height": found.height})
+        return Success(result=results.Proposed(proposal=proposal.hex(), height=found.height))
 
     def _proposals(self, command: GetProposals, now: Instant, out: Outbox) -> Outcome:
-        return Success(result={"proposals": decisions.with_votes(self._context, now)})
+        return Success(result=results.Proposals(proposals=decisions.with_votes(self._context, now)))
 
     def _decisions(self, request_id: int, command: GetDecisions, now: Instant, out: Outbox) -> None:
         context = self._context
         if command.proposal is None:
             found = decisions.decided(context, command.since, command.limit)
-            out.reply(request_id, Success(result={"decisions": found}))
+            out.reply(request_id, Success(result=results.Decisions(decisions=found)))
             return
         answer = partial(decisions.find, context, command.proposal)
         opened = [one for one in context.chain.standing.open if one.hex().startswith(command.proposal)]

@@ -13,27 +13,23 @@ from mesh.protocol.governance import proofs
 from mesh.protocol.governance.ballots import cast_on
 from wire.ids import SwarmId
 from wire.time import Instant
+from zenmesh import results
 
 
-def open_proposals(context: Context, now: Instant) -> list[dict[str, object]]:
+def open_proposals(context: Context, now: Instant) -> list[results.OpenProposal]:
     """Every open proposal with its ballots so far, the oldest first."""
-    clock_ms = context.chain_ms(now)
-    return [
-        {**_open_row(context, entry), "left_s": max(0, entry.proposal.body.deadline_ms - clock_ms) / 1000}
-        for entry in context.chain.standing.open.values()
-    ]
+    return [_open_row(context, entry, now) for entry in context.chain.standing.open.values()]
 
 
-def with_votes(context: Context, now: Instant) -> list[dict[str, object]]:
+def with_votes(context: Context, now: Instant) -> list[results.OpenProposal]:
     """Like `open_proposals`, with the reason of each ballot. It reads blocks, so `status` does without it."""
-    entries = context.chain.standing.open.values()
-    return [
-        {**row, "votes": _open_votes(context, entry)}
-        for row, entry in zip(open_proposals(context, now), entries, strict=True)
-    ]
+    rows = open_proposals(context, now)
+    for row, entry in zip(rows, context.chain.standing.open.values(), strict=True):
+        row["votes"] = _open_votes(context, entry)
+    return rows
 
 
-def decided(context: Context, since: int = 0, limit: int | None = None) -> list[dict[str, object]]:
+def decided(context: Context, since: int = 0, limit: int | None = None) -> list[results.Decision]:
     """Return the retained outcomes from height `since` on, or the newest `limit` of them. The oldest comes first."""
     found = [outcome for outcome in context.chain.standing.outcomes.values() if outcome.height >= since]
     return [outcome_row(context, outcome) for outcome in (found[-limit:] if limit else found)]
@@ -66,7 +62,12 @@ def find(context: Context, beginning: str) -> Outcome:
 
 def question(context: Context, proposal: Proposal) -> dict[str, object]:
     """Format a proposal for whoever decides this queen's vote."""
-    return {"federation_id": context.federation.hex(), "swarm": context.me.name, **_proposal_row(context, proposal)}
+    return {
+        "federation_id": context.federation.hex(),
+        "swarm": context.me.name,
+        "proposer": proofs.name_of(context.chain, proposal.proposer),
+        **proofs.proposal_facts(proposal),
+    }
 
 
 def yet_to_vote(context: Context, entry: OpenProposal) -> list[str]:
@@ -77,28 +78,36 @@ def yet_to_vote(context: Context, entry: OpenProposal) -> list[str]:
     )
 
 
-def _open_row(context: Context, entry: OpenProposal) -> dict[str, object]:
-    tally = count(entry.ballots, context.chain.validators(), left_out(entry.proposal.body))
-    ballots = {proofs.name_of(context.chain, swarm): choice.name for swarm, choice in entry.ballots.items()}
+def _open_row(context: Context, entry: OpenProposal, now: Instant) -> results.OpenProposal:
+    chain, facts = context.chain, proofs.proposal_facts(entry.proposal)
+    tally = count(entry.ballots, chain.validators(), left_out(entry.proposal.body))
     return {
-        **_proposal_row(context, entry.proposal),
+        "proposer": proofs.name_of(chain, entry.proposal.proposer),
+        "proposal": facts["proposal"],
+        "proposer_id": facts["proposer_id"],
+        "subject": facts["subject"],
+        "action": facts["action"],
+        "details": facts["details"],
+        "created_ms": facts["created_ms"],
+        "deadline_ms": facts["deadline_ms"],
         "status": Status.OPEN.value,
         "height": entry.height,
-        "ballots": ballots,
+        "ballots": {proofs.name_of(chain, swarm): proofs.choice_name(one) for swarm, one in entry.ballots.items()},
         "waits_for": yet_to_vote(context, entry),
         "tally": proofs.tally_facts(tally),
+        "left_s": max(0, facts["deadline_ms"] - context.chain_ms(now)) / 1000,
     }
 
 
-def _open_votes(context: Context, entry: OpenProposal) -> list[dict[str, object]]:
+def _open_votes(context: Context, entry: OpenProposal) -> list[results.Ballot]:
     """Return the ballots on an open proposal. Those in blocks that this node skipped lack their reasons."""
     held = cast_on(context.chain, entry.proposal.id, context.chain.height).ballots
     voters = {ballot.voter for ballot in held}
-    skipped: list[dict[str, object]] = [
+    skipped: list[results.Ballot] = [
         {
             "voter": proofs.name_of(context.chain, swarm),
             "voter_id": swarm.hex(),
-            "choice": choice.name,
+            "choice": proofs.choice_name(choice),
             "reason": None,
         }
         for swarm, choice in entry.ballots.items()
@@ -107,18 +116,15 @@ def _open_votes(context: Context, entry: OpenProposal) -> list[dict[str, object]
     return skipped + [_vote_row(context, ballot) for ballot in held]
 
 
-def outcome_row(context: Context, outcome: Decision) -> dict[str, object]:
+def outcome_row(context: Context, outcome: Decision) -> results.Decision:
     ballots, opened = cast_on(context.chain, outcome.proposal.id, outcome.height)
     return {
-        **_proposal_row(context, outcome.proposal),
+        "proposer": proofs.name_of(context.chain, outcome.proposal.proposer),
+        **proofs.proposal_facts(outcome.proposal),
         **proofs.outcome_facts(context.chain, outcome),
         "votes": None if opened is None else [_vote_row(context, ballot) for ballot in ballots],
     }
 
 
-def _vote_row(context: Context, ballot: BallotBody) -> dict[str, object]:
+def _vote_row(context: Context, ballot: BallotBody) -> results.Ballot:
     return {"voter": proofs.name_of(context.chain, SwarmId(ballot.voter)), **proofs.ballot_facts(ballot)}
-
-
-def _proposal_row(context: Context, proposal: Proposal) -> dict[str, object]:
-    return {"proposer": proofs.name_of(context.chain, proposal.proposer), **proofs.proposal_facts(proposal)}

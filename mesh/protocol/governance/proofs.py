@@ -11,35 +11,70 @@ by id, because their names may change later. It has all blocks since the proposa
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from typing import Any, Literal, TypedDict, cast
 
 from consensus.chain import Chain
 from consensus.governance.actions import plain_details
-from consensus.governance.proposals import BallotBody, Proposal, ProposalId
+from consensus.governance.proposals import BallotBody, Choice, Proposal, ProposalId
 from consensus.governance.state import Outcome
 from consensus.governance.tally import Tally
 from consensus.history import Record
 from mesh.protocol.governance.ballots import cast_on
 from wire.ids import SwarmId
+from zenmesh import results
+
+DecidedStatus = Literal["APPROVED", "REJECTED", "EXPIRED"]
 
 
-def document(chain: Chain, proposal: ProposalId, proof: Sequence[Record] | None = None) -> dict[str, object]:
+class ProposalFacts(TypedDict):
+    """The fields that all rows of a proposal have."""
+
+    proposal: str
+    proposer_id: str
+    subject: results.Subject
+    action: str
+    details: dict[str, Any]
+    created_ms: int
+    deadline_ms: int
+
+
+class OutcomeFacts(TypedDict):
+    """The fields that all rows of a decision have."""
+
+    status: DecidedStatus
+    void: str | None
+    height: int
+    decided_ms: int
+    tally: results.Tally
+    certificate: str | None
+
+
+def document(chain: Chain, proposal: ProposalId, proof: Sequence[Record] | None = None) -> results.ProvenDecision:
     """Return the decision on `proposal` with `proof`, by default a short one. `chain` must retain the outcome."""
     outcome = chain.standing.outcomes[proposal]
     ballots, opened = cast_on(chain, proposal, outcome.height)
+    facts = outcome_facts(chain, outcome)
     return {
         "federation_id": chain.federation_id.hex(),
         "federation_name": chain.genesis.name,
         **proposal_facts(outcome.proposal),
-        **outcome_facts(chain, outcome),
+        "status": facts["status"],
+        "void": facts["void"],
+        "height": facts["height"],
+        "decided_ms": facts["decided_ms"],
+        "tally": facts["tally"],
+        "certificate": cast(str, facts["certificate"]),  # a chain that can prove it has the block
         "votes": None if opened is None else list(map(ballot_facts, ballots)),
         "proof": list(map(_entry, chain.proof_of(outcome.height, opened) if proof is None else proof)),
     }
 
 
-def _entry(record: Record) -> dict[str, str]:
+def _entry(record: Record) -> results.ProofStep:
     """Format a block and its certificate, with the preceding state if earlier blocks are left out."""
-    entry = {"block": record.block.hex(), "certificate": record.certificate.hex()}
-    return entry if record.state is None else {**entry, "state": record.state.hex()}
+    entry = results.ProofStep(block=record.block.hex(), certificate=record.certificate.hex())
+    if record.state is not None:
+        entry["state"] = record.state.hex()
+    return entry
 
 
 def replay(genesis: bytes, proof: Iterable[Record]) -> Chain:
@@ -50,7 +85,7 @@ def replay(genesis: bytes, proof: Iterable[Record]) -> Chain:
     return chain
 
 
-def proposal_facts(proposal: Proposal) -> dict[str, object]:
+def proposal_facts(proposal: Proposal) -> ProposalFacts:
     body = proposal.body
     return {
         "proposal": proposal.id.hex(),
@@ -63,14 +98,18 @@ def proposal_facts(proposal: Proposal) -> dict[str, object]:
     }
 
 
-def ballot_facts(ballot: BallotBody) -> dict[str, object]:
-    return {"voter_id": ballot.voter.hex(), "choice": ballot.choice.name, "reason": ballot.reasoning or None}
+def ballot_facts(ballot: BallotBody) -> results.Ballot:
+    return {"voter_id": ballot.voter.hex(), "choice": choice_name(ballot.choice), "reason": ballot.reasoning or None}
 
 
-def outcome_facts(chain: Chain, outcome: Outcome) -> dict[str, object]:
+def choice_name(choice: Choice) -> results.Choice:
+    return cast(results.Choice, choice.name)
+
+
+def outcome_facts(chain: Chain, outcome: Outcome) -> OutcomeFacts:
     held = chain.blocks(outcome.height, 0) if outcome.height >= chain.first else []
     return {
-        "status": outcome.status.value,
+        "status": cast(DecidedStatus, outcome.status.value),
         "void": outcome.void or None,
         "height": outcome.height,
         "decided_ms": outcome.time_ms,
@@ -85,5 +124,5 @@ def name_of(chain: Chain, swarm: SwarmId) -> str:
     return swarm.hex() if member is None else member.name
 
 
-def tally_facts(tally: Tally) -> dict[str, int]:
+def tally_facts(tally: Tally) -> results.Tally:
     return {"approve": tally.approve, "reject": tally.reject, "abstain": tally.abstain, "total": tally.total}

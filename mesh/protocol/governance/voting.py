@@ -11,6 +11,7 @@ for the next block. Any other may be closed already, with the record of this que
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from typing import Literal
 
 from msgspec.structs import replace
 
@@ -53,6 +54,7 @@ from mesh.protocol.core.versions import beyond_us, needs_rules, old_rules, too_o
 from mesh.protocol.effects import Conclude, Deliberate, RecordKind
 from mesh.protocol.governance import decisions
 from mesh.protocol.governance.decision_waiters import DecisionWaiters
+from mesh.protocol.governance.proofs import choice_name
 from mesh.protocol.governance.replica_driver import Reach, ReplicaDriver
 from mesh.protocol.governance.write_policy import with_positions
 from mesh.protocol.outbox import Outbox
@@ -61,6 +63,7 @@ from mesh.protocol.trace import TraceKind
 from wire.errors import Overloaded, RemoteError, UsageError
 from wire.ids import SwarmId
 from wire.time import Instant, seconds
+from zenmesh import results
 from zenmesh.codes import Code, Coded
 
 Secrets = Callable[[int], bytes]  # returns that many unpredictable bytes
@@ -68,7 +71,6 @@ Mark = Callable[[ProposalBody], ProposalId]
 
 MAX_HEARD = 1024  # proposals that are not on the chain yet
 MAX_SHOWN = 8  # open proposals in `status`
-_IN_STATUS = ("proposal", "proposer", "subject", "action", "details", "waits_for", "left_s")
 NOTIFY_AFTER = seconds(40)  # a hook has had its time by then, and no member can cause more notifications
 
 
@@ -102,9 +104,17 @@ class Voting(Service):
         return {Propose: after_roll_call(self._context, self.propose), Vote: self._on_vote}
 
     def status(self, now: Instant) -> Mapping[str, object]:
-        rows = [
-            {name: row[name] for name in _IN_STATUS}
-            | {"own_vote": self._own_part(ProposalId.fromhex(str(row["proposal"])))}
+        rows: list[results.WaitingProposal] = [
+            {
+                "proposal": row["proposal"],
+                "proposer": row["proposer"],
+                "subject": row["subject"],
+                "action": row["action"],
+                "details": row["details"],
+                "waits_for": row["waits_for"],
+                "left_s": row["left_s"],
+                "own_vote": self._own_part(ProposalId.fromhex(row["proposal"])),
+            }
             for row in decisions.open_proposals(self._context, now)
             if row["left_s"]
         ]
@@ -239,8 +249,7 @@ class Voting(Service):
         try:
             choice = choice_named(command.choice)
             if (decided := self._decided_so(command.proposal, choice)) is not None:
-                result = {"proposal": decided.hex(), "choice": choice.name, "reason": command.reason or None}
-                return Success(result=result)
+                return Success(result=_voted(decided, choice, command))
             proposal = self._find_open(command.proposal)
         except UsageError as error:
             return Failure(kind=FailureKind.USAGE, message=f"no vote was cast: {error}")
@@ -265,8 +274,10 @@ class Voting(Service):
             reason = str(error)
         if reason:
             return Failure(kind=FailureKind.REJECTED, message=f"no vote was cast: {reason}")
-        result = {"proposal": proposal.id.hex(), "choice": choice.name, "reason": command.reason or None}
-        return Success(result=result | ({"kept": bool(no_quorum)} if command.keep else {}))
+        result = _voted(proposal.id, choice, command)
+        if command.keep:
+            result["kept"] = bool(no_quorum)
+        return Success(result=result)
 
     def give_vote(self, member: Member, now: Instant, out: Outbox) -> Outcome:
         """Propose to give a member its vote, and approve that proposal."""
@@ -275,8 +286,12 @@ class Voting(Service):
             return Failure(kind=FailureKind.REJECTED, message=f"{what}: {reason}")
         if failure := self.sponsor(what, "set_weight", {"swarm": member.swarm.hex(), "weight": 1}, now, out):
             return failure
-        state = "approved" if context.chain.against_vote(member.swarm) else "admitted"
-        return Success(result={"admitted": member.name, "state": state, "height": context.chain.height})
+        result: results.Admitted = {
+            "admitted": member.name,
+            "state": "approved" if context.chain.against_vote(member.swarm) else "admitted",
+            "height": context.chain.height,
+        }
+        return Success(result=result)
 
     def sponsor(
         self, what: str, action: str, details: Mapping[str, object], now: Instant, out: Outbox
@@ -407,7 +422,7 @@ class Voting(Service):
             f"nothing could be decided then without {', '.join(seen.away)}: start their nodes, or demote them first"
         )
 
-    def _own_part(self, proposal: ProposalId) -> str:
+    def _own_part(self, proposal: ProposalId) -> Literal["due", "kept", "counted", "none"]:
         """Return the state of this queen's vote on a proposal, as `status` names it."""
         context = self._context
         entry = context.chain.standing.open.get(proposal)
@@ -542,3 +557,7 @@ class Voting(Service):
 
     def _fail(self, request_id: int, kind: FailureKind, message: str, out: Outbox) -> None:
         out.reply(request_id, Failure(kind=kind, message=message))
+
+
+def _voted(proposal: bytes, choice: Choice, command: Vote) -> results.Voted:
+    return {"proposal": proposal.hex(), "choice": choice_name(choice), "reason": command.reason or None}
