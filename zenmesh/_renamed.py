@@ -529,6 +529,7 @@ NAMES = {
     "mesh.protocol.work.borrower.submission": {
         "MAX_SENT_BACK": "mesh.protocol.work.borrower.derivation.MAX_SENT_BACK",
     },
+    "mesh.protocol.work.borrower.answers": {"Row": "builtins.dict"},
     "mesh.protocol.work.borrower.task": {
         "LAST": "mesh.protocol.work.borrower.attempt.LAST",
         "MAX_PROMPT": "mesh.protocol.work.borrower.views.conversation.MAX_PROMPT",

@@ -33,8 +33,6 @@ from zenmesh.results import Attempt as AttemptRow
 
 OUTPUT_TAIL = 8192  # bytes of a failed task's output in its row
 
-Row = dict[str, object]
-
 
 class Refused(Exception):
     """Raised when an operation is refused. The operation has changed nothing."""

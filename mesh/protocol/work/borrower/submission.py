@@ -178,21 +178,12 @@ class Submission(Service):
         """Return the task of each step, and those of them that are new. Nothing is queued. Raises Refused."""
         tasks: dict[str, Task] = {}
         new, faults = list[Task](), dict[str, str]()
-        coding = {offer.type for _, offer in self._offers if offer.coding_agent}
         admitted: set[tuple[object, ...]] = set()
         for step in steps:
             if step.name in tasks or not tasks.keys() >= set(step.needs):
                 raise Refused(FailureKind.USAGE, f"step {step.name} appears twice, or before a step that it needs")
-            task = self._draft(step.options, None, now)
-            task.name, task.in_plan = step.name, plan
-            task.despite_block = ()  # a file names the swarms of a plan, and may be older than a block
-            task.step.wait_for([tasks[need].id for need in step.needs], merges=step.merge)
-            if max_micro_usd is not None:
-                task.blocked = True  # until its share of the budget is set
-            task.batch = not task.repo and task.type not in coding
-            task.max_micro_usd = _lower(task.max_micro_usd, max_micro_usd)
-            data = step.text.encode()
-            task = self._task(task, TaskItem(data=data, key=step_key(task, data)), None)
+            after = [tasks[need].id for need in step.needs]
+            task = self._step_task(plan, step, after, max_micro_usd, now)
             known = self._store.with_key(task.key)
             task.reuses_key = known is not None
             if known is not None and changed_inputs(known, task):
@@ -211,12 +202,27 @@ class Submission(Service):
                 except Refused as refused:
                     faults[step.name] = str(refused)
         if faults:
-            first = dict(list(faults.items())[:_FAULTS])
-            message = "\n".join(f"step {name}: {why}" for name, why in first.items())
-            raise Refused(FailureKind.REJECTED, message, faults=first)
+            raise _faulty_plan(faults)
         if new:
             self._check_room(new)
         return list(tasks.values()), new
+
+    def _step_task(
+        self, plan: str, step: PlanStep, after: list[str], max_micro_usd: int | None, now: Instant
+    ) -> Task:
+        """Return a new task for a step. `max_micro_usd` is the limit of its plan."""
+        draft = self._draft(step.options, None, now)
+        draft.name = step.name
+        draft.in_plan = plan
+        draft.despite_block = ()  # a file names the swarms of a plan, and may be older than a block
+        draft.step.wait_for(after, merges=step.merge)
+        if max_micro_usd is not None:
+            draft.max_micro_usd = _lower(draft.max_micro_usd, max_micro_usd)
+            draft.blocked = True  # until its share of the budget is set
+        is_coding = draft.repo or any(one.coding_agent and one.type == draft.type for _, one in self._offers)
+        draft.batch = not is_coding
+        data = step.text.encode()
+        return self._task(draft, TaskItem(data=data, key=step_key(draft, data)), None)
 
     def _still_counts(self, turn: Task, now: Instant) -> bool:
         if turn.review is not None:
@@ -519,6 +525,12 @@ def _warn_of_lost_work(task: Task, last: Task, skipped: Sequence[Task]) -> None:
                 return
     elif not (task.keeper or task.works_on or last.turn.may_be_unheard):
         task.warn(Code.NO_HISTORY, no_history(last.id))
+
+
+def _faulty_plan(faults: Mapping[str, str]) -> Refused:
+    first = dict(list(faults.items())[:_FAULTS])
+    message = "\n".join(f"step {name}: {why}" for name, why in first.items())
+    return Refused(FailureKind.REJECTED, message, faults=first)
 
 
 def _check_step(draft: Task) -> None:

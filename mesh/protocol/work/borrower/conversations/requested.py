@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from mesh.protocol.task_events import escaped
-from mesh.protocol.work.borrower.answers import Row, output_of
+from mesh.protocol.work.borrower.answers import output_of
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.views.review import judged_turn
@@ -34,7 +34,7 @@ def last_turn(store: TaskStore, request: Task) -> Task:
     return judged_turn(store.with_next_turns(request))
 
 
-def outcome_of(request: Task, turn: Task) -> Row:
+def outcome_of(request: Task, turn: Task) -> dict[str, str]:
     """Describe a request by one of its turns, which must have its output loaded."""
     review, is_done = turn.review, turn.state is TaskState.DONE
     without_review = "unchanged" if is_done else turn.state.value.lower()
@@ -47,7 +47,7 @@ def outcome_of(request: Task, turn: Task) -> Row:
         "diff": turn.diff[:MAX_DIFF] + "\n(shortened)" * (len(turn.diff) > MAX_DIFF or bool(review and review.cut)),
     }
     state = without_review if review is None else review.state.value
-    head: Row = {"project": request.requested, "request": request.turn.whole_prompt, "state": state}
+    head: dict[str, str] = {"project": request.requested, "request": request.turn.whole_prompt, "state": state}
     return head | {name: escaped(text) for name, text in details.items() if text}
 
 
@@ -59,7 +59,7 @@ def add_news(task: Task, earlier: Sequence[Task], store: TaskStore) -> None:
     task.told = next((turn.told for turn in earlier if turn.state is TaskState.DONE), ())
     if not task.raw or task.input.startswith(b"/") or len(task.input) > MAX_VALUE // 4:
         return  # all words after a command would be its arguments
-    outcomes: dict[str, Row] = {}
+    outcomes: dict[str, dict[str, str]] = {}
     for request in requests_of(store, earlier):
         for turn in store.with_next_turns(request):
             if turn.id not in task.told and _has_outcome(turn) and (whole := store.whole(turn)):

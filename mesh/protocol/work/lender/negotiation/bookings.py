@@ -275,23 +275,31 @@ class LentBookings(Service):
         """Open, expire and forget the bookings whose time has come, and set the timer for the next."""
         if not self._bookings:
             return
-        context, wall_ms = self._context, self._context.wall_ms(now)
+        wall_ms = self._context.wall_ms(now)
         self._forget([one for one in self._bookings.values() if one.ends_ms <= wall_ms], now, out)
         for booking in [one for one in self._bookings.values() if one.is_open(wall_ms)]:
-            if not booking.used and self._is_in_use(booking):
-                self._save(replace(booking, used=True), out)
-            elif not booking.used and self._expires_ms(booking) <= wall_ms:
-                self._end(booking, UNUSED, now, out)
-            elif booking.id not in self._open:
-                self._tell(self._queen_of(booking.swarm), booking.swarm, now, out)
+            self._look_at(booking, now, out)
         self._open = {one.id for one in self._bookings.values() if one.is_open(wall_ms)}
         self._publish(now, out)
+        self._context.timers.set(self.name, self._next_change(now), self._look)
+
+    def _look_at(self, booking: Booking, now: Instant, out: Outbox) -> None:
+        """Note that an open booking is used, end it if it has expired unused, or say that it has just opened."""
+        if not booking.used and self._is_in_use(booking):
+            self._save(replace(booking, used=True), out)
+        elif not booking.used and self._expires_ms(booking) <= self._context.wall_ms(now):
+            self._end(booking, UNUSED, now, out)
+        elif booking.id not in self._open:
+            self._tell(self._queen_of(booking.swarm), booking.swarm, now, out)
+
+    def _next_change(self, now: Instant) -> Instant | None:
+        """Return when the next booking opens, expires or ends."""
+        wall_ms = self._context.wall_ms(now)
         times = [at for one in self._bookings.values() for at in (one.starts_ms, one.ends_ms)]
         times += [self._expires_ms(one) for one in self._bookings.values() if not one.used]
-        next_ms = min((at for at in times if at > wall_ms), default=None)
-        context.timers.set(
-            self.name, None if next_ms is None else now + (next_ms - wall_ms) * MILLISECOND, self._look
-        )
+        if not (later := [at for at in times if at > wall_ms]):
+            return None
+        return now + (min(later) - wall_ms) * MILLISECOND
 
     def _is_in_use(self, booking: Booking) -> bool:
         """Return True if an earlier lease of its borrower has gone on into the booking."""
