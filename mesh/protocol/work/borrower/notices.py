@@ -80,6 +80,14 @@ class PlanEnded(Struct, frozen=True):
     summary: results.PlanSummary
 
 
+class Consented(Struct, frozen=True):
+    """The user has answered `text`, a question of this node."""
+
+    task: Task
+    text: str
+    yes: bool
+
+
 class TaskReviewed(Struct, frozen=True):
     """The review of a task's change has ended. The task may have been removed."""
 

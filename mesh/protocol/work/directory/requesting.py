@@ -23,9 +23,9 @@ from mesh.protocol.core.service import OnCommand, OnNotice, Service
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.task_events import MAX_EVENT, escaped
 from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
-from mesh.protocol.work.borrower.conversations.consents import Consented, Consents
+from mesh.protocol.work.borrower.conversations.consents import Consents
 from mesh.protocol.work.borrower.conversations.requested import last_turn, outcome_of
-from mesh.protocol.work.borrower.notices import TaskEnded
+from mesh.protocol.work.borrower.notices import Consented, TaskEnded
 from mesh.protocol.work.borrower.offers import ReceivedOffers
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.submission import Submission

@@ -8,15 +8,13 @@ A yes holds for the conversation, and a no for the turn.
 
 from __future__ import annotations
 
-from msgspec import Struct
-
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.timers import Call
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.task_events import CONSENT, Answered, Field, Option, Question
 from mesh.protocol.work.borrower.answers import Refused
-from mesh.protocol.work.borrower.notices import TaskAsks
+from mesh.protocol.work.borrower.notices import Consented, TaskAsks
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.tasks import Tasks
@@ -27,14 +25,6 @@ from wire.time import Instant
 MAX_CONSENTS = 100  # the newest answers that a conversation keeps
 
 _FIELD = Field(name="allow", text="", options=(Option(label="No"), Option(label="Yes")))  # a stray Enter says no
-
-
-class Consented(Struct, frozen=True):
-    """The user has answered the question `text`."""
-
-    task: Task
-    text: str
-    yes: bool
 
 
 class Consents:
