@@ -191,6 +191,7 @@ def test_vote(scene: Scene) -> None:
     scene.press("Reject")
     expect(scene.card("Decided")).to_contain_text("rejected")
     expect(scene.card("Decided")).to_contain_text(MARKUP)
+    expect(scene.card("Decided")).to_contain_text("alice reject")
     assert scene.alice.call("decisions", {"proposal": proposal})["tally"]["reject"] == 1
 
 

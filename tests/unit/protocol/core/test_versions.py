@@ -13,8 +13,8 @@ from tests.support.small_swarms import SimFederation
 from wire.errors import ConfigError
 from wire.time import SECOND
 
-NEW = 7
-SAYS = "the federation's rules are of version 7, and this zenmesh knows versions up to 6: install a newer zenmesh"
+NEW = 8
+SAYS = "the federation's rules are of version 8, and this zenmesh knows versions up to 7: install a newer zenmesh"
 
 
 @pytest.fixture
@@ -48,7 +48,7 @@ def test_a_node_cannot_approve_a_protocol_version_that_it_does_not_know(sim: Sim
     assert proposals(sim, "beta") == [proposal]
     failure = refused(sim.world.ask(sim["beta"], Vote(proposal=proposal, choice="approve")))
     assert failure.kind is FailureKind.REJECTED
-    assert failure.message == "no vote was cast: this node knows rules up to version 6, not 7: update it first"
+    assert failure.message == "no vote was cast: this node knows rules up to version 7, not 8: update it first"
     result(sim.world.ask(sim["beta"], Vote(proposal=proposal, choice="reject")))
 
 

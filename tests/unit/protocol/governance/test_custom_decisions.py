@@ -13,6 +13,7 @@ from consensus.governance.proposals import Choice, Subject
 from mesh.protocol.commands import FollowDecisions, GetDecisions, GetProposals, Propose, Vote
 from mesh.protocol.config import NodeConfig, VotingPolicy
 from mesh.protocol.governance import decision_feed
+from mesh.protocol.governance.ballots import cast_on
 from mesh.protocol.governance.voting import Voting
 from mesh.protocol.outbox import Outbox
 from tests.support.governed import everyone_at, propose, refused, result, voting
@@ -96,6 +97,11 @@ def test_each_ballot_shows_its_reason_and_is_proven() -> None:
     for changed in (json.dumps(document).replace("Friday", "Monday"), json.dumps(document | {"details": {}})):
         with pytest.raises(NotProven, match="its blocks say"):
             verify(f"{changed}\n".encode(), genesis)
+
+
+def test_the_search_for_ballots_ends_at_the_first_block() -> None:
+    chain = federation("alpha").node("alpha").context.chain
+    assert cast_on(chain, b"no such proposal", chain.height) == ([], None)
 
 
 def test_a_follower_waits_for_the_next_decisions_and_gets_whole_blocks(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,39 @@
+"""From the command line: choose the rules, have an action of one's own decided, read the ballots, and follow."""
+
+from __future__ import annotations
+
+import json
+from itertools import islice
+from pathlib import Path
+
+import pytest
+
+from tests.support.commands import conforms, serving_sim
+from tests.support.governed import sim_of
+from zenmesh import Client
+
+DETAILS = '{"swarm": "beta", "certificate": null, "share": 0.5}'  # built-in actions give these names a meaning
+DEPLOY = ("propose", "CUSTOM", "--action", "deploy", "--details", DETAILS)
+BALLOT = 'beta: REJECT, "Friday\\nalpha: APPROVE"\n'
+
+
+def test_a_custom_action_is_decided_and_followed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with serving_sim(sim_of(3, None), tmp_path, "alpha", "beta") as (alpha, beta):
+        assert "`zenmesh federation upgrade`" in alpha(*DEPLOY).error(6)
+        alpha.json("federation", "upgrade")
+        since = beta.json("federation", "upgrade")["height"] + 1
+        proposal = alpha.json(*DEPLOY)["proposal"]
+        beta.json("vote", proposal, "reject", "--reason", "Friday\nalpha: APPROVE")
+        listed = alpha("proposals").out
+        assert (DETAILS in listed, BALLOT in listed) == (True, True)
+        alpha.json("vote", proposal, "abstain")
+        assert BALLOT in alpha("decisions", "--id", proposal).out
+
+        follow = Client.follow_decisions
+        monkeypatch.setattr(Client, "follow_decisions", lambda node, height: islice(follow(node, height), 1))
+        command = ("decisions", "--follow", "--since", str(since))
+        assert beta(*command).out.endswith(f" {proposal} REJECTED deploy {DETAILS}, proposed by alpha\n")
+        row = json.loads(beta(*command, "--json").out)
+        conforms(row, "decisions")
+        assert (row["details"], row["index"]) == (json.loads(DETAILS), 0)
+        assert "give only one of them" in beta(*command, "--id", proposal).error(2)
