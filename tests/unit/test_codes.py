@@ -8,6 +8,7 @@ import pickle
 import re
 from pathlib import Path
 
+import msgspec
 import pytest
 
 import zenmesh
@@ -15,6 +16,8 @@ from frontends.cli.failures import tell
 from frontends.text.complaints import complaint_of
 from mesh.api import routes
 from mesh.protocol.commands import Failure, FailureKind
+from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.commands import TaskState
 from zenmesh.codes import Code, Coded, Serious
 from zenmesh.common.coded_rows import field_code, warning_fields, warnings_in
 from zenmesh.common.old_sentences import SENTENCES, frozen, gaps_in, recognise
@@ -138,6 +141,28 @@ def test_an_older_node_without_the_operation_is_too_old():
     with pytest.raises(zenmesh.UsageError) as raised:
         zenmesh.Client(Node(404, {"ok": False, "error": error})).call("task/say")
     assert raised.value.error_code == "node_too_old"
+
+
+def test_a_task_of_an_old_home_has_codes():
+    old = Task(id="1", number=1, key="", type="coder", input=b"", submitted_ms=0, state=TaskState.CANCELLED)
+    old.error, old.warning = OLD[3][1], next(text for _, text, code in OLD if code == "no_history")
+    fields = msgspec.to_builtins(old, builtin_types=(bytes,))[: Task.__struct_fields__.index("error_code")]
+    task = msgspec.msgpack.decode(msgspec.msgpack.encode(fields), type=Task)
+    assert task.code == "queen_replaced"
+    task.warn(Code.LENDER_WARNING, "first")
+    task.warn(Code.LENDER_WARNING, "second")
+    assert [(one.code, one) for one in task.own_warnings] == [
+        ("no_history", old.warning),
+        ("lender_warning", "second"),
+    ]
+    task.withdraw_warning(Code.NO_HISTORY)
+    assert task.own_warnings == ["second"]
+
+
+def test_the_manual_lists_no_code_that_nothing_gives():
+    packages = "zenmesh", "wire", "mesh", "bootstrap", "frontends"
+    source = "".join(path.read_text() for name in packages for path in (ROOT / name).rglob("*.py"))
+    assert set(Code.__members__) - set(re.findall(r"\bCode\.(\w+)", source)) == set()
 
 
 def test_a_copy_of_a_serious_warning_has_one_label():

@@ -71,6 +71,25 @@ def test_a_lender_that_gave_a_run_away_cannot_answer_it() -> None:
         {"by": "gamma"},
         ["moved to gamma", "done"],
     )
+    assert [row["cause_code"] for row in done["attempts"]] == ["moved", None]
+
+
+@pytest.mark.parametrize(
+    ("error", "sent", "code"),
+    [
+        ("any words", "out_of_dollars", "out_of_dollars"),
+        ("the task reached its limit in dollars (--max-usd)", "", "out_of_dollars"),  # from an older lender
+        ("any words", "queen_replaced", "run_failed"),
+        ("its batch was cancelled", "", "run_failed"),
+    ],
+)
+def test_a_lender_gives_a_task_only_the_codes_of_lenders(error: str, sent: str, code: str) -> None:
+    sim, agents = sim_of({"beta": (pool(),)})
+    task, run = running(sim, agents, 4, retries=0)
+    says(sim, "beta", MessageType.TASK_RESULT, TaskResult(run, None, error, error_code=sent))
+    restart(sim)
+    ended = wait(sim, task)
+    assert (ended["error"], ended["error_code"]) == (error, code)
 
 
 @pytest.mark.parametrize("demand", [{"swarm": "beta"}, {"budget": 1.0}])
