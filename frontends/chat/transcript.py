@@ -102,7 +102,7 @@ class Transcript:
 
     def waits_for(self) -> str:
         """Return what the lender waits for, if anything."""
-        return next((one for one in self._view.status() if one.startswith("waiting")), "")
+        return self._view.waits_for()
 
     def _words(self, text: str) -> list[RenderableType]:
         if not text.strip():

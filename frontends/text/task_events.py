@@ -83,8 +83,11 @@ class EventView:
 
     def status(self) -> list[str]:
         """Return texts for the status line: what the task waits for, and what it has spent."""
-        waits = [f"waiting for {_AWAITED[what]}" for what in self._waits][-1:]
-        return [*waits, *self._cost]
+        return list(filter(None, (self.waits_for(), *self._cost)))
+
+    def waits_for(self) -> str:
+        """Say what the task waits for, if anything."""
+        return next((f"waiting for {_AWAITED[what]}" for what in reversed(self._waits)), "")
 
     def _rows(self, event: TaskEvent) -> Iterator[Row]:
         text = event["text"]

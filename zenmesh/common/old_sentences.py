@@ -81,6 +81,7 @@ RECOVER_COMMAND = "zenmesh recover --new-term --root-key FILE"  # in a member's 
 COMMIT_OF_SENT_CHANGES = "Add the uncommitted changes that were sent"  # in users' repositories, like the next two
 COMMIT_OF_THE_REST = "The agent left these changes uncommitted."
 REFLOG_OF_BRANCH = "zenmesh: conversation {}"
+PULL_REQUEST_MARKS = "<!-- zenmesh replaces the text from here -->", "<!-- zenmesh replaces the text up to here -->"
 
 
 def recognise(place: str, text: str) -> str:

@@ -152,7 +152,7 @@ def test_answers() -> None:
     assert status == 503
     assert body == {
         "ok": False,
-        "error": {"kind": "no_quorum", "code": 5, "message": "m", "retry_after_s": 1.5},
+        "error": {"kind": "no_quorum", "code": 5, "message": "m", "error_code": "no_quorum", "retry_after_s": 1.5},
     }
 
 

@@ -96,6 +96,7 @@ def test_what_the_node_says_becomes_the_exit_code(alpha: Machine, kind: FailureK
             "kind": kind.name.lower(),
             "code": int(kind),
             "message": "this, because of that: do so",
+            "error_code": kind.name.lower(),
             "retry_after_s": 3.0,
         }
     }

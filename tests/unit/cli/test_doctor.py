@@ -15,7 +15,6 @@ from bootstrap.home.home import Home
 from bootstrap.identity.founding import found_federation, found_home
 from frontends.cli.maintenance import doctor_checks
 from frontends.cli.maintenance.doctor_checks import Check, State, examine
-from mesh.agents.pool import RETIRED
 from tests.support.commands import command
 from wire.errors import Busy
 
@@ -131,14 +130,16 @@ def test_a_ray_pool_is_ok_only_if_its_agents_are(
 
 
 @pytest.mark.parametrize(
-    ("problem", "state"), [(None, State.OK), (RETIRED, State.WARNING), ("it ended with exit status 1", State.FAILED)]
+    ("problem", "code", "state"),
+    [(None, None, State.OK), ("any words", "agent_restarting", State.WARNING), ("any words", None, State.FAILED)],
 )
 def test_a_local_pool_is_ok_only_if_its_agents_are(
-    problem: str | None, state: State, home: Path, monkeypatch: pytest.MonkeyPatch
+    problem: str | None, code: str | None, state: State, home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with (home / "config.toml").open("a") as config:
         config.write('\n[[agents]]\ntype = "near"\ncommand = ["cat"]\nmode = "lines"\n')
-    monkeypatch.setattr(doctor_checks, "_ask", lambda *_: {"agents": [{"type": "near", "problem": problem}]})
+    row = {"type": "near", "problem": problem, "problem_code": code}
+    monkeypatch.setattr(doctor_checks, "_ask", lambda *_: {"agents": [row]})
     check = found(home, "agents", monkeypatch)
     assert check.state is state
     assert check.found.endswith(problem or "1 of type near")
@@ -148,9 +149,9 @@ def test_a_local_pool_is_ok_only_if_its_agents_are(
 def test_the_failure_of_a_model_at_the_node_is_shown(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with (home / "config.toml").open("a") as config:
         config.write('\n[[agents]]\ntype = "near"\ncommand = ["cat"]\n')
-    failure = "of type near: the certificate is not trusted"
+    failure = "agents of type near: the certificate is not trusted"
     monkeypatch.setattr(doctor_checks, "_ask", lambda *_: {"agents": []})
-    monkeypatch.setattr(doctor_checks, "_status", lambda _: STATUS | {"warnings": ["other", f"agents {failure}"]})
+    monkeypatch.setattr(doctor_checks, "_status", lambda _: STATUS | {"warnings": ["other", failure]})
     checks = [(check.state, check.found) for check in examine(home) if check.name == "agents"]
     assert checks == [(State.OK, "1 of type near"), (State.WARNING, failure)]
 

@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, cast
 
 from zenmesh.codes import without_label
+from zenmesh.common.old_sentences import PULL_REQUEST_MARKS
 from zenmesh.common.text import shortened
 from zenmesh.files.git.commit_writer import plain_message
 from zenmesh.files.git.inert import BREAK, inert
@@ -21,8 +22,7 @@ if TYPE_CHECKING:
     from zenmesh.handover.masking import Secrets
     from zenmesh.results import ModelCost, ProjectCheck, Review, TaskInfo, Tokens
 
-BEGIN = "<!-- zenmesh replaces the text from here -->"
-END = "<!-- zenmesh replaces the text up to here -->"
+BEGIN, END = PULL_REQUEST_MARKS
 
 _MAX_TITLE = 200  # characters
 _MAX_TEXT = 30_000  # GitHub takes 65,536, and people add their own

@@ -46,13 +46,18 @@ def tell_unchecked(patch: Patch, place: str, landed: Mapping[bytes, Blob | None]
         )
         return
     sent = patch.conversation.sent
-    paths: dict[str, list[str]] = {"with": [], "without": [], "with another version of": []}
+    extra, missing, different = list[str](), list[str](), list[str]()  # in the checked tree
     for path, new in sorted({**{path: edit.result for path, edit in patch.tree.items()}, **landed}.items()):
         old = checked[path].result if path in checked else Blob.stored(sent.entries.get(path), sent.contents)
-        if old != new:
-            paths["with" if new is None else "without" if old is None else "with another version of"].append(
-                shown(path)
-            )
+        if old == new:
+            continue
+        if new is None:
+            extra.append(shown(path))
+        elif old is None:
+            missing.append(shown(path))
+        else:
+            different.append(shown(path))
+    paths = {"with": extra, "without": missing, "with another version of": different}
     if causes := "; ".join(f"{how} {some(names)}" for how, names in paths.items() if names):
         tell(Serious(Code.UNCHECKED, f"the check passed on other files than {place} has. It ran {causes}"))
 

@@ -87,8 +87,9 @@ def test_a_lender_gives_a_task_only_the_codes_of_lenders(error: str, sent: str, 
     sim, agents = sim_of({"beta": (pool(),)})
     task, run = running(sim, agents, 4, retries=0)
     says(sim, "beta", MessageType.TASK_RESULT, TaskResult(run, None, error, error_code=sent))
+    wait(sim, task)
     restart(sim)
-    ended = wait(sim, task)
+    ended = show(sim, task)
     assert (ended["error"], ended["error_code"]) == (error, code)
 
 
