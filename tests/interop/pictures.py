@@ -133,7 +133,7 @@ def test_the_review_and_the_plan_of_the_demo(browser):
 def test_a_change_of_leader(browser, tmp_path):
     file = tmp_path / "leader.html"
     assert (
-        zenmesh("chaos", "live", "leader", "--for", "8s", "--no-root", "--trace", str(file), timeout_s=300).code == 0
+        zenmesh("chaos", "live", "leader", "--for", "8s", "--no-root", "--trace", str(file), patience_s=300).code == 0
     )
     page = opened(browser, file.as_uri(), 720)
     page.get_by_role("button", name="after a view change").first.click()
