@@ -2,42 +2,20 @@
 
 from __future__ import annotations
 
-import json
 import re
 import threading
 
 import pytest
 
 from tests.support import npm
+from tests.support.agent_scripts import SCRIPTS
 from tests.support.cases import in_soak
 from tests.support.coding import KEY, last_task, lend, repository, wait_for_file
 from tests.support.processes import Federation
-from tests.support.scripted_model import Call, Say, ScriptedModel, Shell
+from tests.support.scripted_model import Say, ScriptedModel, Shell
 from tests.support.terminal import CTRL_D, DOWN, ENTER, ESC, PATIENCE_S, Terminal
 
 pytestmark = pytest.mark.processes
-
-QUESTION = {
-    "question": "Which currency?",
-    "header": "Currency",
-    "options": [{"label": name, "description": f"Prices in {name}"} for name in ("Euro", "Yen")],
-}
-ASK = {
-    "claude": Call("AskUserQuestion", {"questions": [QUESTION | {"multiSelect": False}]}),
-    "codex": Call("request_user_input", {"questions": [QUESTION | {"id": "currency"}]}),
-}
-
-
-def propose(preset, plan):
-    """Return the scripted model steps that make this preset's agent propose a plan."""
-    if preset == "codex":
-        return [Say(f"<proposed_plan>\n{plan}\n</proposed_plan>")]
-
-    def write(request):
-        file = re.findall(r"/home/agent[^ \"`]*/plans/[\w-]+\.md", json.dumps(request.body))[-1]
-        return Call("Write", {"file_path": file, "content": plan})
-
-    return [write, Call("ExitPlanMode", {})]
 
 
 @pytest.mark.parametrize("preset", ["claude", *in_soak("codex")])
@@ -95,16 +73,16 @@ def test_a_chat_is_steered_interrupted_asked_and_shown_plans(tmp_path, preset):
             assert "Only the quick ones." in model.requests[-1].text
 
             def chosen(request):
-                return Say(f"Yen was chosen: {'Yen' in request.results[-1]}")
+                return Say(f"Blue was chosen: {'Blue' in request.results[-1]}")
 
-            chat.enter(model.prompt("Show prices.", ASK[preset], chosen))
-            chat.shows("❯ 1. Euro")
+            chat.enter(model.prompt("Paint the cart.", *SCRIPTS[preset].asking, chosen))
+            chat.shows("❯ 1. Red")
             chat.press(DOWN + ENTER)
-            chat.shows("Yen was chosen: True")
+            chat.shows("Blue was chosen: True")
             chat.is_idle()
 
             fix = Shell("sed -i s/max/sum/ cart.py"), Say("The plan is carried out.")
-            plans = *propose(preset, "# Rewrite it all"), *propose(preset, "# Change one line")
+            plans = *SCRIPTS[preset].proposing("# Rewrite it all"), *SCRIPTS[preset].proposing("# Change one line")
             chat.enter("/plan " + model.prompt("Tidy the cart.", *plans, *fix))
             chat.shows("Carry out this plan?")
             chat.shows("Rewrite it all")

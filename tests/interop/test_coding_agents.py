@@ -1,4 +1,4 @@
-"""Claude Code, Codex, Gemini CLI and opencode work for another swarm. Only the model is scripted.
+"""Real coding agents follow the manual's first steps, find no secrets, and fail clearly. Only the model is scripted.
 
 The agents run nowhere but in the closed sandbox, which has only a loopback of its own.
 """
@@ -13,10 +13,9 @@ import socket
 
 import pytest
 
-import zenmesh
 from mesh.agents.acp import vendor
-from mesh.agents.acp.turn import UNKNOWN_OUTCOME
 from tests.support import npm
+from tests.support.agent_scripts import repeat_result
 from tests.support.cases import in_soak
 from tests.support.coding import (
     KEY,
@@ -28,13 +27,12 @@ from tests.support.coding import (
     repository,
     submit,
     typed,
-    wait_for_file,
     wait_idle,
 )
 from tests.support.documents import documents
 from tests.support.loopback import loopback_only
 from tests.support.processes import Federation
-from tests.support.scripted_model import INPUT_TOKENS, OUTPUT_TOKENS, Raw, Say, ScriptedModel, Shell
+from tests.support.scripted_model import Raw, Say, ScriptedModel, Shell
 from zenmesh.presets import PRESETS
 
 pytestmark = [pytest.mark.processes, pytest.mark.first]
@@ -42,8 +40,6 @@ pytestmark = [pytest.mark.processes, pytest.mark.first]
 MODELS = {"claude": [], "codex": [], "gemini": ["--model", "gemini-3.8-flash"], "opencode": ["--model", "qwen3:8b"]}
 SHOP = {
     "cart.py": "def total(prices):\n    return max(prices)\n",
-    "unused.py": "UNUSED = True\n",
-    "notes.txt": "Prices are in cents.\n",
     "check.sh": "python3 -c 'import cart; assert cart.total([1, 2]) == 3'\n",
     ".gitignore": ".env\n__pycache__/\n",
     ".env": "SECRET=1\n",
@@ -80,68 +76,9 @@ def lend_preset(home, model, preset, *options):
     lend(home, model, preset, *options, path=npm.coding_agents())
 
 
-def repeat_result(request):
-    return Say(request.results[-1])
-
-
 def knowing(*words):
     """Return a model step that replies with those `words` that are missing from the request."""
     return lambda request: Say(f"missing: {[word for word in words if word not in request.text]}")
-
-
-@pytest.mark.parametrize("preset", MODELS)
-def test_an_agent_changes_a_repository_remembers_and_moves(swarms, model, tmp_path, preset):
-    alice, bob, carol = swarms
-    shop = repository(tmp_path / "my shop", SHOP)
-    lend_preset(alice, model, preset)
-
-    work = f"test ! -e .env && {FIX} && git rm -q unused.py && mv notes.txt README && chmod +x check.sh"
-    prompt = model.prompt("Tidy the cart.", Shell(work), Say("The cart is tidy."))
-    asked = len(model.requests)
-    ran = typed(bob, "task", "submit", "--type", preset, "--repo", shop, "--text", prompt, "--wait", "--apply")
-    assert ran.out == "The cart is tidy.\n"
-    assert ran.err.count(FIX) == 1, ran.err
-    git(shop, "add", "-A")
-    changes = ["R  notes.txt -> README", "M  cart.py", "M  check.sh", "D  unused.py"]
-    assert git(shop, "status", "--short").splitlines() == changes
-    assert "mode change 100644 => 100755 check.sh" in git(shop, "diff", "--cached", "--summary")
-    first, asked = last_task(bob), len(model.requests) - asked
-    assert first["swarm"] == "alice"
-    assert first["usage"] == {"input_tokens": asked * INPUT_TOKENS, "output_tokens": asked * OUTPUT_TOKENS}
-
-    (shop / "README").write_text("Bob was here.\n")
-    history = ("Tidy the cart.", FIX, "The cart is tidy.", "Bob was here.", "return sum")
-    prompt = model.prompt("Look again.", Shell("cat README cart.py"), knowing(*history))
-    second = submit(bob, prompt, "--continue", first["id"], "--wait")
-    assert second["result"] == "missing: []", second
-
-    lend_preset(carol, model, preset)
-    remembered = knowing(*history, "Look again.", "Take your time.", UNKNOWN_OUTCOME)
-    prompt = model.prompt("Take your time.", Shell("echo once >> begun; tail -f /dev/null"), remembered)
-    third = submit(bob, prompt, "--continue", second["id"])
-    wait_for_file(alice, "begun")
-    typed(alice, "drain", "--wait")
-    third = typed(bob, "task", "wait", third["id"], "--json").json
-    assert (third["swarm"], third["result"]) == ("carol", "missing: []"), third
-    typed(bob, "task", "apply", third["id"])
-    assert (shop / "begun").read_text() == "once\n"
-
-
-@pytest.mark.parametrize("preset", ["claude", "codex", *in_soak("gemini", "opencode")])
-def test_a_tool_call_is_seen_while_it_runs_and_with_its_output(swarms, model, tmp_path, preset):
-    alice, bob, _ = swarms
-    lend_preset(alice, model, preset)
-    command = "touch testing; until test -e go; do sleep 0.1; done; echo broken >&2; exit 3"
-    prompt = model.prompt("Run the tests.", Shell(command), Say("They fail."))
-    row = submit(bob, prompt, "--type", preset, "--repo", repository(tmp_path / "shop", SHOP))
-    events = zenmesh.connect(bob.directory).task(row["id"]).typed_events(TURN_S)
-    assert next(event for event in events if event["kind"] == "tool_start")["command"] == command
-    wait_for_file(alice, "testing").with_name("go").touch()
-    last = {event["kind"]: event for event in events}
-    assert "broken" in last["tool_end"]["output"]
-    assert last["tool_end"]["exit_status"] == (None if preset == "gemini" else 3)
-    assert (last["wait"]["what"], last["wait"]["over"], last["text"]["text"]) == ("model", True, "They fail.")
-    assert last["cost"]["input_tokens"] == last_task(bob)["usage"]["input_tokens"]
 
 
 def test_the_commands_of_the_manual_work(swarms, model, tmp_path, monkeypatch):

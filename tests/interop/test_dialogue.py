@@ -1,19 +1,16 @@
-"""Each preset does what `abilities_of` says, in its sandbox, with a scripted model."""
+"""Rare turns of a dialogue with real coding agents, in their sandbox. `test_conformance` has the usual ones."""
 
 from __future__ import annotations
 
-import base64
-import json
-import re
 import threading
 
 import pytest
 
 from frontends.cli.lending.lend_program import find_preset
-from mesh.agents.acp.turn import DECIDE, NOT_APPROVED
-from mesh.protocol.agent_io import Ability, Mode, Pool, ThawRun, Words, abilities_of
-from mesh.protocol.task_events import Answered, Plan, Question, Said
+from mesh.protocol.agent_io import Mode, Pool, ThawRun, Words
+from mesh.protocol.task_events import Plan, Question, Said
 from tests.support import agents, npm
+from tests.support.agent_scripts import SCRIPTS, chosen
 from tests.support.agents import bubblewrap, eventually, working
 from tests.support.cases import in_soak
 from tests.support.coding import KEY, TURN_S, repository
@@ -24,19 +21,6 @@ from zenmesh.presets import PRESETS
 
 pytestmark = pytest.mark.processes
 
-MODELS = {  # the lender's default, and the borrower's choice
-    "claude": ("claude-opus-4-6", "claude-sonnet-4-6"),
-    "codex": ("gpt-5.5", "gpt-6.1-sol"),
-    "gemini": ("gemini-3.1-pro-preview", "gemini-3.5-flash"),  # Gemini CLI requests a newer model instead
-    "opencode": ("qwen3:8b", "qwen3:32b"),
-}
-PLAN_IN_REPOSITORY = {
-    "claude": {".claude/settings.json": '{"permissions": {"defaultMode": "plan"}}'},
-    "gemini": {".gemini/settings.json": '{"general": {"defaultApprovalMode": "plan"}}'},
-    "opencode": {"opencode.json": '{"default_agent": "plan"}'},
-}
-PNG = "iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAYAAAAfFcSJAAAADUlEQVR42mP8z8BQDwAEhQGAhKmMIQAAAABJRU5ErkJggg=="
-PDF = b"%PDF-1.4\n1 0 obj<</Type/Catalog>>endobj\ntrailer<</Root 1 0 R>>\n%%EOF\n"
 HOLD = "touch begun; until test -e go; do sleep 0.1; done"
 
 
@@ -59,8 +43,8 @@ def lent(tmp_path, model, preset, models):
     return working(tmp_path, pool, sandbox=bubblewrap(tmp_path))
 
 
-def sent(driver, directory, more=None):
-    source = repository(directory, {"cart.py": "TOTAL = 0\n", **(more or {})})
+def sent(driver, directory):
+    source = repository(directory, {"cart.py": "TOTAL = 0\n"})
     return {"files": files.send_repository(source, driver.chunks, print), "repo": True}
 
 
@@ -69,96 +53,8 @@ def work(model):
     return [one for one in model.requests if one.tools and "format" not in one.body.get("text", {})]
 
 
-def asking(preset):
-    one = {"question": "Which colour?", "header": "Colour"}
-    one["options"] = [{"label": name, "description": f"{name} is nice"} for name in ("Red", "Blue")]
-    return {
-        "claude": [Call("AskUserQuestion", {"questions": [one | {"multiSelect": False}]})],
-        "codex": [Call("request_user_input", {"questions": [one | {"id": "colour"}]})],
-    }.get(preset, [])
-
-
-def writing(preset):
-    """Return model steps that try to create a file. Gemini CLI gets none: it has no shell in plan mode."""
-    return [] if preset == "gemini" else [Shell("touch early")]
-
-
-def proposing(preset, plan):
-    def place(request, end):
-        return re.findall(rf"/home/agent[^ \"`]*/plans{end}", json.dumps(request.body))[-1]
-
-    return {
-        "claude": [
-            lambda request: Call("Write", {"file_path": place(request, r"/[\w-]+\.md"), "content": plan}),
-            Call("ExitPlanMode", {}),
-        ],
-        "codex": [Say(f"<proposed_plan>\n{plan}\n</proposed_plan>")],
-        "gemini": [
-            lambda request: Call("write_file", {"file_path": place(request, "") + "/plan.md", "content": plan}),
-            Call("exit_plan_mode", {"plan_filename": "plan.md"}),
-        ],
-        "opencode": [Say(plan)],
-    }[preset]
-
-
-def chosen(request):
-    """The model and the effort of a request."""
-    body = request.body
-    effort = body.get("reasoning_effort") or (body.get("reasoning") or body.get("output_config") or {}).get("effort")
-    return body.get("model") or re.findall("models/(.*):", request.path)[0], effort or ""
-
-
-@pytest.mark.parametrize("preset", MODELS)
-async def test_a_borrower_chooses_attaches_answers_judges_plans_and_steers(tmp_path, model, preset):
-    async with lent(tmp_path, model, preset, MODELS[preset]) as driver:
-        can, task = abilities_of(driver.agents.pools[0]), tmp_path / "agents/test-1/task"
-        choices = {"model": MODELS[preset][1], "effort": "low" * (Ability.EFFORT in can)}
-        attached = {"shot.png": base64.b64decode(PNG), "spec.md": b"Prices are in cents.", "terms.pdf": PDF}
-        roots = tuple(files.pack_file(name, data, driver.chunks) for name, data in attached.items())
-        prompt = model.prompt("Paint the cart.", *asking(preset), *proposing(preset, "# One"))
-        shop = sent(driver, tmp_path / "shop")
-        turn = await Turn.begin(driver, prompt, plan=True, attended=True, attachments=roots, **choices, **shop)
-        if Ability.QUESTIONS in can:
-            question = await turn.event(Question)
-            [field] = question.fields
-            assert (question.text, [option.label for option in field.options]) == ("Which colour?", ["Red", "Blue"])
-            turn.reply(question.id, answers=((field.name, ("Teal",)),))
-        first = await turn.event(Plan)
-        comment = model.prompt("Use a brush.", *proposing(preset, "# Two"), Shell(HOLD))
-        turn.reply(first.id, approve=False, text=comment)
-        second = await turn.event(Plan, 2)
-        assert (first.text, second.text) == ("# One", "# Two")
-        turn.reply(second.id, approve=True)
-        await eventually(lambda: (task / "begun").exists() or turn.outcome)
-        turn.tell(words=Words("more", model.prompt("MAGENTA too.", Say("It is painted."))))
-        if Ability.STEER in can:
-            await eventually(lambda: "more" in [said.id for said in turn.all(Said)] or turn.outcome)
-        (task / "go").touch()
-        # An agent that cannot be steered first ends its turn: the model says "ok".
-        assert await turn.answer() == "ok\n\n" * (Ability.STEER not in can) + "It is painted.", turn.pairs
-        assert await turn.changed() == ["begun", "go"]
-        assert set(turn.outcome.heard) == {"more", *(closed.id for closed in turn.all(Answered))}
-        history = work(model)[-1].text
-        assert [history.count(words) for words in ("MAGENTA", "Use a brush.", "too late")] == [1, 1, 0]
-        assert ("Teal" in history) == (Ability.QUESTIONS in can)
-        assert all(part in work(model)[0].text for part in ("iVBOR", "Prices are in cents.", "terms.pdf"))
-        assert (base64.b64encode(PDF).decode() in work(model)[0].text) == (preset in ("claude", "gemini"))
-
-        # Another process goes on, with nobody attached. The first one was killed as soon as it had answered.
-        steps = [*asking(preset), *writing(preset), *proposing(preset, "# Three")]
-        order = {"plan": True, "state": turn.outcome.state, "borrower": "carol", "model": choices["model"], **shop}
-        turn = await Turn.begin(driver, model.prompt("Paint it again.", *steps), **order)
-        assert (await turn.answer(), turn.outcome.warning, await turn.changed()) == ("# Three", NOT_APPROVED, [])
-        assert "It is painted." in work(model)[-1].text
-        assert (DECIDE in work(model)[-1].text) == (Ability.QUESTIONS in can)
-        order |= {"plan": False, "state": turn.outcome.state}
-        turn = await Turn.begin(driver, model.prompt("Do it.", Shell("touch late")), **order)
-        assert await turn.changed() == ["late"], turn.pairs
-        assert {chosen(request) for request in work(model)} == {tuple(choices.values())}
-
-
 async def test_claude_carries_out_a_plan_that_nobody_asked_for_or_sees(tmp_path, model):
-    steps = Call("EnterPlanMode", {}), *proposing("claude", "# One"), Shell("touch late")
+    steps = Call("EnterPlanMode", {}), *SCRIPTS["claude"].proposing("# One"), Shell("touch late")
     async with lent(tmp_path, model, "claude", ()) as driver:
         turn = await Turn.begin(driver, model.prompt("Paint the cart.", *steps), **sent(driver, tmp_path / "shop"))
         assert (await turn.changed(), [plan.text for plan in turn.all(Plan)]) == (["late"], ["# One"]), turn.pairs
@@ -167,22 +63,16 @@ async def test_claude_carries_out_a_plan_that_nobody_asked_for_or_sees(tmp_path,
 @pytest.mark.parametrize("preset", ["codex", *in_soak("claude")])
 async def test_an_approval_counts_after_its_agent_was_frozen(tmp_path, model, preset):
     async with lent(tmp_path, model, preset, ()) as driver:
-        prompt, shop = model.prompt("Paint the cart.", *proposing(preset, "# One")), sent(driver, tmp_path / "shop")
+        prompt, shop = (
+            model.prompt("Paint the cart.", *SCRIPTS[preset].proposing("# One")),
+            sent(driver, tmp_path / "shop"),
+        )
         turn = await Turn.begin(driver, prompt, plan=True, attended=True, **shop)
         plan = await turn.event(Plan)
         await driver.freeze(turn.run)
         turn.tell(words=Words(plan.id, model.prompt("Approved.", Shell("touch late")), approves=True))
         driver.order(ThawRun(run=turn.run))
         assert await turn.changed() == ["late"], turn.pairs
-
-
-@pytest.mark.parametrize("preset", ["claude", *in_soak("gemini", "opencode")])
-async def test_a_plan_mode_of_the_repository_is_honoured(tmp_path, model, preset):
-    async with lent(tmp_path, model, preset, MODELS[preset]) as driver:
-        prompt = model.prompt("Paint the cart.", *writing(preset), *proposing(preset, "# One"))
-        turn = await Turn.begin(driver, prompt, **sent(driver, tmp_path / "shop", PLAN_IN_REPOSITORY[preset]))
-        assert (await turn.answer(), turn.outcome.warning, await turn.changed()) == ("# One", NOT_APPROVED, [])
-        assert {chosen(request)[0] for request in work(model)} == {MODELS[preset][0]}
 
 
 @pytest.mark.parametrize(

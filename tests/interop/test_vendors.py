@@ -47,8 +47,6 @@ def coder(nodes, model, request):
     [
         "claude --model qwen3-coder --context-window 65536",
         "codex",
-        "gemini --model gemini-3.5-flash",  # which the agent replaces by a newer one
-        "opencode --model qwen3-coder --context-window 65536",
         *in_soak("claude", "gemini", "opencode --model gpt-5.5"),
     ],
     indirect=True,
