@@ -210,9 +210,9 @@ def test_the_version_of_the_rules_only_rises(fed: Queens) -> None:
 
 
 def test_nothing_is_judged_by_rules_that_this_code_does_not_know(fed: Queens) -> None:
-    fed.decide("set_protocol_version", version=7)
+    fed.decide("set_protocol_version", version=8)
     with pytest.raises(
-        ProtocolViolation, match="rules are of version 7, and this zenmesh knows versions up to 6: inst"
+        ProtocolViolation, match="rules are of version 8, and this zenmesh knows versions up to 7: inst"
     ):
         fed.decide("set_priority", kind="task", target="t1", priority="low")
 

@@ -66,7 +66,7 @@ def test_a_new_version_is_decided_by_an_updated_quorum_and_outdated_nodes_stop(s
     assert sim["delta"].machine is None
     held = sim["delta"].records
     sim.config = replace(sim.config, rules=NEW - 1)
-    with pytest.raises(ConfigError, match=r"protocol_version = 7: .*install a newer zenmesh and start it again"):
+    with pytest.raises(ConfigError, match=r"protocol_version = 8: .*install a newer zenmesh and start it again"):
         sim.world.start(sim["delta"])
     assert sim["delta"].records == held
     sim.config = replace(sim.config, rules=NEW)
