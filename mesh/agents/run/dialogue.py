@@ -327,7 +327,9 @@ class Dialogue:
     def _on_planning(self, said: _Line) -> None:
         if self._run is not None and self._context.pool.coding_agent:
             self._run.talk.planning = bytes(said.value) == b"true"
+            self._run.talk.knows_mode = True
             recovery.note_planning(self._context.workspace.side, self._run.talk.planning)
+            self._context.changes.notify()
 
     def _on_progress(self, said: _Line) -> None:
         if self._run is None:

@@ -356,9 +356,7 @@ class Run:
             if self.order.saves_meanwhile and self.attempt:
                 nursery.start_soon(save_progress, self.order.run, self._context, self._files, process)
             elif self.order.saves_meanwhile and self.order.saves:
-                nursery.start_soon(
-                    save_meanwhile, self.order.run, self._files, self._save_changes, self._context.report
-                )
+                nursery.start_soon(self._save_meanwhile)
             yield
 
     @asynccontextmanager
@@ -516,8 +514,13 @@ class Run:
             await self._files.keep(ended, workspace=has_next, in_place=in_place)
         return reported
 
+    async def _save_meanwhile(self) -> None:
+        """Save checkpoints once the mode is known. An agent may write files at its start, also in plan mode."""
+        await self._context.changes.until(lambda: self.talk.knows_mode)
+        await save_meanwhile(self.order.run, self._files, self._save_changes, self._context.report)
+
     async def _save_changes(self, tell: Callable[[str], None]) -> bytes | None:
-        """Pack the changes so far, but none in plan mode: Codex and opencode do not enforce that mode."""
+        """Pack the changes so far, but none in plan mode: not every agent enforces that mode."""
         return self.order.changes if self.talk.planning else await self._pack_changes(tell)
 
     async def _pack_changes(self, tell: Callable[[str], None], untouched: Untouched | None = None) -> bytes:

@@ -32,6 +32,7 @@ class Talk:
     def __init__(self, order: RunTask, context: AgentContext) -> None:
         self.heard: list[str] = []  # the ids of words and replies that the agent has got
         self.planning = order.plan  # the turn began in plan mode, and no plan is approved
+        self.knows_mode = not context.pool.coding_agent  # the adapter says if the repository demands plan mode
         self.rejected = False  # the last plan was rejected; an agent may also plan unasked
         self.members: dict[str, object] = {}  # the extra fields of the `task` line for the adapter
         self._order, self._context = order, context

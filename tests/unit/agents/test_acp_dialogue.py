@@ -325,6 +325,17 @@ async def test_checkpoints_have_changes_only_after_the_approval(tmp_path, monkey
 
 
 @pytest.mark.long
+async def test_no_checkpoint_has_what_a_slow_agent_writes_before_it_finds_the_plan_mode(tmp_path, monkeypatch):
+    monkeypatch.setattr(mid_turn, "SAVE_S", 0.01)
+    slow = replace(POOL, command=("/bin/sh", "-c", 'touch .plan early; sleep 0.5; exec "$@"', "sh", *POOL.command))
+    async with working(tmp_path, slow, sandbox=bubblewrap(tmp_path)) as driver:
+        turn = await Turn.begin(driver, "hello", attended=True, saves_meanwhile=True)
+        await turn.event(Plan)
+        await driver.heard(RunSaved)
+        assert {one.files for one in driver.history if isinstance(one, RunSaved)} == {None}
+
+
+@pytest.mark.long
 async def test_a_model_that_is_not_on_offer_fails_the_task(tmp_path):
     async with working(tmp_path, replace(POOL, models=("small",)), sandbox=bubblewrap(tmp_path)) as driver:
         ended = await (await Turn.begin(driver, "hello", model="large")).ended()
