@@ -255,7 +255,7 @@ def test_the_completion_script_is_shown_to_the_shell_that_asks() -> None:
     ("typed", "offered"),
     [
         ("zenmesh mem", {"memory", "members"}),
-        ("zenmesh memory ", {"put", "get", "ls", "rm", "add", "discard", "incr"}),
+        ("zenmesh memory ", {"put", "get", "list", "rm", "add", "discard", "incr"}),
         ("zenmesh federation c", {"create"}),
         ("zenmesh run --log-format ", {"text", "json"}),
         ("zenmesh status --j", {"--json"}),
