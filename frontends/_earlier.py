@@ -25,6 +25,8 @@ from mesh.protocol.work.borrower.offers import Requirements
 from mesh.protocol.work.messages import LeaseRefusal
 from wire.ids import PeerId
 from wire.time import Instant
+from zenmesh.codes import Code
+from zenmesh.common.old_sentences import frozen
 
 if TYPE_CHECKING:
     from chaos.host import Host
@@ -36,6 +38,9 @@ WALL_CLOCK_PERIOD_S = ADDRESS_POLL_S = 1.0
 RING = 2
 WAKE_UPS = 16
 MAX_LONG_TEXT = {"block": MAX_BLOCK_DIGITS}
+
+WAITS = frozen("problem", Code.AGENT_STARTING, "").rstrip()
+NO_SANDBOX = str(frozen("error", Code.NO_SANDBOX, ""))
 
 
 class Operations:

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from zenmesh.files.borrower.admission import unsafe
 from zenmesh.files.git.returned import edits_of
+from zenmesh.files.git.rules import Refusal
 from zenmesh.files.git.sent_tree import SentTree
 from zenmesh.files.trees.blobs import Edit
 from zenmesh.files.trees.store import Chunks
+
+EXCLUDED, IGNORED, HELD = Refusal.EXCLUDED, Refusal.IGNORED, Refusal.HELD
 
 
 def safe_edits(earlier: SentTree, result: bytes | None, later: SentTree | None, store: Chunks) -> dict[bytes, Edit]:

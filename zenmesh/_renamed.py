@@ -245,6 +245,14 @@ MODULES = {
 
 # By current module: each old name and its new name, qualified if it moved to another module.
 NAMES = {
+    "frontends.chat.view": {"Warnings": "StrayOutput"},
+    "zenmesh.files.git.rules": {
+        "EXCLUDED": "zenmesh._earlier_files.EXCLUDED",
+        "IGNORED": "zenmesh._earlier_files.IGNORED",
+        "HELD": "zenmesh._earlier_files.HELD",
+    },
+    "mesh.protocol.work.plans.checks": {"NO_SANDBOX": "frontends._earlier.NO_SANDBOX"},
+    "mesh.protocol.agent_io": {"WAITS": "frontends._earlier.WAITS"},
     "chaos.trace": {"type_name": "wire.frame.type_name"},
     "mesh.agents.acp.prompts": {"TITLE": "SESSION_TITLE"},
     "mesh.agents.presets": {

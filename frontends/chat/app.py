@@ -41,9 +41,9 @@ Connect = Callable[..., Client]  # takes `on_transfer` and `on_warning`
 
 
 class Chat:
-    """One run of `zenmesh chat`."""
+    """One run of `zenmesh chat`. Given a function that connects, it shows the client's transfers and warnings."""
 
-    def __init__(self, connect: Connect, wishes: Wishes) -> None:
+    def __init__(self, client: Client | Connect, wishes: Wishes) -> None:
         self._screen = Screen(
             lambda: list(status.above(self._talk, self._unsent, self._commands)),
             lambda: list(status.footer(self._talk, self._hint())),
@@ -51,7 +51,9 @@ class Chat:
             Completions(wishes.directory, self._here, wishes.options.get("personal")),
         )
         self._view = View(self._screen)
-        client = connect(on_transfer=self._view.transfer.update, on_warning=partial(self._view.soon, self._view.warn))
+        if callable(client):
+            warn = partial(self._view.soon, self._view.warn)
+            client = client(on_transfer=self._view.transfer.update, on_warning=warn)
         self._talk: Talk = Talk(self._view, client, wishes)
         self._own_shell = Shell(self._talk)
         self._actions: asyncio.Queue[Callable[[], Awaitable[None]]] = asyncio.Queue()

@@ -42,9 +42,9 @@ class Transfer:
 class View:
     """Prints to the screen, and holds the open choices. Only `soon` may be called from other threads."""
 
-    def __init__(self, screen: Screen, transfer: Transfer | None = None) -> None:
+    def __init__(self, screen: Screen) -> None:
         self.screen = screen
-        self.transfer = transfer or Transfer()  # of the current activity
+        self.transfer = Transfer()  # of the current activity
         self.choices: list[Choice] = []  # the last one gets the keys
         self.activity: Activity | None = None
         self._of_turns: set[tuple[str, str]] = set()  # the warnings of turns that were shown, each with its task

@@ -111,7 +111,7 @@ async def test_a_program_in_a_sandbox_is_asked_before_it_is_ended(tmp_path: Path
 
 def test_where_it_does_not_run_it_says_why(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
-    assert find_sandbox() == Sandbox(problem="bubblewrap is not installed")
+    assert find_sandbox() == Sandbox(problem="bubblewrap is not installed", is_installed=False)
     broken = tmp_path / "bwrap"
     broken.write_text("#!/bin/sh\necho no namespaces >&2; exit 1\n")
     broken.chmod(0o700)
@@ -174,7 +174,7 @@ async def test_an_agent_that_is_not_closed_renames_between_its_directories(tmp_p
 
 @pytest.mark.smoke
 async def test_a_closed_pool_never_runs_without_its_sandbox(tmp_path: Path) -> None:
-    sandbox = Sandbox(problem="bubblewrap is not installed")
+    sandbox = Sandbox(problem="bubblewrap is not installed", is_installed=False)
     async with working(tmp_path, shell(closed=True), sandbox=sandbox) as driver:
         assert "install bubblewrap" in (await driver.heard(AgentGone)).reason
         assert (await driver.ended(driver.begin("test-1"))).lost

@@ -115,7 +115,7 @@ def test_the_turn_of_the_successor_stays_the_last(later):
     for name in (SPARE, "alpha"):
         assert turns_of(sim, first, name) == [turn["id"] for turn in (first, second, third, own)]
         assert [one["last_turn"]["id"] for one in ask(sim, name, ListConversations())["conversations"]] == [own["id"]]
-    assert store_of(sim).get(third["id"]).warning == PASSED_OVER
+    assert store_of(sim).get(third["id"]).own_warnings == [PASSED_OVER]
 
 
 @pytest.mark.parametrize("killed", [None, "alpha", SPARE])
