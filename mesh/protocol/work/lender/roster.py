@@ -61,12 +61,12 @@ class Agent:
     worked: bool = False  # it has started a run since it last became ready
     retired: bool = False  # it is no longer in the configuration
     problem: str = ""  # why it cannot work
-    problem_code: str = ""
     loan: LentLease | None = None  # its lease; earlier releases offer this name, also as a parameter
     counter: int = 0  # the number of leases granted on it
     conversation: tuple[PeerId, str] | None = None  # (borrower, id) of its last run, whose process may be warm
     used: int = 0  # the number of that run; 0 if it leaves no warm process
     booked: tuple[bytes, SwarmId] | None = None  # the open booking for which it is set aside, and its swarm
+    problem_code: str = ""
 
     @property
     def free(self) -> bool:
