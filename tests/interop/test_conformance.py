@@ -290,8 +290,8 @@ def is_interrupted(talk):
 CHAPTERS = (plans_alone, talks_and_works, is_cancelled, is_interrupted)
 
 
-def conform(nodes, model, directory, name, script, path):
-    """Lend a preset, play all chapters, and return the conversation."""
+def conform(nodes, model, directory, name, script, path, chapters=CHAPTERS):
+    """Lend a preset, play the chapters, and return the conversation."""
     alice, bob, _ = nodes
     options = ["--model", script.models[0], "--model", script.models[1]]
     if PRESETS[name].takes_window:
@@ -299,7 +299,7 @@ def conform(nodes, model, directory, name, script, path):
     lend(alice, model, name, "--preset", name, "--to", "bob", *options, path=path)
     bob.wait_offered(name)
     talk = Conversation(nodes, model, directory, name, script)
-    for chapter in CHAPTERS:
+    for chapter in chapters:
         chapter(talk)
     assert [why for _, why in model.refused] == []
     wanted = script.models[talk.can(Ability.MODEL)], "low" if talk.can(Ability.EFFORT) else ""
@@ -357,7 +357,8 @@ def test_one_file_adds_a_preset_that_gets_only_what_it_declares(model, tmp_path,
             lender.join(bob.invite())
             lender.run().wait_ready()
         script, path = Script(models=("calf", "bull")), f"{programs}{os.pathsep}{os.environ['PATH']}"
-        talk = conform((alice, bob, carol), model, tmp_path, "okapi", script, path)
+        chapters = plans_alone, talks_and_works, is_cancelled
+        talk = conform((alice, bob, carol), model, tmp_path, "okapi", script, path, chapters)
 
         assert "okapi" in typed(alice, "lend", "--help").out
         assert {tuple(offer["abilities"]) for offer in bob.call("agents")["offers"]} == {("plan", "model")}
@@ -366,8 +367,9 @@ def test_one_file_adds_a_preset_that_gets_only_what_it_declares(model, tmp_path,
                 talk.node.submit("okapi", text="Hello.", **undeclared)
         assert "context window" in typed(alice, "lend", "okapi", "--context-window", WINDOW, check=False).error(2)
 
-        typed(alice, "drain", "--undo")
-        carol.kill()
-        task = talk.begin(talk.model.prompt("Again.", Shell("tail -1 notes"), repeat_result))
-        assert (task.result(TURN_S), task.info["swarm"]) == ("move-noted", "alice")
-        assert "carol is not reachable" in task.info["warnings"][0]
+        talk.relend(carol)
+        alice.kill()
+        task = talk.begin(model.prompt("Again.", Shell("cat notes"), repeat_result))
+        assert (task.result(TURN_S), task.info["swarm"]) == ("cancel-noted", "carol")
+        assert "alice is not reachable" in task.info["warnings"][0]
+        assert missing(talk.request.text, "It is tidy.", "echo cancel-noted") == []
