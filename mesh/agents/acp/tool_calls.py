@@ -28,7 +28,8 @@ Update = schema.ToolCallStart | schema.ToolCallProgress | schema.ToolCallUpdate
 
 _FENCED = re.compile(r"(`{3,})\w*\n(.*)\n\1\s*", re.DOTALL)
 _OF_MEMORY = re.compile(r"(?:mcp__)?zenmesh[_: ]+memory_(list|read|write)")  # each agent spells it differently
-_OF_PROJECTS = re.compile(r"(?:mcp__)?zenmesh[_: ]+(projects|ask)")
+_PROJECT_TITLES = {"projects": "List projects", "ask": "Ask a project", "request_change": "Request a change"}
+_OF_PROJECTS = re.compile(rf"(?:mcp__)?zenmesh[_: ]+({'|'.join(_PROJECT_TITLES)})")
 _ERROR_TAG = re.compile(r"</?tool_use_error>")
 
 
@@ -39,7 +40,7 @@ class ToolCall:
         self._name, self._work, self._emit = name, work, emit
         self._title, self._command, self._path = "tool", "", ""
         self._own_title = ""  # for a tool of zenmesh: the agent's own title names no key
-        self._of_projects = False  # the borrower's node shows questions and answers, so this shows only an error
+        self._of_projects = False  # the borrower's node shows questions and requests, so this shows only an error
         self._action: Action = "other"
         self._start: ToolStart | None = None
         self._ended = False
@@ -94,7 +95,7 @@ class ToolCall:
             key = _field(update.raw_input, "key") or _field(update.raw_input, "arguments", "key") or ""
             self._own_title = f"{tool[1].capitalize()} shared memory {key}"
         elif tool := _OF_PROJECTS.fullmatch(self._title):
-            self._own_title = "List projects" if tool[1] == "projects" else "Ask a project"
+            self._own_title = _PROJECT_TITLES[tool[1]]
             self._of_projects = True
         if update.kind in get_args(Action):
             self._action = cast(Action, update.kind)

@@ -8,6 +8,7 @@ import pytest
 from acp import schema
 
 from mesh.agents.acp import tool_calls
+from mesh.agents.acp.project_tools import ProjectTools, tools_of
 from mesh.agents.acp.transcript import Transcript
 from mesh.protocol.task_events import Diff, Todo, Todos, ToolEnd, ToolOutput, ToolStart, decode
 
@@ -56,6 +57,14 @@ def test_a_command_is_shown_when_it_starts_and_says_why_it_failed(start, end):
     assert events_of(*start) == [started]
     ended = ToolEnd(call="1", text="make", failed=True, exit_status=2, output="bad", lines=1)
     assert events_of(*start, end, end) == [started, ended]
+
+
+@pytest.mark.parametrize("tool", tools_of(ProjectTools(None)))
+def test_a_tool_for_other_projects_is_shown_only_if_it_fails(tool):
+    start = {"sessionUpdate": "tool_call", "title": f"mcp__zenmesh__{tool}", "status": "in_progress"}
+    assert events_of(start, {"status": "completed", **content("Advice for the model.")}) == []
+    _, ended = events_of(start, {"status": "failed", **content("No.")})
+    assert (ended.failed, ended.output, "zenmesh" in ended.text) == (True, "No.", False)
 
 
 def test_a_flood_of_output_is_reported_by_its_end(monkeypatch):

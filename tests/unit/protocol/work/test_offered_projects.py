@@ -8,10 +8,11 @@ from chaos.coding import MAINTAINER
 from mesh.protocol.agent_io import ProjectSeen
 from mesh.protocol.events import Notice
 from mesh.protocol.work.commands import GetAgents, TaskSubmit
+from mesh.protocol.work.directory.asking import AskProject
 from mesh.protocol.work.lender.audit.history import LentShow
 from mesh.protocol.work.lender.project import drafts, reviews
 from mesh.protocol.work.review_commands import ListReviews, RejectReview
-from tests.support.borrower import ask, pool, refused, restart, sim_of, submit
+from tests.support.borrower import ask, pool, refused, restart, show, sim_of, submit
 from wire.time import SECOND
 
 API = replace(MAINTAINER, type="api-dev", project="api")
@@ -61,6 +62,11 @@ def test_a_question_opens_no_review_and_waits_for_none(sim, monkeypatch):
     assert [(one["state"], one["read_only"], one["review"]) for one in (first, further)] == [("DONE", True, None)] * 2
     assert [review["id"] for review in ask(sim, "beta", ListReviews())["reviews"]] == [change["review"]["id"]]
     assert "whole conversation" in refused(sim, "alpha", TaskSubmit(continues=change["id"], read_only=True)).message
+
+
+def test_the_first_question_of_an_agent_warns_of_no_lost_changes(sim):
+    answer = ask(sim, "alpha", AskProject(project="api", text="How?"))
+    assert (answer["state"], show(sim, {"id": answer["task"]})["warnings"]) == ("answered", [])
 
 
 def test_a_question_takes_no_files(sim):
