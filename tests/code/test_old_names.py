@@ -15,6 +15,7 @@ import pytest
 from consensus.epoch_ends import EpochEnds
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.task import Task
 from tests.support import earlier, public_names
 from tests.support.governed import sim_of
 from tests.support.trees import MemoryChunks, repository
@@ -65,6 +66,7 @@ def test_every_old_attribute_can_be_read(tmp_path):
     objects = [node, node.context, chain, chain.checkpoints, EpochEnds(), *node.services]
     sent = send_repository(repository(tmp_path, {"file": ""}), store := MemoryChunks(), pytest.fail)
     objects.append(Patch(sent, None, store, Report(pytest.fail)))
+    objects.append(Task(id="", number=0, key="", type="", input=b"", submitted_ms=0, max_tokens=1, max_micro_usd=1))
     by_class = {type(one): one for one in objects}
     for module, names in ATTRIBUTES.items():
         for owner, attribute in (name.split(".") for name in names):

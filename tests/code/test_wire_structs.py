@@ -47,7 +47,9 @@ SEAM = tuple(
 )
 
 # The structs of these modules are mutable, and are written only to the node's own disk.
-KEPT = ("mesh.protocol.work.borrower.task", "mesh.protocol.work.comparison", "mesh.protocol.work.plans.records")
+KEPT = tuple(
+    f"mesh.protocol.work.{name}" for name in ("borrower.attempt", "borrower.task", "comparison", "plans.records")
+)
 
 
 def parts(value: Any) -> Iterator[inspect.Type]:
