@@ -50,8 +50,8 @@ def test_a_genesis_says_what_was_founded() -> None:
         pytest.param(lambda: founding(name=""), "a federation's name has", id="empty name"),
         pytest.param(lambda: founding(name="m" * 65), "length <= 64", id="long name"),
         pytest.param(
-            lambda: resealed(founding(), f0=8),
-            "a genesis of version 8; this build reads versions up to 7",
+            lambda: resealed(founding(), f0=7),
+            "a genesis of version 7; this build reads versions up to 6",
             id="another version",
         ),
         *(
