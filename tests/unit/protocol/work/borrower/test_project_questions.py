@@ -86,6 +86,7 @@ def test_a_question_goes_beside_to_with_only_words_and_its_turn_shows_it():
         assert "cannot ask other projects" in refused(turn.sim, "alpha", subtask).message
 
 
+@pytest.mark.long
 def test_a_further_question_goes_on_in_the_same_conversation_also_in_the_next_turn():
     turn = Turn(ask=("gamma/*",))
     turn.agents.takes = 5 * SECOND
@@ -98,6 +99,7 @@ def test_a_further_question_goes_on_in_the_same_conversation_also_in_the_next_tu
     assert {first.order.task, second.order.task} < set(third.work.history)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("fault", ["asker", "owner", "borrower"])
 def test_a_question_is_paid_once_when_a_node_is_killed(fault):
     turn = Turn(ask=("api",))
@@ -124,6 +126,7 @@ def test_a_later_turn_gets_the_same_answer_until_the_project_changes():
     assert turn.ask()["task"] != first
 
 
+@pytest.mark.long
 def test_a_failed_question_is_not_paid_again_and_a_turn_has_few():
     turn = Turn(ask=("api",))
     turn.agents.fails = lambda run: "the model refused"
