@@ -75,7 +75,7 @@ class Steering(Service):
         tasks: Tasks,
         answers: Answers,
         submission: Submission,
-        consents: Consents,
+        consents: Consents | None = None,
     ) -> None:
         self._context = context
         self._direct = direct
@@ -85,7 +85,7 @@ class Steering(Service):
         self._tasks = tasks
         self._answers = answers
         self._submission = submission
-        self._consents = consents
+        self._consents = consents or Consents(context, store, tasks)
         tasks.on_end = self._carry_over
 
     def commands(self) -> Mapping[type, OnCommand]:
