@@ -24,7 +24,15 @@ ADDRESSES = {"alice": "/ip4/127.39.67.1/tcp/17431", "bob": "/ip4/127.39.67.2/tcp
 def assert_has(today: list[dict[str, Any]], before: list[dict[str, Any]]) -> None:
     """Assert that the earlier rows are still there. They may have more fields."""
     assert before
-    assert [{name: new[name] for name in old} for old, new in zip(before, today, strict=True)] == before
+    assert without_new_fields(today, before) == before
+
+
+def without_new_fields(new: Any, old: Any) -> Any:
+    if isinstance(new, dict) and isinstance(old, dict):
+        return {name: without_new_fields(new[name], old[name]) for name in old}
+    if isinstance(new, list) and isinstance(old, list):
+        return [without_new_fields(*pair) for pair in zip(new, old, strict=True)]
+    return new
 
 
 @pytest.mark.sandbox
