@@ -8,12 +8,14 @@ read looks into memory first, so callers need not know where a task is. A damage
 
 from __future__ import annotations
 
+import re
 import zlib
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from typing import TypeVar
 
-from msgspec import Struct, msgpack
+from msgspec import DecodeError, Struct, msgpack
 from msgspec.structs import asdict, replace
 
 from mesh.protocol.archive_io import (
@@ -39,7 +41,7 @@ from mesh.protocol.work.borrower.task import Effect, Line, Task
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.messages import TaskOutput
 from wire import cbor
-from wire.errors import StoreError
+from wire.errors import CorruptLog, StoreError
 from wire.time import Instant, seconds
 from wire.types import MIB
 from zenmesh.codes import Code, Coded
@@ -74,6 +76,7 @@ class _Body(Struct, frozen=True, array_like=True):
 
 
 _BODY = msgpack.Decoder(_Body)
+_Part = TypeVar("_Part", Task, _Body)
 
 
 class Archived(Struct, frozen=True, array_like=True):
@@ -268,12 +271,12 @@ class TaskStore(Service):
         if task.id in self._tasks or self._archive is None:
             return self._tasks.get(task.id)
         body = self._archive.body(task.id)
-        return None if body is None else replace(task, **asdict(_BODY.decode(body)))
+        return None if body is None else replace(task, **asdict(_decoded(_BODY, body, task.id.encode())))
 
     def archived(self, search: Search, limit: int) -> Iterator[Task]:
         """Like `search`, but only among the tasks that the archive has."""
         for head in () if self._archive is None else self._archive.heads(search, limit):
-            task = _HEAD.decode(head)
+            task = _decoded(_HEAD, head, head)
             yield self._tasks.get(task.id, task)
 
     def effect(self, task_key: str, key: str) -> Effect | None:
@@ -528,6 +531,16 @@ class TaskStore(Service):
                 del self._by_key[task.key]
         for key in archived.effects:
             self._effects.pop(key, None)
+
+
+def _decoded(decoder: msgpack.Decoder[_Part], data: bytes, with_id: bytes) -> _Part:
+    """Decode a part of an archived task, whose id is the first in `with_id`. Raises CorruptLog."""
+    try:
+        return decoder.decode(data)
+    except (DecodeError, UnicodeDecodeError) as error:  # its checksum holds, so another version may have written it
+        id_ = found[0].decode() if (found := re.search(rb"[0-9a-f]{32}", with_id)) else "?"
+        why = f"task {id_} cannot be read ({error}): upgrade zenmesh, or remove it with `zenmesh task rm`"
+        raise CorruptLog("the task archive", why) from error
 
 
 def _matching(tasks: Iterable[Task], search: Search) -> list[Task]:

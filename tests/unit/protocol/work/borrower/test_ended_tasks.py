@@ -7,6 +7,7 @@ from base64 import b64decode
 from dataclasses import replace
 
 import pytest
+from msgspec import msgpack
 
 from mesh.protocol.archive_io import ArchiveWritten
 from mesh.protocol.commands import FailureKind
@@ -21,6 +22,7 @@ from mesh.protocol.work.commands import (
     TaskState,
     TaskWaitMany,
 )
+from mesh.storage.task_archive import _with_checksum
 from tests.support.borrower import ask, batch, pool, refused, restart, running, show, sim_of, status, submit, wait
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
@@ -98,6 +100,19 @@ def test_a_damaged_task_is_named_and_can_be_removed() -> None:
     sim["alpha"].archive._writer.execute("UPDATE tasks SET head = x'0102030405'")
     failure = refused(sim, "alpha", TaskList())
     assert (failure.kind, task["id"] in failure.message) == (FailureKind.STORAGE, True)
+    assert ask(sim, "alpha", TaskRemove(tasks=(task["id"],)))["removed"] == 1
+    assert listed(sim) == []
+
+
+@pytest.mark.parametrize(("table", "part"), [("tasks", "head"), ("bodies", "body")])
+def test_a_task_that_this_version_cannot_decode_is_named_and_can_be_removed(table: str, part: str) -> None:
+    sim, _ = sim_of({"beta": (pool(),)})
+    task = submit(sim, wait_s=30)
+    sim.world.run(SECOND)
+    other = _with_checksum(msgpack.encode([task["id"], "of another form"]))
+    sim["alpha"].archive._writer.execute(f"UPDATE {table} SET {part} = ?", (other,))
+    failure = refused(sim, "alpha", TaskShow(task=task["id"]))
+    assert (failure.kind, f"{task['id']} cannot be read" in failure.message) == (FailureKind.STORAGE, True)
     assert ask(sim, "alpha", TaskRemove(tasks=(task["id"],)))["removed"] == 1
     assert listed(sim) == []
 
