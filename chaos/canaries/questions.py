@@ -9,19 +9,16 @@ from chaos.planting import plant
 from chaos.rules import Rules
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.directory.asking import Asking
-from mesh.protocol.work.directory.projects import OfferedProject
+from mesh.protocol.work.directory.project_calls import Words
+from wire.time import Instant
 
 
 class RetryAsksAgain(Rules):
     """A new attempt of a turn does not find the questions of the earlier attempts."""
 
     def booted(self, process: Running) -> None:
-        def known(
-            asking: Asking, earlier: Sequence[Task], text: str, asker: Task | None, project: OfferedProject
-        ) -> Task | None:
-            began_ms = asker.attempts[-1].started_ms if asker else 0
-            return Asking._known(
-                asking, [one for one in earlier if one.submitted_ms >= began_ms], text, asker, project
-            )
+        def known(asking: Asking, earlier: Sequence[Task], words: Words, now: Instant) -> Task | None:
+            began_ms = words.asker.attempts[-1].started_ms if words.asker else 0
+            return Asking._known(asking, [one for one in earlier if one.submitted_ms >= began_ms], words, now)
 
         plant(process.node.services.find(Asking)._known, known)

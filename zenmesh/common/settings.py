@@ -212,7 +212,7 @@ _ROWS = (
     ),
     Setting(
         "request_changes", list, "--request-changes PROJECT", "Let it request changes there, unasked. Repeatable.",
-        _ASKING, "submit chat plan user", stored="request_changes",
+        _ASKING, "submit chat user", stored="request_changes",
     ),
     Setting(
         "project_tools", bool, "", "The agent has tools for other projects. Your node sets it as needed.",

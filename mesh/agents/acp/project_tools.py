@@ -27,6 +27,10 @@ _AWAIT = (
     "The request is made. Do not wait for the owner's decision, and do not assume that she accepts. Do the work that "
     "does not depend on it, tell the user what is left, and end your turn."
 )
+_NOT_SENT = (
+    "These words were NOT sent, because you have already made the request below to this project. If it lacks "
+    "something that you need, tell the user what. You can request that in a later turn, once this request has ended."
+)
 
 
 class ProjectTools:
@@ -78,7 +82,7 @@ class ProjectTools:
             return "The user has not answered yet. Call request_change again with exactly the same words."
         advice = _AWAIT if row["state"] in ("queued", "running", "waiting") else "The request has ended."
         if row["request"] != escaped(request.strip()):
-            advice = f"These words were not sent, since your earlier request below stands for them. {advice}"
+            advice = _NOT_SENT
         return f"{advice}\n{quoted({name: value for name, value in row.items() if value})}"
 
     def _poll(self, operation: str, fields: Json) -> Mapping[str, Any]:

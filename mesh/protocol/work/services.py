@@ -149,7 +149,7 @@ def borrower_services(
     reports = Reports(context, direct, files, ledger, store, tasks)
     deadlocks = Deadlocks(context, offers, tasks)
     asking = Asking(context, store, offers, tasks, answers, submission, projects, deadlocks, consents)
-    requesting = Requesting(store, offers, answers, submission, projects, consents)
+    requesting = Requesting(store, offers, tasks, answers, submission, projects, consents)
     of_projects: dict[type, OnCall] = {
         ListAskable: asking.list_projects,
         AskProject: asking.ask,

@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Any
 
 from mesh.protocol.commands import FailureKind
+from mesh.protocol.spending import Limits
 from mesh.protocol.work.borrower.answers import Refused
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.check_io import CHECKER
@@ -49,21 +50,11 @@ def derive_anew(task: Task, last: Task) -> None:
     task.budget.count_replaced(last)
 
 
-def derive_question(question: Task, asker: Task) -> None:
-    """Make a question a subtask that has none of the asker's files and rights, and that the asker pays for.
-
-    Raises Refused.
-    """
-    charge_to(question, asker)
-    question.parent = asker.id
-
-
-def charge_to(task: Task, asker: Task) -> None:
-    """Let the turn `asker` pay for a task at another project, with what is left of its limits. Raises Refused."""
-    free = asker.budget.free
-    if 0 in (free.tokens, free.micro_usd):
+def charge_to(task: Task, asker: Task, limits: Limits) -> None:
+    """Let the turn `asker` pay for a task at another project, which gets none of its rights. Raises Refused."""
+    if 0 in (limits.tokens, limits.micro_usd):
         raise Refused(FailureKind.REJECTED, "nothing is left of this turn's limit for another project")
-    task.charged_to, task.max_tokens, task.max_micro_usd = asker.id, free.tokens, free.micro_usd
+    task.charged_to, task.max_tokens, task.max_micro_usd = asker.id, limits.tokens, limits.micro_usd
     task.priority, task.budget_milli = asker.priority, asker.budget_milli
 
 
@@ -141,7 +132,7 @@ def _check_subtask(task: Task, parent: Task) -> None:
         "it names a swarm that its parent may not use": all(map(parent.admits, task.swarms)),
         "its memory_prefix is outside its parent's": prefix is None or parent.may_use_key(prefix),
         "it can only get the files that its parent was sent": task.files in (None, parent.files),
-        "it cannot ask other projects": not (task.ask or task.options.project_tools),
+        "it cannot ask other projects": not (task.askable or task.options.project_tools),
         "it cannot have attachments": not task.attachments,
         "it cannot have personal files": not task.personal,
         "it cannot run after other tasks": not task.after,

@@ -455,7 +455,7 @@ class ReceivedOffers:
         coders = [peer for peer in peers if self.coding_agent(peer, task.type)]
         if task.memory_prefix:
             lacks.append((Feature.MEMORY_TOOLS, coders, "give a coding agent tools for the memory"))
-        if task.ask:
+        if task.askable:
             lacks.append((Feature.PROJECTS, coders, "give a coding agent tools for other projects"))
         return "; ".join(
             f"the zenmesh of {self._names(old)} is too old to {what} (that needs {needed_for(feature)})"
@@ -468,7 +468,7 @@ class ReceivedOffers:
         warnings = []
         if task.subtask_depth and any(self.coding_agent(peer, task.type) for peer in lenders):
             warnings.append("a coding agent has no tool for subtasks: --ask PROJECT lets it ask another project")
-        if missing := [name for name in task.ask if not self._offers_project(name)]:
+        if missing := [name for name in task.askable if not self._offers_project(name)]:
             warnings.append(f"--ask names {', '.join(missing)}, which nobody in reach offers")
         return "; ".join(warnings)
 

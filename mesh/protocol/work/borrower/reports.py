@@ -29,7 +29,7 @@ from mesh.protocol.task_events import TALK, Cost
 from mesh.protocol.work.borrower.attempt import Attempt, task_of
 from mesh.protocol.work.borrower.checkpoints import Checkpoints
 from mesh.protocol.work.borrower.live import next_line
-from mesh.protocol.work.borrower.notices import TaskAsks, TaskCharged
+from mesh.protocol.work.borrower.notices import TaskAsks
 from mesh.protocol.work.borrower.resolutions import Resolutions
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Effect, Task
@@ -55,7 +55,7 @@ from wire.errors import StoreError
 from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import MessageType
-from zenmesh.codes import Coded
+from zenmesh.codes import Code, Coded
 
 FETCHES = 3  # of the files of a result, from a lender that is reachable
 
@@ -163,23 +163,21 @@ class Reports(Service):
         self._store.save_event(task, Cost(**task.usage.tokens_shown(), usd=task.usage.cost_shown()["usd"]))
         self._store.save(task, now)
         self._tasks.count_attempt(task, more, now)
-        self._charge(task.charged_to, more, now, out)
+        self._tasks.charge(task, more, now, out)
         self._store.commit(now, out)
         self._ledger.borrowed(PeerId(attempt.lender), task.type, more, now, out)
 
-    def _charge(self, id_: str, more: Usage, now: Instant, out: Outbox) -> None:
-        with suppress(StoreError):  # the ledger still counts it
-            if (found := self._store.get(id_)) is not None and (payer := self._store.whole(found)) is not None:
-                payer.usage += more
-                self._store.save(payer, now)
-                out.notify(TaskCharged(payer))
-
     def _limit_tokens(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Fail tasks whose total with their subtasks has reached a limit. A lender can limit only a single run."""
+        """Fail tasks that have reached a limit which they share. A lender can limit only a single run."""
         for one in (task, *self._store.ancestors(task)):
-            if one.subtasks and one.budget.used_up and not one.comparison:  # best-of attempts have their own limits
-                why = f"it has used its {one.budget.used_up}, together with its subtasks"
-                self._tasks.terminate(one, TaskState.FAILED, Coded(one.budget.limit_code, why), now, out)
+            budget, others = one.budget, "requests for changes" if one.requests else "subtasks"
+            if (one.subtasks or one.requests) and budget.used_up and not one.comparison:  # attempts have their own
+                why = Coded(budget.limit_code, f"it has used its {budget.used_up}, together with its {others}")
+            elif budget.is_all_reserved and any(part.is_for_request for part in one.reserved):
+                why = Coded(Code.LIMIT_RESERVED, f"the rest of its limit is reserved for its {others}")
+            else:
+                continue
+            self._tasks.terminate(one, TaskState.FAILED, why, now, out)
 
     def _on_output(self, peer: PeerId, output: TaskOutput, now: Instant, out: Outbox) -> None:
         task = self._store.active(task_of(output.run))

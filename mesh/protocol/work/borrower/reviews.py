@@ -21,6 +21,7 @@ from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.notices import Departed
 from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.spending import NO_USAGE
 from mesh.protocol.task_events import Reviewed, encode
 from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
 from mesh.protocol.work.borrower.conversations.steering import Steering
@@ -147,6 +148,7 @@ class AskedReviews(Service):
         event = Reviewed(state=review.state.value, text=review.comment, branch=review.branch)
         task.lines = (*task.lines, Line(task.lines[-1].seq + 1 if task.lines else 1, *encode(event)))
         self._store.save(task, now)
+        self._tasks.charge(task, NO_USAGE, now, out)
         if turn is not None:
             self._link(task, turn, now)
         self._tasks.changed(task, now, out)

@@ -15,11 +15,11 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.names import swarm_named
 from mesh.protocol.core.service import OnCommand, Service
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.spending import dollars, micro_usd
+from mesh.protocol.spending import Limits, dollars, micro_usd
 from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
 from mesh.protocol.work.borrower.chats import chat_of
 from mesh.protocol.work.borrower.conversations.requested import add_news
-from mesh.protocol.work.borrower.derivation import charge_to, derive, derive_anew, derive_question
+from mesh.protocol.work.borrower.derivation import charge_to, derive, derive_anew
 from mesh.protocol.work.borrower.notices import Attached, CheckSubmitted
 from mesh.protocol.work.borrower.offers import ReceivedOffers, Requirements, milli, unknown_swarm
 from mesh.protocol.work.borrower.queue import requirements_of
@@ -143,7 +143,8 @@ class Submission(Service):
         task = self._task(self._draft(options, None, now), TaskItem(data=options.data), None)
         task.asked, task.conversation = project, conversation
         if asker is not None:
-            derive_question(task, asker)
+            charge_to(task, asker, Limits(asker.budget.free.tokens, asker.budget.free.micro_usd))
+            task.parent = asker.id
         self._admit(options, [task], now)
         self._count_subtasks(task, 1, now)
         self._tasks.add(task, now, out)
@@ -157,7 +158,7 @@ class Submission(Service):
         task.requested, task.works_on, task.conversation = project, True, task.id
         task.reuses_key = self._store.with_key(task.key) is not None
         if asker is not None:
-            charge_to(task, asker)
+            charge_to(task, asker, self._tasks.part_for_request(asker))
         self._admit(options, [task], now)
         self._tasks.add(task, now, out)
         if asker is not None:
@@ -319,7 +320,7 @@ class Submission(Service):
             before_acceptance=options.before_acceptance,
             personal=_root(options.personal),
             read_only=options.read_only,
-            ask=tuple(dict.fromkeys((*options.ask, *options.request_changes))),
+            ask=options.ask,
             request_changes=options.request_changes,
         )
         draft.options = options

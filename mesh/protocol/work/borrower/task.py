@@ -309,9 +309,14 @@ class Task(Struct, array_like=True, kw_only=True):
         return -self.priority, self.number
 
     @property
+    def askable(self) -> tuple[str, ...]:
+        """The projects that its agent may ask without the user's yes."""
+        return *self.ask, *self.request_changes
+
+    @property
     def calls(self) -> bool:
         """True if its agent gets a task socket."""
-        asks = bool(self.ask) or self.options.project_tools
+        asks = bool(self.askable) or self.options.project_tools
         return asks or self.memory_prefix is not None or self.subtask_depth > 0
 
     @property

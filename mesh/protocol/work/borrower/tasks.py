@@ -32,7 +32,7 @@ from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.spending import NO_USAGE, Allowance, Limits, Usage
-from mesh.protocol.task_events import Reviewed
+from mesh.protocol.task_events import Event, Reviewed
 from mesh.protocol.work.borrower.attempt import LAST, Attempt, task_of
 from mesh.protocol.work.borrower.borrowing import Borrowing
 from mesh.protocol.work.borrower.lease import BorrowedLease
@@ -47,6 +47,7 @@ from mesh.protocol.work.borrower.notices import (
     OffersChanged,
     RunMoved,
     TaskBlocked,
+    TaskCharged,
     TaskCompares,
     TaskEnded,
 )
@@ -174,6 +175,11 @@ class Tasks(Service):
         task.revision += 1
         self.waiters.changed(task, now, out)
 
+    def show(self, task: Task, event: Event | str, now: Instant, out: Outbox) -> None:
+        """Add an event of this node, or a notice, to a task that has not ended."""
+        self._store.save_event(task, event)
+        self._save(task, now, out)
+
     def _save(self, task: Task, now: Instant, out: Outbox) -> None:
         self._store.save(task, now)
         self.changed(task, now, out)
@@ -221,6 +227,7 @@ class Tasks(Service):
         TASKS.step(task.id, None, TaskState.QUEUED, out, type=task.type)
         self._context.counters["tasks_submitted"] += 1
         self._store.add(task, now)
+        self.charge(task, NO_USAGE, now, out)
         if not task.keeper and task.type != CHECKER and not self._offers.are_complete(now):
             self._unchecked.append(task.id)
         self._enqueue(task, now, (task.not_before_ms - task.submitted_ms) * MILLISECOND)
@@ -283,6 +290,11 @@ class Tasks(Service):
         shared = [self._left_for(task.run, parent) for parent in parents if parent.budget.free != Allowance()]
         task.budget.reserve(in_parts=in_parts, shared=shared)
 
+    def part_for_request(self, asker: Task) -> Limits:
+        """Return half of what no run or request holds of a turn's limits. No lender gives a part back."""
+        left = self._left_for("", asker)
+        return Limits(left.tokens and left.tokens // 2, left.micro_usd and left.micro_usd // 2)
+
     def _left_for(self, run: str, parent: Task) -> Limits:
         """Return the rest of a task's limits, without the parts of its other runs and those of its subtasks."""
         held = (
@@ -299,6 +311,7 @@ class Tasks(Service):
         if task.budget.release(run):
             self._store.save(task, now)
             self.count_attempt(task, NO_USAGE, now)
+            self.charge(task, NO_USAGE, now, out)
             if waited:
                 self._enqueue(task, now)
                 self._plan_look(now)
@@ -317,6 +330,18 @@ class Tasks(Service):
                 task.usage += more
             if task.best_of.reserve_for(attempt) or more.total:
                 self._store.save(task, now)
+
+    def charge(self, task: Task, more: Usage, now: Instant, out: Outbox) -> None:
+        """Add `more` to the turn that pays for a task. That turn also reserves what a request may still spend."""
+        if not (task.charged_to and (more.total or task.requested)):
+            return
+        with suppress(StoreError):  # the ledger still counts it
+            if (found := self._store.get(task.charged_to)) is None or (payer := self._store.whole(found)) is None:
+                return
+            payer.usage += more
+            if (task.requested and payer.budget.hold_for(task, is_open=task.is_open)) or more.total:
+                self._store.save(payer, now)
+                out.notify(TaskCharged(payer))
 
     def count_turns(self, task: Task) -> None:
         """Update what the earlier turns have taken of a conversation's limit. Raises StoreError."""
@@ -637,7 +662,7 @@ class Tasks(Service):
         """Return True if the agent may ask a project, or its user is there to allow that. Later turns keep them."""
         if not (self._offers.coding_agent(lender, task.type) and self._direct.knows(lender, Feature.PROJECTS)):
             return False
-        if task.ask or task.options.project_tools:
+        if task.askable or task.options.project_tools:
             return True
         is_attended = task.repo and not task.parent and self.attendance.left_s(task, now) > 0
         return is_attended and any(offer.project for _, offer in self._offers)
@@ -942,6 +967,7 @@ class Tasks(Service):
         self._context.counters[f"tasks_{state.lower()}"] += 1
         self._store.save(task, now)
         self.count_attempt(task, NO_USAGE, now)
+        self.charge(task, NO_USAGE, now, out)
         if task.remarks and self.on_end is not None:
             self.on_end(task, now, out)
         if task.subtasks:

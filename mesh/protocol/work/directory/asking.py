@@ -12,14 +12,14 @@ and a turn can be retried, moved or rewound, and the question is paid once.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
-from typing import Annotated, Literal
+from typing import Literal
 
-from msgspec import Meta, Struct
+from msgspec import Struct
 
 from mesh.protocol.archive_io import Search
-from mesh.protocol.commands import FailureKind, ServiceOperation, at_most, operation
+from mesh.protocol.commands import FailureKind, ServiceOperation, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, OnNotice, Service
 from mesh.protocol.features import Feature, needed_for
@@ -34,19 +34,19 @@ from mesh.protocol.work.borrower.submission import Submission
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.task_socket.deadlocks import Deadlocks
 from mesh.protocol.work.borrower.tasks import Tasks
-from mesh.protocol.work.commands import Key, ProjectNames, TaskState, TaskSubmit, Wait
+from mesh.protocol.work.commands import ProjectNames, TaskState
+from mesh.protocol.work.directory.project_calls import ProjectCall, Words
 from mesh.protocol.work.directory.projects import OfferedProject, Projects
 from mesh.protocol.work.messages import CONVERSATION_S
-from wire.ids import sha256
 from wire.time import SECOND, Instant, seconds
 from zenmesh import results
 from zenmesh.codes import Code, Coded
 
-MAX_QUESTION = 4000  # characters, so that an event shows all of it
 MAX_ANSWER = 100_000  # characters that a caller gets
 MAX_QUESTIONS = 20  # of one turn
 RECENT = 200  # the questions to one project among which a repeated one is found
 ANSWER_WITHIN_S = 1800
+INEXACT_HOLDS_MS = 300_000  # an answer about uncommitted files is repeated so long, so that a caller can read on
 QUEUED_AT_MOST = seconds(120)  # at a stretch: the project's agents are busy, or its node went away during the answer
 LOOK_EVERY = seconds(2)
 
@@ -61,29 +61,12 @@ class ListAskable(ServiceOperation):
 
 @operation("project/ask")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AskProject(ServiceOperation):
+class AskProject(ProjectCall):
     """Put a question to the agent of a project, and wait up to `wait_s` for its answer. Nothing changes there.
     The same words wait for the same question again, and return its answer while the project keeps its commit.
     A task asks in its own conversation, with its own right and limits: its call needs only the first three fields."""
 
-    project: Key
-    text: Annotated[str, at_most(MAX_QUESTION)]
-    wait_s: Wait = 30
-    conversation: Key = "default"  # the project's agent remembers the earlier questions with this name
     only: ProjectNames | None = None  # as in `project/askable`
-    max_tokens: Annotated[int, Meta(ge=1, le=10**12)] | None = None
-    max_usd: Annotated[float, Meta(ge=0.0001, le=1e6)] | None = None
-    conversation_usd: Annotated[float, Meta(ge=0.0001, le=1e6)] | None = None  # for all questions to this project
-
-    def patience_s(self) -> float:
-        return float(self.wait_s)
-
-
-@dataclass(frozen=True, slots=True)
-class _Call:
-    asked: AskProject
-    asker: Task | None  # None: the user's own client
-    until: Instant
 
 
 class Asking(Service):
@@ -128,31 +111,25 @@ class Asking(Service):
         self, request_id: int, operation: ListAskable, now: Instant, out: Outbox, asker: Task | None = None
     ) -> None:
         def is_askable(project: OfferedProject) -> bool:
-            if self._projects.is_named(project, operation.only if asker is None else asker.ask):
+            if not project.answers or self._offers.why_distrusted(project.swarm):
+                return False
+            if self._projects.is_named(project, operation.only if asker is None else asker.askable):
                 return True
             if asker is None:
                 return False
             given = self._consents.given(asker, _subject(project))
             return self._consents.can_ask(asker, now) if given is None else given
 
-        usable = (one for one in self._projects.all() if one.answers and not self._why_blocked(one))
-        rows = [one.row() for one in usable if is_askable(one)]
+        rows = [one.row() for one in self._projects.all() if is_askable(one)]
         self._answers.reply(request_id, results.AskableProjects(projects=rows), now, out)
 
-    def _why_blocked(self, project: OfferedProject) -> str:
-        return self._offers.why_distrusted(project.swarm)
-
-    def _may_ask(self, call: _Call, project: OfferedProject, now: Instant, out: Outbox) -> bool:
+    def _may_ask(self, words: Words, only: Sequence[str] | None, now: Instant, out: Outbox) -> bool:
         """Return False while the user is being asked. Raises Refused."""
-        if blocked := self._why_blocked(project):
-            raise Refused(FailureKind.REJECTED, f"{blocked}, so its projects get no questions")
-        if self._projects.is_named(project, call.asked.only if call.asker is None else call.asker.ask):
+        asker, project = words.asker, words.project
+        if self._projects.is_named(project, only if asker is None else asker.askable):
             return True
-        allowed: bool | None = False
-        if call.asker is not None:
-            words = "".join(f"\n> {line}" for line in call.asked.text.splitlines())
-            text = f"May the agent ask {project.name} in this conversation? Only words go there. Its first question:"
-            allowed = self._consents.ask(call.asker, text + words, now, out, _subject(project))
+        text = f"May the agent ask {project.name} in this conversation? Only words go there. Its first question:"
+        allowed = asker is not None and self._consents.ask(asker, text + words.quoted, now, out, _subject(project))
         if allowed is False:
             raise Refused(FailureKind.REJECTED, f"the user does not allow questions to {project.name}")
         return bool(allowed)
@@ -162,31 +139,29 @@ class Asking(Service):
     def ask(
         self, request_id: int, operation: AskProject, now: Instant, out: Outbox, asker: Task | None = None
     ) -> None:
-        if not operation.text.strip():
-            raise Refused(FailureKind.USAGE, "the question is empty")
-        self._proceed(request_id, _Call(operation, asker, now + operation.wait_s * SECOND), now, out)
+        self._proceed(asker, now + operation.wait_s * SECOND, request_id, operation, now, out)
 
-    def _proceed(self, request_id: int, call: _Call, now: Instant, out: Outbox) -> None:
+    def _proceed(
+        self, asker: Task | None, until: Instant, request_id: int, call: AskProject, now: Instant, out: Outbox
+    ) -> None:
         """Answer a call, or wait for what it lacks and begin again. Raises Refused."""
-        asker, text = call.asker, call.asked.text.strip()
-        if asker is not None and asker.state is not TaskState.RUNNING:
-            raise Refused(FailureKind.REJECTED, "this attempt of the task has ended")
-        project = self._projects.find(call.asked.project, for_task=asker is not None)
-        again = partial(refusable(self._proceed), request_id, call)
-        if not self._may_ask(call, project, now, out):
-            if asker is not None and now < call.until:
-                self._consents.wait(request_id, asker, call.until, again, now, out)
+        project = self._projects.find(call.project, for_task=asker is not None)
+        words = Words(call, asker, project)
+        words.check(self._offers)
+        again = partial(refusable(partial(self._proceed, asker, until)), request_id, call)
+        if not self._may_ask(words, call.only, now, out):
+            if asker is not None and now < until:
+                self._consents.wait(request_id, asker, until, again, now, out)
             else:
                 self._answers.reply(request_id, _waiting(project, "the user is asked for permission"), now, out)
             return
-        conversation = _conversation(call, project)
-        earlier = self._store.search(Search(conversation=conversation), RECENT)
-        question = self._known(earlier, text, asker, project)
+        earlier = self._store.search(Search(conversation=words.key), RECENT)
+        question = self._known(earlier, words, now)
         if question is None and (not earlier or earlier[0].ended):
-            question = self._submit(call, project, conversation, next(iter(earlier), None), now, out)
+            question = self._submit(words, next(iter(earlier), None), now, out)
         if question is not None and question.ended:
             self._answers.reply(request_id, self._outcome(question, now), now, out)
-        elif now >= call.until:
+        elif now >= until:
             why = self._answers.reason(question) if question else "it still answers your earlier question"
             self._answers.reply(request_id, _waiting(project, str(why or "its agent works on the answer")), now, out)
         else:
@@ -194,46 +169,36 @@ class Asking(Service):
             def soon(then: Instant, out: Outbox) -> None:  # a waiter is called before the agent's lease is free
                 self._context.timers.set(("ask", request_id), then, again)
 
-            self._tasks.waiters.add(request_id, [question or earlier[0]], call.until, soon, now, out)
+            self._tasks.waiters.add(request_id, [question or earlier[0]], until, soon, now, out)
             if asker is not None:
                 self._deadlocks.watch(request_id, asker, now)
 
-    def _known(self, earlier: Sequence[Task], text: str, asker: Task | None, project: OfferedProject) -> Task | None:
+    def _known(self, earlier: Sequence[Task], words: Words, now: Instant) -> Task | None:
         """Return the question with these words, unless they are to be asked anew."""
-        known = next((task for task in earlier if task.turn.whole_prompt == text), None)
+        known = next((task for task in earlier if task.turn.whole_prompt == words.text), None)
         if known is None or not known.ended:
             return known
-        if known.state is TaskState.DONE and known.commit == project.commit and known.commit.isalnum():  # not -dirty
-            return known
-        if asker is None:
+        if known.state is TaskState.DONE and known.commit == words.project.commit:
+            is_exact = known.commit.isalnum()  # it is neither unknown nor "-dirty"
+            if is_exact or self._context.wall_ms(now) - known.ended_ms < INEXACT_HOLDS_MS:
+                return known
+        if words.asker is None:
             return None if known.read else known
         is_paid = bool(known.attempts)  # a failure that has cost nothing is told once, and can then be tried again
-        return known if known.parent == asker.id and (is_paid or not known.read) else None
+        return known if known.parent == words.asker.id and (is_paid or not known.read) else None
 
-    def _submit(
-        self, call: _Call, project: OfferedProject, conversation: str, last: Task | None, now: Instant, out: Outbox
-    ) -> Task:
-        asked, asker = call.asked, call.asker
+    def _submit(self, words: Words, last: Task | None, now: Instant, out: Outbox) -> Task:
+        asker, project = words.asker, words.project
         if why := project.unavailable if project.answers else f"its owner needs {needed_for(Feature.PROJECTS)}":
             raise Refused(FailureKind.REJECTED, f"{project.name} cannot answer now: {why}. Go on without it")
         if asker is not None and self._count(asker) >= MAX_QUESTIONS:
             raise Refused(FailureKind.REJECTED, f"a turn may ask {MAX_QUESTIONS} questions")
-        kept_since_ms = self._context.wall_ms(now) - CONVERSATION_S * 1000
-        goes_on = last is not None and last.state is not TaskState.FAILED and last.ended_ms > kept_since_ms
-        options = TaskSubmit(
-            type=project.type,
-            swarm=project.owner,
-            despite_block=(),
-            read_only=True,
-            data=asked.text.strip().encode(),
-            continues=last.id if last is not None and goes_on else None,
-            deadline_s=ANSWER_WITHIN_S,
-            max_tokens=asked.max_tokens,
-            max_usd=asked.max_usd,
-            conversation_usd=asked.conversation_usd if asker is None else None,
-        )
-        question = self._submission.question(options, project.name, conversation, asker, now, out)
-        self._show(question, Asked(id=question.id, project=project.name, text=question.turn.whole_prompt), now, out)
+        options = replace(words.options(), read_only=True, deadline_s=ANSWER_WITHIN_S)
+        is_kept = last is not None and self._context.wall_ms(now) - last.ended_ms < CONVERSATION_S * 1000
+        if last is not None and is_kept and last.type == project.type and last.state is not TaskState.FAILED:
+            options = replace(options, continues=last.id)
+        question = self._submission.question(options, project.name, words.key, asker, now, out)
+        self._show(question, Asked(id=question.id, project=project.name, text=words.text), now, out)
         self._watch(question, now, now, out)
         return question
 
@@ -287,15 +252,7 @@ class Asking(Service):
 
     def _show(self, question: Task, event: Asked, now: Instant, out: Outbox) -> None:
         if (asker := self._store.active(question.parent)) is not None:
-            self._store.save_event(asker, event)
-            self._store.commit_soon(now, None)
-            self._tasks.changed(asker, now, out)
-
-
-def _conversation(call: _Call, project: OfferedProject) -> str:
-    """Return the name of the conversation at the project."""
-    caller = f"client/{call.asked.conversation}" if call.asker is None else call.asker.conversation or call.asker.id
-    return sha256(f"{caller}\0{project.type}\0{_subject(project)}".encode())[:16].hex()
+            self._tasks.show(asker, event, now, out)
 
 
 def _subject(project: OfferedProject) -> str:

@@ -17,7 +17,7 @@ from mesh.protocol.work.messages import Offer
 from wire.ids import SwarmId
 from zenmesh import results
 from zenmesh.common.policy import forbidden_text
-from zenmesh.common.project_names import full_name
+from zenmesh.common.project_names import default_name, full_name
 from zenmesh.errors import Rejected, UsageError
 
 
@@ -97,7 +97,7 @@ class Projects:
     def _project(self, member: Member, pool: ListedPool) -> OfferedProject:
         offer = self._known.offers_of(member).get(pool.type)
         return OfferedProject(
-            name=f"{member.name}/{pool.project or escaped(pool.type)}",  # an older node names no project
+            name=f"{member.name}/{pool.project or default_name(pool.type)}",  # an older node names no project
             owner=member.name,
             swarm=member.swarm,
             type=pool.type,

@@ -89,10 +89,8 @@ class Consents:
             raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} has no longer that question open")
 
     def _show(self, task: Task, event: Question | Answered, now: Instant, out: Outbox) -> None:
-        self._store.save_event(task, event)
         task.set_waiting(isinstance(event, Question), self._context.wall_ms(now))
-        self._store.save(task, now)
-        self._tasks.changed(task, now, out)
+        self._tasks.show(task, event, now, out)
 
 
 def _id_of(subject: str) -> str:

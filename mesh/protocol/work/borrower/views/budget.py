@@ -10,18 +10,25 @@ from msgspec.structs import replace
 
 from mesh.protocol.messages import Natural
 from mesh.protocol.spending import MAX_TOKENS, Allowance, Limits, Usage, dollars
-from mesh.protocol.work.borrower.attempt import Attempt
+from mesh.protocol.work.borrower.attempt import Attempt, task_of
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.comparison import Comparison
 from zenmesh.codes import Code, Coded
 
 
 class Reservation(Struct, frozen=True, array_like=True):
-    """The amount that a run was allowed to spend, and has not reported. It lasts until the run's final count."""
+    """The amount that a run was allowed to spend, and has not reported. It lasts until the run's final count.
+
+    A turn also has one for each change that it has requested. Then `run` is the id of that task.
+    """
 
     run: str
     tokens: Natural = 0
     micro_usd: Natural = 0
+
+    @property
+    def is_for_request(self) -> bool:
+        return self.run == task_of(self.run)
 
 
 class ConversationLimit(Struct, frozen=True, array_like=True):
@@ -128,6 +135,8 @@ class Budget:
     def warnings(self) -> Iterator[Coded]:
         task = self._task
         for one in self._held:
+            if one.is_for_request:
+                continue
             if task.state is TaskState.CANCELLED and (one.run == task.run or task.comparison):
                 continue  # its final count is on the way
             attempt = task.attempt_of(one.run)
@@ -191,6 +200,14 @@ class Budget:
         before = self._task.reserved
         self._keep(Reservation(run))
         return self._task.reserved != before
+
+    def hold_for(self, request: Record, *, is_open: bool) -> bool:
+        """Reserve all that a task at another project may still spend. Return False if nothing changes."""
+        before, left = self._task.reserved, Budget(request)
+        unreported = sum(one.tokens for one in request.reserved), left.micro_usd_reserved
+        amounts = (left.tokens_left or 0, left.micro_usd_left or 0) if is_open else unreported
+        self._keep(Reservation(request.id, *amounts))
+        return set(self._task.reserved) != set(before)
 
     @property
     def _held(self) -> list[Reservation]:

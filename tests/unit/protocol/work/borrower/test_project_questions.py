@@ -81,7 +81,7 @@ def test_a_question_goes_beside_to_with_only_words_and_its_turn_shows_it():
     ]
     assert len(ask(turn.sim, "alpha", ListConversations())["conversations"]) == 1
     assert "not there to be asked" in turn.denied(name="web")
-    for more in ({"ask": ("api",)}, {"project_tools": True}):
+    for more in ({"ask": ("api",)}, {"request_changes": ("api",)}, {"project_tools": True}):
         subtask = ForTask(run=turn.run, operation=TaskSubmit(type=CODER.type, **more))
         assert "cannot ask other projects" in refused(turn.sim, "alpha", subtask).message
 
@@ -187,6 +187,22 @@ def test_a_lender_can_neither_reword_nor_close_the_question_of_the_node():
 def test_without_a_right_or_a_user_an_agent_gets_no_tools():
     order = Turn(**FILES).agents.runs[0].order
     assert (order.calls, order.options.project_tools) == (False, False)
+
+
+def test_a_right_to_request_changes_adds_to_the_right_to_ask_of_earlier_turns():
+    turn = Turn(ask=("api",))
+    turn.next(request_changes=("web",))
+    assert turn.listed() == ["gamma/api", "gamma/web"]
+
+
+def test_her_own_agent_reads_on_in_an_answer_about_uncommitted_files_without_paying_again(monkeypatch):
+    monkeypatch.setattr("mesh.protocol.work.directory.asking.INEXACT_HOLDS_MS", 5000)
+    sim, agents = sim_of({"gamma": (project(),)})
+    tell(sim, "gamma", ProjectSeen(type="api", commit="c" * 40 + "-dirty"))
+    for wait_s, runs in (1, 1), (2, 1), (5, 2):
+        sim.world.run(wait_s * SECOND)
+        assert ask(sim, "alpha", AskProject(project="api", text="How?"))["state"] == "answered"
+        assert len(agents.runs) == runs
 
 
 def test_a_short_name_grants_nothing_once_two_owners_have_it():

@@ -7,10 +7,12 @@ from dataclasses import replace
 import pytest
 
 from chaos.coding import CODER, MAINTAINER
+from mesh.agents.acp.project_tools import ProjectTools
+from mesh.protocol.agent_io import PoolsChanged
 from mesh.protocol.call_io import ForTask
 from mesh.protocol.spending import Usage
 from mesh.protocol.work.borrower.conversations.listing import ShowConversation
-from mesh.protocol.work.commands import TaskAnswer, TaskList, TaskStop, TaskSubmit
+from mesh.protocol.work.commands import TaskAnswer, TaskEvents, TaskList, TaskStop
 from mesh.protocol.work.directory.requesting import RequestChange
 from mesh.protocol.work.messages import TaskProgress
 from mesh.protocol.work.notify_io import Notify, NotifyConfigured
@@ -113,18 +115,72 @@ def test_a_request_outlives_its_turn_and_waits_for_an_owner_who_is_away():
     assert (review["swarm"], review["requests"][0]["text"]) == ("alpha", WORDS)
 
 
-def test_the_turn_pays_for_its_request_and_for_a_send_back():
+def spend(turn, lender, run, micro_usd):
+    usage = Usage(micro_usd, priced_tokens=micro_usd, micro_usd=micro_usd)
+    says(turn.sim, lender, MessageType.TASK_PROGRESS, TaskProgress(run, 0, "", usage))
+
+
+def test_a_request_with_its_send_back_and_a_turn_that_works_on_stay_within_one_cap():
     turn = Turn(request_changes=("api",), conversation_usd=1.0)
     turn.request()
     turn.sim.world.run(SECOND)
     turn.agents.takes = 100 * SECOND
     turn.decide(SendReviewBack, comment="Call it currency.")
     first, second = (run for run in turn.agents.runs if run.order.works_on)
-    assert first.order.max_micro_usd == second.order.max_micro_usd == 1_000_000
-    spent = TaskProgress(name_of(second), 0, "", Usage(10, 0, micro_usd=1_000_000))
-    says(turn.sim, "gamma", MessageType.TASK_PROGRESS, spent)
+    assert first.order.max_micro_usd == second.order.max_micro_usd == 250_000
+    spend(turn, "gamma", name_of(second), 100_000)
+    for micro_usd, state in (749_999, "RUNNING"), (750_000, "FAILED"):
+        spend(turn, "beta", turn.run, micro_usd)
+        assert (row := show(turn.sim, turn.task))["state"] == state
+    assert (row["error_code"], row["cost"]["usd"]) == ("limit_reserved", 0.85)
+
+
+@pytest.mark.parametrize("end", ["accepted", "cancelled"])
+def test_later_turns_get_the_part_of_a_request_back_when_it_ends(end):
+    turn = Turn(request_changes=("api",), conversation_usd=1.0)
+    if end == "cancelled":
+        turn.sim.world.crash(turn.sim["gamma"])
+    request = turn.request()["task"]
     ask(turn.sim, "alpha", TaskStop(task=turn.task["id"]))
-    assert "has used its $1.00" in refused(turn.sim, "alpha", TaskSubmit(continues=turn.task["id"])).message
+    restart(turn.sim)
+    turn.sim.world.run(10 * SECOND)
+    assert not show(turn.sim, turn.task)["warnings"]
+    turn.next_prompt("meanwhile")
+    assert turn.agents.runs[-1].order.max_micro_usd == 750_000
+    if end == "accepted":
+        turn.decide(AcceptReview)
+    else:
+        ask(turn.sim, "alpha", TaskStop(task=request))
+    turn.next_prompt("finish")
+    assert turn.agents.runs[-1].order.max_micro_usd == 1_000_000
+
+
+def test_the_agent_and_the_user_learn_that_a_second_request_was_not_sent():
+    turn = Turn(request_changes=("api",))
+    tools = ProjectTools(lambda operation, fields: turn.request(fields["text"]))
+    assert "is made" in tools.request_change("api", WORDS)
+    told = tools.request_change("api", "Add the field tax.")
+    assert ("NOT sent" in told, "is made" in told) == (True, False)
+    events = ask(turn.sim, "alpha", TaskEvents(task=turn.task["id"], typed=True))["events"]
+    (notice,) = (event["text"] for event in events if event["kind"] == "notice")
+    assert all(part in notice for part in ("not sent", turn.requests()[0]["id"][:8], "> Add the field tax."))
+
+
+def test_a_lender_cannot_name_her_pool_like_the_project_of_another():
+    turn = Turn(request_changes=("delta/api",))
+    tell(turn.sim, "beta", PoolsChanged(pools=(CODER, replace(MAINTAINER, type="delta/api", project=""))))
+    turn.sim.world.run(5 * SECOND)
+    assert "no single project" in turn.denied(WORDS, "delta/api")
+    assert "not there to be asked" in turn.denied(WORDS, "beta/api")
+
+
+def test_a_blocked_owner_gets_no_request_even_after_a_yes():
+    turn = Turn(attached=True, ask=("api",))
+    turn.request()
+    tell(turn.sim, "alpha", PoolsChanged(pools=(), blocked=("gamma",)))
+    turn.answer("yes")
+    assert "no requests" in turn.denied()
+    assert not turn.requests()
 
 
 def test_decisions_reach_the_user_at_once_and_the_agent_once_as_data():

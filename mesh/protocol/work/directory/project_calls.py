@@ -1,0 +1,80 @@
+"""The common part of `project/ask` and `project/request`: words for a project, from a task or the user's client."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Annotated
+
+from msgspec import Meta
+
+from mesh.protocol.commands import FailureKind, ServiceOperation, at_most
+from mesh.protocol.task_events import escaped
+from mesh.protocol.work.borrower.answers import Refused
+from mesh.protocol.work.borrower.offers import ReceivedOffers
+from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.commands import Key, TaskState, TaskSubmit, Wait
+from mesh.protocol.work.directory.projects import OfferedProject
+from wire.ids import sha256
+
+MAX_WORDS = 4000  # characters, so that an event shows them all
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProjectCall(ServiceOperation):
+    """A task calls in its own conversation and within its own limits. It needs only the first three fields."""
+
+    project: Key
+    text: Annotated[str, at_most(MAX_WORDS)]
+    wait_s: Wait = 30
+    conversation: Key = "default"  # calls with the same name find each other
+    max_tokens: Annotated[int, Meta(ge=1, le=10**12)] | None = None
+    max_usd: Annotated[float, Meta(ge=0.0001, le=1e6)] | None = None
+    conversation_usd: Annotated[float, Meta(ge=0.0001, le=1e6)] | None = None  # for all its turns at the project
+
+    def patience_s(self) -> float:
+        return float(self.wait_s)
+
+
+@dataclass(frozen=True, slots=True)
+class Words:
+    """A call with its caller and its project."""
+
+    call: ProjectCall
+    asker: Task | None  # None: the user's own client
+    project: OfferedProject
+
+    @property
+    def text(self) -> str:
+        return escaped(self.call.text.strip())
+
+    @property
+    def quoted(self) -> str:
+        return "".join(f"\n> {line}" for line in self.text.splitlines())
+
+    @property
+    def key(self) -> str:
+        """The same for all calls of one conversation to one project."""
+        asker = self.asker
+        caller = f"client/{self.call.conversation}" if asker is None else asker.conversation or asker.id
+        return sha256(f"{caller}\0{self.project.identity}".encode())[:16].hex()
+
+    def check(self, offers: ReceivedOffers) -> None:
+        """Raise Refused if no right could let these words go there now."""
+        if not self.text:
+            raise Refused(FailureKind.USAGE, "nothing was sent: the text is empty")
+        if self.asker is not None and self.asker.state is not TaskState.RUNNING:
+            raise Refused(FailureKind.REJECTED, "this attempt of the task has ended")
+        if blocked := offers.why_distrusted(self.project.swarm):
+            raise Refused(FailureKind.REJECTED, f"{blocked}, so its projects get no questions and no requests")
+
+    def options(self) -> TaskSubmit:
+        """Return a task at the project with these words. The limits of an asker replace those of its call."""
+        return TaskSubmit(
+            type=self.project.type,
+            swarm=self.project.owner,
+            despite_block=(),
+            data=self.text.encode(),
+            max_tokens=self.call.max_tokens,
+            max_usd=self.call.max_usd,
+            conversation_usd=None if self.asker else self.call.conversation_usd,
+        )
