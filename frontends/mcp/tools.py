@@ -12,6 +12,7 @@ from itertools import accumulate
 from pathlib import Path
 from typing import Any, Literal
 
+from mesh.protocol.task_events import CONSENT
 from zenmesh import Client, Task, UsageError, WaitTimeout
 from zenmesh.common.quoting import MAX_BYTES, quoted
 from zenmesh.conversation.conversation import next_turn
@@ -149,7 +150,12 @@ class Tools:
         `answers` has a label or any text for the name of each field; `text` answers all the others. A plan takes
         `approve`, and `text` as a comment. Ask your user if the decision is theirs.
         """
-        turn = self._own_turn(task).answer(question or None, answers=answers, text=text or None, approve=approve)
+        found = self._own_turn(task)
+        question = question or (found.info.get("question") or {"id": ""})["id"]
+        if question.startswith(CONSENT) and approve is not False:
+            command = f"zenmesh task answer {found.id[:8]}"
+            raise UsageError(f"only your user can allow this: she runs `{command}`. `approve` false refuses it")
+        turn = found.answer(question or None, answers=answers, text=text or None, approve=approve)
         return f"Task {turn.id} has your answer. wait_task brings its result."
 
     def wait_task(self, task: str, seconds: float = MAX_WAIT_S, offset: int = 0, attached: bool = False) -> str:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from frontends.cli.asking import Result, warn
 from frontends.text.controls import harmless
+from mesh.protocol.task_events import CONSENT
 from zenmesh import Rejected, Task
 
 if TYPE_CHECKING:
@@ -24,6 +25,8 @@ def how_to_answer(task: Result) -> str:
     command, question = f"zenmesh task answer {task['id'][:8]}", task.get("question")
     if question is None or question["kind"] == "plan":
         return f"`{command} --approve` approves the plan, `{command} TEXT` asks for changes"
+    if question["id"].startswith(CONSENT):
+        return f"`{command} yes --question {question['id']}` allows it, `{command} no` refuses"
     if len(question["fields"]) > 1:
         return f"`{command} --field NAME=ANSWER …` answers it, with a number or any text"
     return f"`{command} ANSWER` answers it, with a number or any text"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -13,7 +14,8 @@ from frontends.cli.work import task_options as shared
 from frontends.cli.work.task_questions import ask, chosen, has_keyboard, how_to_answer
 from frontends.cli.work.tasks import deliver_turns
 from frontends.text.turns import question_lines
-from zenmesh import Client, Task, UsageError
+from mesh.protocol.task_events import CONSENT
+from zenmesh import Client, Rejected, Task, UsageError
 
 if TYPE_CHECKING:
     from zenmesh.results import TaskEvent
@@ -55,6 +57,10 @@ def answer(
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
+    named: Annotated[
+        str | None,
+        typer.Option("--question", metavar="ID", help="Answer only this one. Your node needs it for a yes."),
+    ] = None,
 ) -> int:
     """Answer an agent's question, or approve or reject its plan. Without an answer, it asks you."""
     if approve and reject:
@@ -62,6 +68,8 @@ def answer(
     node = node_of(home, credentials)
     last = _last_turn(node, task)
     question, text = last.info.get("question"), None if text is None else typed_text(text)
+    if named and named != (question and question["id"]):
+        raise Rejected(f"task {last.id[:8]} has no longer that question open")
     if question and not (text or field or approve or reject):
         if as_json or not has_keyboard():
             raise UsageError(f"the answer is missing: {how_to_answer(last.info)}")
@@ -71,6 +79,9 @@ def answer(
     answers = _answers(question, field or [])
     if question and len(fields := question.get("fields", [])) == 1 and text and not answers:
         answers, text = {fields[0]["name"]: chosen(fields[0], text)}, None
+    if question and question["id"].startswith(CONSENT) and not (named or reject or (_is_no(answers) and not approve)):
+        asked = "\n".join(line for line, _ in question_lines(question))  # it may not be the one that she has read
+        raise UsageError(f"this answer must name its question:\n{asked}\n{how_to_answer(last.info)}")
     verdict = approve if approve or reject else None
     turn = last.answer(question["id"] if question else None, answers=answers or None, text=text, approve=verdict)
     if wait:
@@ -78,6 +89,10 @@ def answer(
     short, what = turn.id[:8], "has your answer" if turn is last else "is the next turn, with your answer"
     hand_over(turn.info, as_json, lambda _: console.say(f"task {short} {what}: `zenmesh task wait {short}`"))
     return 0
+
+
+def _is_no(answers: Mapping[str, Sequence[str]]) -> bool:
+    return [word.lower() for words in answers.values() for word in words] in (["n"], ["no"])
 
 
 def _last_turn(node: Client, name: str) -> Task:

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from chaos.coding import CODER, MAINTAINER
+from frontends.mcp.tools import Tools
 from mesh.agents.acp.project_tools import ProjectTools
 from mesh.protocol.agent_io import PoolsChanged
 from mesh.protocol.call_io import ForTask
@@ -18,9 +19,11 @@ from mesh.protocol.work.messages import TaskProgress
 from mesh.protocol.work.notify_io import Notify, NotifyConfigured
 from mesh.protocol.work.review_commands import AcceptReview, ListReviews, SendReviewBack
 from tests.support.borrower import ask, name_of, pool, refused, restart, running, says, show, sim_of, submit
+from tests.support.commands import serving_sim
 from tests.support.lenders import tell
 from wire.time import SECOND
 from wire.types import MessageType
+from zenmesh import Client, UsageError
 
 API = replace(MAINTAINER, project="api")
 WORDS = "Add the field currency."
@@ -70,6 +73,22 @@ def test_the_users_yes_sends_exactly_the_words_that_she_saw_although_the_agent_n
     (request,) = turn.requests()
     assert (request["summary"], request["parent"], request["requested_from"]) == ("Add\ncurrency.", None, "gamma/api")
     assert show(turn.sim, turn.task)["requests"] == [request["id"]]
+
+
+def test_neither_a_model_nor_a_yes_that_was_meant_for_another_question_sends_a_request(tmp_path):
+    turn = Turn(attached=True, ask=("api",))
+    turn.request()
+    id_, question = turn.task["id"], show(turn.sim, turn.task)["question"]["id"]
+    with serving_sim(turn.sim, tmp_path, "alpha") as (alpha,):
+        with pytest.raises(UsageError, match="only your user"):
+            Tools(Client(alpha.home.path), tmp_path).answer_task(id_, text="yes")
+        for blind in "yes", "--approve":
+            refusal = alpha("task", "answer", id_, blind).err
+            assert (WORDS in refusal, question in refusal) == (True, True)
+        assert "no longer" in alpha("task", "answer", id_, "yes", "--question", "run-tests").err
+        assert not turn.requests()
+        assert alpha("task", "answer", id_, "yes", "--question", question).code == 0
+    assert len(turn.requests()) == 1
 
 
 def test_nothing_is_sent_without_a_yes():
