@@ -520,7 +520,7 @@ POOL_FIELDS: dict[str, _Field] = {
     "works_on": _Field(
         _optional(_paths, "a path"), "", "A git repository of yours. You review its changes to a copy."
     ),
-    "base": _Field(_branch, "", "The branch of works_on that it starts from. Default: the main branch."),
+    "base": _Field(_branch, "", "The branch that works_on or follow uses. Default: the main branch."),
     "follow": _Field(_switch, False, "Fetch that branch from its remote each minute, and start from there."),
     "project": _Field(_offered_name, "", "The name of works_on or knows for borrowers. Default: its directory's."),
     "review_days": _Field(_number(1, 366), REVIEW_DAYS, "How long a change waits for your review."),
@@ -635,11 +635,14 @@ def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
     for name in ("address", "cpus", "gpus"):
         if pool.engine is not Engine.RAY and getattr(pool, name) != POOL_FIELDS[name].default:
             yield name, 'it needs engine = "ray"'
-    for name in ("base", "follow", "review_days", "notify"):
+    for name in ("review_days", "notify"):
         if not pool.works_on and getattr(pool, name) not in (POOL_FIELDS[name].default, ()):
             yield name, "it needs works_on, a repository of yours"
-    if pool.project and not (pool.works_on or pool.knows):
-        yield "project", "it needs works_on or knows, a repository of yours"
+    for name in ("project", "follow"):
+        if getattr(pool, name) and not (pool.works_on or pool.knows):
+            yield name, "it needs works_on or knows, a repository of yours"
+    if pool.base and not (pool.works_on or pool.follow):
+        yield "base", "it needs works_on, a repository of yours, or knows with follow"
     if pool.index_tokens and pool.engine is Engine.RAY:
         yield "index_tokens", "agents on Ray cannot use a token for an index"
     if pool.works_on and pool.engine is Engine.RAY:

@@ -156,6 +156,11 @@ class PoolContext:
             from mesh.agents.workspaces.project_watch import ProjectWatch
 
             self.watch = ProjectWatch(pool, host.report)
+        self._followed = None
+        if pool.follow and not pool.works_on:
+            from mesh.agents.workspaces.followed import FollowedFiles
+
+            self._followed = FollowedFiles(pool, host.chunks, sandbox.hidden, self.directory / "followed")
         self._project = Path(os.path.expanduser(pool.knows))
         self._copying = trio.Lock()
 
@@ -172,16 +177,20 @@ class PoolContext:
             self.requests = [*self.requests, lack][-MAX_REQUESTS:]
             LOGGER.warning("%s", request_text(self.setup.pool.type, lack))
 
-    async def update_knows(self) -> None:
-        """Bring the copy of the lender's project up to date, if the pool has one. Raises ZenmeshError."""
+    async def update_knows(self) -> str:
+        """Update the copy of the lender's project, if any, and return its commit. Raises ZenmeshError."""
         setup = self.setup
         if not setup.pool.knows:
-            return
+            return ""
         try:
             async with self._copying:
+                if self._followed is not None:
+                    return await in_thread(self._followed.update_copy, setup.knows)
                 await in_thread(update_copy, self._project, setup.knows, setup.sandbox.hidden)
-                if self.watch is not None:
-                    await self.watch.look()
+                if self.watch is None:
+                    return ""
+                await self.watch.look()
+                return self.watch.seen.commit
         except (OSError, ZenmeshError) as error:
             LOGGER.error("agents of type %s cannot get a copy of %s: %s", setup.pool.type, setup.pool.knows, error)
             raise ZenmeshError("the lender's project cannot be copied: the lender's log says why") from error

@@ -111,7 +111,7 @@ def lend(
     works_on: Annotated[
         Text, _option("--works-on REPO", "Your git repository. It answers questions, and you review its changes.")
     ] = None,
-    base: Annotated[Text, _option("--base BRANCH", "With --works-on: start here, not on the default branch.")] = None,
+    base: Annotated[Text, _option("--base BRANCH", "With --works-on or --follow: not the default branch.")] = None,
     about: Annotated[Text, _option("--about TEXT", "What it is for. Borrowers read this line.")] = None,
     review_days: Annotated[Number, _option("--review-days N", "How long a change waits for you. Default: 7.")] = None,
     notify: Annotated[Text, _option("--notify COMMAND", "Runs for each new review, with JSON on its input.")] = None,
@@ -128,7 +128,7 @@ def lend(
     add_tool: Annotated[Texts, _option("--add-tool NAME", "One more program. Repeatable.")] = None,
     project: Annotated[Text, _option("--project NAME", "Your project's name. Default: its directory's.")] = None,
     follow: Annotated[
-        Switch, _option("--follow/--no-follow", "With --works-on: start from the remote's newest commit.")
+        Switch, _option("--follow/--no-follow", "Read the newest commit of your project's remote.")
     ] = None,
 ) -> None:
     """Lend a coding agent or any other program.
@@ -287,6 +287,7 @@ def _show_pool(pool: Pool, result: Result) -> None:
             "about": pool.about or None,
             "project": f"{pool.project}: it {serves}" if pool.project else None,
             "works on": f"{pool.works_on}, branch {branch}" if pool.works_on else None,
+            "follows": f"branch {branch}" if pool.follow and not pool.works_on else None,
             "reviews": f"wait {pool.review_days} days in `zenmesh review`" if pool.works_on else None,
             "notifies": shlex.join(pool.notify) or None,
             "lent to": borrowers or "only your own swarm; add others with --to SWARM",

@@ -18,7 +18,7 @@ from frontends.cli.asking import Result, ask, warn
 from frontends.cli.lending.borrowers import Members, access_warnings, edited, losing
 from frontends.cli.lending.lend_indexes import allowed_indexes, index_hints, token_entry
 from frontends.cli.lending.lend_program import find_command, find_preset
-from frontends.cli.lending.lend_project import name_warnings, project_fields, project_warnings
+from frontends.cli.lending.lend_project import knows_warnings, name_warnings, project_fields, project_warnings
 from frontends.cli.lending.lend_quota import cache_warnings, price_warnings, with_quota
 from frontends.cli.lending.lend_tools import environment_warnings, read_warnings, try_tools
 from frontends.cli.lending.lend_trial import try_pool
@@ -32,7 +32,6 @@ from mesh.agents.sandbox.images.pulling import INSTALL, missing_programs
 from mesh.agents.sandbox.launch import FIRST_FREE_PORT, GATEWAY_PORT, is_bridged
 from mesh.agents.sandbox.sandbox import Sandbox, wants_closed
 from mesh.agents.sandbox.tool_search import find_tools
-from mesh.agents.workspaces.knows import known_files
 from mesh.protocol.agent_io import Engine, Lack, Pool
 from mesh.protocol.work.check_io import CHECKER
 from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
@@ -40,7 +39,6 @@ from zenmesh.codes import Code
 from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.own_files import RESTART
 from zenmesh.common.version import node_too_old
-from zenmesh.files import DirectoryError
 from zenmesh.images.registry import has_login
 from zenmesh.presets import PRESETS
 
@@ -195,7 +193,9 @@ def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
     if "works_on" in changed:
         dropped |= {"base", *(() if given["works_on"] else ("follow", "review_days", "notify"))} - given.keys()
     if changed & {"works_on", "knows"} and not any({**old, **given}.get(name) for name in ("works_on", "knows")):
-        dropped |= {"project"} - given.keys()
+        dropped |= {"project", "follow"} - given.keys()
+    if changed & {"knows", "follow"} and not {**old, **given}.get("works_on"):
+        dropped |= {"base"} - given.keys()
     table = {name: value for name, value in {**old, **given}.items() if name not in dropped}
     if "readable" in given:
         kept = () if "preset" in changed or "" in given["readable"] else old.get("readable", ())
@@ -247,11 +247,7 @@ def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
     if sandbox.problem:
         yield f"without a sandbox it can read the node's keys, too ({sandbox.problem}): {sandbox.remedy}"
     if pool.knows:
-        try:
-            count = len(known_files(Path(pool.knows).expanduser(), sandbox.hidden))
-        except DirectoryError as error:
-            raise UsageError(f"--knows: {error}") from None
-        yield f"borrowers can read every file in {pool.knows} that your rules do not keep at home (now {count:,})"
+        yield from knows_warnings(pool, sandbox)
     if pool.works_on:
         yield from project_warnings(pool, sandbox)
     elif private := [rule for rule in pool.images if "@" not in rule and has_login(rule)]:

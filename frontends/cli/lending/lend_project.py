@@ -1,4 +1,4 @@
-"""`lend --works-on`: checks the repository, and says what borrowers will get of it."""
+"""`lend --works-on` and `--knows`: checks the repository, and says what borrowers will get of it."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from typing import Any
 
 from frontends.cli.node.notify import notify_command
 from mesh.agents.sandbox.sandbox import Sandbox
+from mesh.agents.workspaces.knows import known_files
 from mesh.agents.workspaces.works_on import project_in
 from mesh.protocol.agent_io import Pool
 from wire.errors import UsageError
@@ -28,14 +29,37 @@ from zenmesh.project.project_file import FILE
 def project_fields(table: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
     """Return the pool's derived `base` and `notify` fields. The base is saved, so that it never changes unseen."""
     fields: dict[str, Any] = {}
-    if table.get("works_on") and not table.get("base"):
+    source = "works_on" if table.get("works_on") else "knows" if table.get("follow") else ""
+    if table.get(source) and not table.get("base"):
         try:
-            fields["base"] = OwnRepository(Path(table["works_on"]).expanduser()).default_branch()
+            fields["base"] = OwnRepository(Path(table[source]).expanduser()).default_branch()
         except DirectoryError as error:
-            raise UsageError(f"--works-on: {error}") from None
+            raise UsageError(f"--{source.replace('_', '-')}: {error}") from None
     if words := given.get("notify"):
         fields["notify"] = notify_command("--notify", shlex.join(words))
     return fields
+
+
+def _base(pool: Pool, repository: OwnRepository) -> tuple[str, str]:
+    """Return the branch that a pool's agents read, and its commit. Raises DirectoryError."""
+    ref = pool.start_ref(branch := pool.base or repository.default_branch())
+    if pool.follow and not repository.commit_of(ref):  # from now on the node fetches
+        repository.fetch(branch, ref)
+    return branch, repository.tip(ref)
+
+
+def knows_warnings(pool: Pool, sandbox: Sandbox) -> list[str]:
+    """Return the warnings for a pool with `knows`. Raises UsageError if its repository cannot be used."""
+    top, allowed = Path(pool.knows).expanduser(), "that your rules do not keep at home"
+    try:
+        if pool.works_on or not pool.follow:
+            count = len(known_files(top, sandbox.hidden))
+            return [f"borrowers can read every file in {pool.knows} {allowed} (now {count:,})"]
+        branch, commit = _base(pool, repository := OwnRepository(top))
+        rows_of(repository, commit, sandbox.hidden)  # it raises what each task would
+    except DirectoryError as error:
+        raise UsageError(f"--knows: {error}") from None
+    return [f"borrowers can read every file that is pushed to {branch}, and {allowed}"]
 
 
 def project_warnings(pool: Pool, sandbox: Sandbox) -> list[str]:
@@ -43,10 +67,7 @@ def project_warnings(pool: Pool, sandbox: Sandbox) -> list[str]:
     warnings: list[str] = []
     try:
         repository = OwnRepository(Path(pool.works_on).expanduser())
-        ref = pool.start_ref(branch := pool.base or repository.default_branch())
-        if pool.follow and not repository.commit_of(ref):  # from now on the node fetches
-            repository.fetch(branch, ref)
-        commit = repository.tip(ref)
+        branch, commit = _base(pool, repository)
         rows, withheld = rows_of(repository, commit, sandbox.hidden)
         project = project_in(file_of(repository, commit, FILE), warnings.append)
     except (DirectoryError, UsageError) as error:

@@ -78,7 +78,7 @@ class SharedProxy(PoolContext):
         self._channel = channel
         self._known = b""  # the root of the copy
 
-    async def update_knows(self) -> None:
+    async def update_knows(self) -> str:
         """Make the copy equal to the node's. It changes in place, because the sandbox has it mounted."""
         if self.setup.pool.knows and (root := await self._channel.ask(GetKnows())) != self._known:
             self._known = b""
@@ -86,3 +86,4 @@ class SharedProxy(PoolContext):
             await in_thread(files.empty, self.setup.knows)
             await in_thread(files.restore, root, self.host.chunks, self.setup.knows)
             self._known = root
+        return ""  # the node names the commit

@@ -7,7 +7,7 @@ import os
 import shutil
 import stat
 import threading
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -32,9 +32,17 @@ def known_files(source: Path, hidden: Iterable[Path] = ()) -> dict[str, os.stat_
 
 
 def update_copy(source: Path, copy: Path, hidden: Iterable[Path] = ()) -> None:
-    """Make `copy` equal to the known files of `source`. It changes in place, because sandboxes have it mounted."""
+    """Make `copy` equal to the known files of `source`."""
+    copy_files(source, known_files(source, hidden), copy)
+
+
+def copy_files(source: Path, found: Mapping[str, os.stat_result], copy: Path) -> None:
+    """Give `copy` exactly the files and links of `found`. It changes in place, because sandboxes have it mounted.
+
+    A changed file is replaced in one step, since another agent may be reading.
+    """
     with _UPDATING:
-        missing = known_files(source, hidden)
+        missing = {name: seen for name, seen in found.items() if not stat.S_ISDIR(seen.st_mode)}
         for directory, folders, names in os.walk(copy, topdown=False):
             prefix = os.path.relpath(directory, copy)
             for entry in (*folders, *names):
@@ -43,15 +51,20 @@ def update_copy(source: Path, copy: Path, hidden: Iterable[Path] = ()) -> None:
                 if stat.S_ISDIR(seen.st_mode):
                     with suppress(OSError):  # it is not empty
                         os.rmdir(path)
-                elif name in missing and _version(seen) == _version(missing[name]):
-                    del missing[name]
-                else:
+                elif name not in missing:
                     os.unlink(path)
+                elif _version(seen) == _version(missing[name]):
+                    del missing[name]
+        new = copy.with_name(f"{copy.name}.new")
         for name, seen in missing.items():
             (copy / name).parent.mkdir(parents=True, exist_ok=True)
-            with suppress(FileNotFoundError, PermissionError):  # the lender is working on it
-                shutil.copy(source / name, copy / name, follow_symlinks=False)
-                os.utime(copy / name, ns=(seen.st_atime_ns, seen.st_mtime_ns), follow_symlinks=False)
+            new.unlink(missing_ok=True)
+            try:
+                shutil.copy(source / name, new, follow_symlinks=False)
+                os.utime(new, ns=(seen.st_atime_ns, seen.st_mtime_ns), follow_symlinks=False)
+                new.replace(copy / name)
+            except (FileNotFoundError, PermissionError):  # the lender is working on it
+                (copy / name).unlink(missing_ok=True)
 
 
 def _allowed(top: Path) -> list[bytes]:

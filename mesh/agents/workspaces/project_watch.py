@@ -51,7 +51,7 @@ class ProjectWatch:
             self._report(self.seen)
 
     def _commit(self) -> str:
-        if self._pool.works_on:
+        if self._pool.works_on or self._pool.follow:
             repository = OwnRepository(self._top)
             return repository.tip(self._pool.start_ref(self._pool.base or repository.default_branch()))
         head = git.commit_of(self._top, "HEAD")  # the agent reads the working tree
@@ -70,6 +70,6 @@ class ProjectWatch:
 
 def fetch(pool: Pool) -> None:
     """Fetch the branch that a pool follows. This blocks. Raises DirectoryError."""
-    repository = OwnRepository(Path(os.path.expanduser(pool.works_on)))
+    repository = OwnRepository(Path(os.path.expanduser(pool.works_on or pool.knows)))
     branch = pool.base or repository.default_branch()
     repository.fetch(branch, pool.start_ref(branch))

@@ -5,8 +5,11 @@ import subprocess
 import pytest
 import trio
 
+from mesh.agents.workspaces.followed import FollowedFiles
 from mesh.agents.workspaces.project_watch import ProjectWatch, fetch
 from mesh.protocol.agent_io import Pool
+from mesh.storage.chunks import ChunkStore
+from tests.support.trees import write
 from zenmesh.common.project_names import default_name, full_name
 from zenmesh.errors import Rejected, UsageError
 from zenmesh.files import DirectoryError
@@ -55,6 +58,24 @@ def test_a_fetch_follows_the_remote_and_moves_no_branch_or_file(remote, tmp_path
     assert git(own, "for-each-ref", "refs/heads", "refs/remotes", "refs/tags") == before
     assert (own / "routes").read_text() == "not pushed"
     assert not (own / ".git/FETCH_HEAD").exists()
+
+
+@pytest.mark.parametrize("kind", ["--no-bare", "--bare"])
+def test_a_known_project_that_follows_has_the_files_of_its_remote(remote, tmp_path, monkeypatch, kind):
+    git(tmp_path, "clone", "-q", kind, "remote", own := tmp_path / "api")
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    write(tmp_path, {"zenmesh/settings.toml": 'exclude = ["*.csv"]', "api/draft": "not committed"})
+    pool = Pool(type="api", command=("sh",), knows=str(own), follow=True, project="api")
+    followed = FollowedFiles(pool, ChunkStore(tmp_path / "chunks"), (), tmp_path / "followed")
+    (copy := tmp_path / "copy").mkdir()
+    write(remote, {"old/a": "a", "users.csv": "private", "prices": "private", ".zenmeshignore": "prices"})
+    for text, names in ("second", {"old"}), ("third", set()):
+        newest = commit(remote, text)
+        fetch(pool)
+        assert [followed.update_copy(copy)] == seen(pool) == [newest]
+        assert (copy / "routes").read_text() == text
+        assert {path.name for path in copy.iterdir()} == {"routes", ".zenmeshignore", *names}
+        git(remote, "rm", "-rq", "--ignore-unmatch", "old")
 
 
 def test_a_repository_without_a_remote_cannot_be_followed(remote):

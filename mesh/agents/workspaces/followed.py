@@ -1,0 +1,51 @@
+"""The files of a pool with `knows` and `follow`: the commit that was fetched last, in place of the working tree."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+
+from mesh.agents.workspaces.knows import copy_files
+from mesh.protocol.agent_io import Pool
+from mesh.storage.chunks import ChunkStore
+from zenmesh import files
+from zenmesh.conversation.settings import own_excludes
+from zenmesh.files.borrower.survey import Survey
+from zenmesh.files.git.rules import Rules
+from zenmesh.files.project.commit_packing import CommitPacker
+from zenmesh.files.project.own_repository import OwnRepository
+
+
+class FollowedFiles:
+    """Keeps the followed commit in `directory`. No file in or below `hidden` gets there."""
+
+    def __init__(self, pool: Pool, store: ChunkStore, hidden: tuple[Path, ...], directory: Path) -> None:
+        self._pool, self._store, self._directory = pool, store, directory
+        self._top = Path(os.path.expanduser(pool.knows))
+        self._packer = CommitPacker(self._top, store, hidden)
+        self._commit = ""  # the one in `directory`
+
+    def update_copy(self, copy: Path) -> str:
+        """Give `copy` the files that the owner's rules let leave, and return their commit. This blocks."""
+        repository, source = OwnRepository(self._top), self._directory
+        tip = repository.tip(self._pool.start_ref(self._pool.base or repository.default_branch()))
+        if tip != self._commit:
+            self._commit = ""
+            source.mkdir(parents=True, exist_ok=True)
+            files.empty(source)
+            files.restore(self._packer.pack_commit(tip, tip), self._store, source)
+            self._commit = tip
+        stays_home = _own_exclusion(self._top)
+        paths = (Path(parent, name) for parent, folders, names in os.walk(source) for name in (*folders, *names))
+        found = {str(path.relative_to(source)): path.lstat() for path in paths}
+        copy_files(source, {name: seen for name, seen in found.items() if not stays_home(os.fsencode(name))}, copy)
+        return tip
+
+
+def _own_exclusion(top: Path) -> Callable[[bytes], bool]:
+    """Return a test for the paths that the owner's settings, or the rules of her working tree, keep at home."""
+    rules = Rules(own_excludes())
+    if os.path.lexists(top / ".git"):  # else it is a bare repository
+        rules = Survey(top.resolve(), repo=True, note=False).rules.joined(rules)
+    return rules.exclusion()
