@@ -228,6 +228,8 @@ class AsyncClient(_Wrapper[Client]):
     reject_review = _call(Client.reject_review)
     send_back = _call(Client.send_back)
     agents = _call(Client.agents)
+    projects = _call(Client.projects)
+    project = _call(Client.project)
     all_agents = _call(Client.all_agents)
     lease = _call(Client.lease)
     release = _call(Client.release)

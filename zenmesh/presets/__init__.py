@@ -4,6 +4,8 @@ Its name is that of `--preset`, and its `PRESET` says all that is special about 
 read it, and know no agent themselves. So a preset does no I/O, and imports little.
 
 This package is internal. CONTRIBUTING.md says how to add a preset.
+
+This package is internal. docs/reference/stability.md says which names keep working.
 """
 
 from __future__ import annotations
