@@ -14,6 +14,7 @@ import pytest
 from playwright.sync_api import expect
 
 from frontends.demo import shop
+from tests.interop.projects_story import SHOP, Story
 from tests.support import npm
 from tests.support.coding import KEY, last_task, lend, repository, wait_for_file
 from tests.support.documents import ROOT
@@ -50,13 +51,15 @@ def save(page, name):
     page.screenshot(path=GUIDES / name, full_page=True)
 
 
-def save_terminal(browser, terminal, name):
+def save_terminal(browser, terminal, name, omitted=0):
+    """Save the screen without its last `omitted` lines."""
+
     def cell(one):
         style = f"display: inline-block; width: 1ch; color: {COLOURS.get(one.fg, '#dfe1e5')}"
         return f'<span style="{style}; font-weight: {700 if one.bold else 400}">{html.escape(one.data)}</span>'
 
     screen, page = terminal.screen, browser.new_page()
-    rows = (screen.buffer[y] for y in range(len(terminal.text.splitlines())))
+    rows = (screen.buffer[y] for y in range(len(terminal.text.splitlines()) - omitted))
     text = "\n".join("".join(cell(row[x]) for x in range(screen.columns)) for row in rows)
     text = text.replace("⎿", "└")  # the font lacks it
     page.set_content(f'<pre style="{SCREEN}">{text}</pre>')
@@ -70,6 +73,16 @@ def with_dim_text(screen, *codes, select=pyte.Screen.select_graphic_rendition):
 
 def edit(old, new):
     return Call("Edit", {"file_path": "cart.py", "old_string": old, "new_string": new})
+
+
+def test_a_question_and_a_request(browser, tmp_path, monkeypatch):
+    monkeypatch.setattr(pyte.Screen, "select_graphic_rendition", with_dim_text)
+    with Story(tmp_path) as story:
+        story.lend_agents(SHOP)
+        story.ask_and_request()
+        story.accept(round_=1)
+        story.finish()
+        save_terminal(browser, story.chat, "projects.png", omitted=7)
 
 
 def test_a_chat_and_its_thread(browser, tmp_path, monkeypatch):
