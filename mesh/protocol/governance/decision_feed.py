@@ -9,6 +9,7 @@ from itertools import groupby
 from mesh.protocol.commands import Failure, FailureKind, FollowDecisions, Outcome, Success, not_now
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.core.versions import outdated
 from mesh.protocol.governance import decisions
 from mesh.protocol.outbox import Outbox
 from wire.ids import ZERO_DIGEST
@@ -30,14 +31,16 @@ class DecisionFeed(Service):
         return {FollowDecisions: self._follow}
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        newest = self._newest() if self._waiting else -1
+        if not self._waiting:
+            return
+        newest, has_ended = self._newest(), bool(self._end())
         for request_id, since in list(self._waiting.items()):
-            if since <= newest:
+            if has_ended or since <= newest:
                 self._context.timers.cancel(("follow decisions", request_id))
                 self._answer(request_id, now, out)
 
     def _follow(self, request_id: int, command: FollowDecisions, now: Instant, out: Outbox) -> None:
-        if not command.wait_s or command.since <= self._newest():
+        if not command.wait_s or command.since <= self._newest() or self._end():
             out.reply(request_id, self._page(command.since))
         elif len(self._waiting) >= MAX_FOLLOWERS:
             out.reply(request_id, not_now("cannot wait", "too many programs follow the decisions", FailureKind.BUSY))
@@ -52,6 +55,10 @@ class DecisionFeed(Service):
     def _newest(self) -> int:
         """Return the height of the last decision; -1 if there is none."""
         return max((outcome.height for outcome in self._context.chain.standing.outcomes.values()), default=-1)
+
+    def _end(self) -> str:
+        """Return why this node learns of no further decision; empty if it does."""
+        return "its swarm is no longer a member" if self._context.is_out() else outdated(self._context)
 
     def _page(self, since: int) -> Outcome:
         """Return the decisions of whole blocks from `since` on, and the height to ask for next."""
@@ -69,4 +76,6 @@ class DecisionFeed(Service):
                     for index, outcome in enumerate(decided)
                 ]
                 since = height + 1
+        if not rows and (why := self._end()):
+            return Failure(kind=FailureKind.REJECTED, message=f"this node gets no further decisions: {why}")
         return Success(result=results.FollowedDecisions(decisions=rows, next=since))

@@ -10,7 +10,7 @@ import pytest
 from bootstrap.client.verify import NotProven, portable, spelled, verify
 from consensus.governance import state
 from consensus.governance.proposals import Choice, Subject
-from mesh.protocol.commands import FollowDecisions, GetDecisions, GetProposals, Propose, Vote
+from mesh.protocol.commands import FollowDecisions, GetDecisions, GetProposals, Leave, Propose, Vote
 from mesh.protocol.config import NodeConfig, VotingPolicy
 from mesh.protocol.governance import decision_feed
 from mesh.protocol.governance.ballots import cast_on
@@ -130,6 +130,16 @@ def test_a_follower_never_misses_a_forgotten_decision_silently(monkeypatch: pyte
     first = ask(sim, "alpha", GetDecisions())["decisions"][0]["height"] + 1
     assert f"from height {first} or later" in refused(sim.world.ask(sim["alpha"], FollowDecisions())).message
     assert [row["details"]["n"] for row in followed(sim, "alpha", first)] == [2, 3]
+
+
+@pytest.mark.long
+def test_a_follower_does_not_wait_for_ever_at_a_node_that_has_left() -> None:
+    sim = federation("alpha", "beta", "gamma")
+    ask(sim, "gamma", Leave())
+    rows = ask(sim, "gamma", FollowDecisions())
+    assert rows["decisions"][-1]["action"] == "set_protocol_version"
+    said = refused(sim.world.ask(sim["gamma"], FollowDecisions(since=rows["next"], wait_s=3600))).message
+    assert said == "this node gets no further decisions: its swarm is no longer a member"
 
 
 @pytest.mark.long
