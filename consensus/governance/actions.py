@@ -286,6 +286,8 @@ def _version(context: ActionContext, details: SetProtocolVersion) -> Changed:
     return context.membership, context.standing.upgraded(details.version)
 
 
+# A custom action may have any other name, and chains hold such proposals. So a further action needs a name that
+# `is_name` refuses, such as `zenmesh:rotate`. Else their blocks would become invalid.
 ACTIONS: Mapping[str, Action] = {
     "allocate_agents": Action(Subject.RESOURCE_ALLOCATION, AllocateAgents, _directive),
     "preempt_lease": Action(Subject.RESOURCE_ALLOCATION, PreemptLease, _directive),

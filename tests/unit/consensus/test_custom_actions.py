@@ -4,7 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from consensus.governance.actions import check_details, encode_details, from_full_name, plain_details, read_details
+from consensus.fields import is_name
+from consensus.governance.actions import (
+    ACTIONS,
+    check_details,
+    encode_details,
+    from_full_name,
+    plain_details,
+    read_details,
+)
 from consensus.governance.proposals import Subject
 from wire.errors import DecodeError, UsageError
 
@@ -56,3 +64,8 @@ def test_a_full_name_gives_the_subject() -> None:
     assert from_full_name("expel") == (Subject.FEDERATION_POLICY, "expel")
     with pytest.raises(UsageError, match="and custom:NAME"):
         from_full_name("deploy")
+
+
+def test_no_further_action_takes_a_name_that_a_chain_may_have_as_a_custom_one() -> None:
+    of_rules_7 = "admit allocate_agents expel preempt_lease reinstate set_parameter set_policy set_priority"
+    assert sorted(filter(is_name, ACTIONS)) == [*of_rules_7.split(), "set_protocol_version", "set_weight"]
