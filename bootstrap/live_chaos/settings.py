@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import sys
 from collections.abc import Mapping
 from pathlib import Path
@@ -39,6 +40,13 @@ def settings_of(scenario: Scenario, folder: Path) -> dict[str, dict[str, Any]]:
         raise UsageError(f"the field {simulated[0]} works only in simulated runs: use `zenmesh chaos replay`")
     if reserved := [name for name in scenario.config or () if name in _RESERVED]:
         raise UsageError(f"config: the run sets {reserved[0]} itself")
+    for pool in scenario.pools:
+        if not set(pool.get("hosts", scenario.hosts)) & set(scenario.hosts):
+            raise UsageError(
+                f"pools: no host has the pool {pool.get('type')!r}: name some in hosts, or leave that out"
+            )
+    if scenario.check and not _is_program(scenario.check[0], folder):
+        raise UsageError(f'check: {scenario.check[0]!r} is no program. Name a script so: ["python3", "check.py"]')
     settings = {host: _fields(scenario, host, folder) for host in scenario.hosts}
     for fields in settings.values():
         try:
@@ -58,6 +66,11 @@ def merged(fields: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, A
     """Return the fields of a config.toml with these changes. A table keeps the fields that they do not name."""
     tables = (name for name in changes if isinstance(fields.get(name), dict) and isinstance(changes[name], dict))
     return {**fields, **changes, **{name: fields[name] | changes[name] for name in tables}}
+
+
+def _is_program(word: str, folder: Path) -> bool:
+    """Return True if a process in `folder` can run this word."""
+    return shutil.which(folder / word if "/" in word else word) is not None
 
 
 def _fields(scenario: Scenario, host: str, folder: Path) -> dict[str, Any]:

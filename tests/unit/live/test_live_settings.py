@@ -41,6 +41,9 @@ def test_the_config_of_a_scenario_adds_to_its_policy(tmp_path: Path) -> None:
         ({"config": {"profil": "wan"}}, [], "did you mean profile?"),
         ({"pools": [{"type": "a", "comand": ["cat"]}]}, [], "did you mean command?"),
         ({"pools": [{"type": "a", "command": ["cat"], "environment": "A"}]}, [], "environment"),
+        ({"pools": [{"type": "a", "command": ["cat"], "hosts": []}]}, [], "no host has the pool 'a'"),
+        ({"check": ["check.py"]}, [], "check: 'check.py' is no program"),
+        ({"check": ["./mine.json"]}, [], "check: './mine.json' is no program"),
         ({}, ["--for", "3s"], "are for named scenarios"),
     ],
 )
