@@ -220,7 +220,8 @@ OF_AGENTS = (*LINES, "tool_start", "tool_output", "tool_end", "diff", "todos", "
 OF_LENDERS = (*OF_AGENTS, "wait")  # the kinds that a lender may send; only the borrower creates the rest
 
 _NAMES = {type_: kind for kind, type_ in KINDS.items()}
-_CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
+_TAGS = r"\U000e0000-\U000e0fff"  # a model reads them, and a person does not see them
+_CONTROL = re.compile(rf"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069\ud800-\udfff{_TAGS}]")
 _CUT = "…"
 
 

@@ -91,6 +91,14 @@ def test_neither_a_model_nor_a_yes_that_was_meant_for_another_question_sends_a_r
     assert len(turn.requests()) == 1
 
 
+def test_invisible_letters_are_spelled_out_for_the_user_and_the_owner():
+    turn = Turn(attached=True, ask=("api",))
+    turn.request("Add\U000e0041.")
+    assert show(turn.sim, turn.task)["question"]["text"].endswith(r"> Add\U000e0041.")
+    turn.answer("yes")
+    assert turn.requests()[0]["summary"] == r"Add\U000e0041."
+
+
 def test_nothing_is_sent_without_a_yes():
     turn = Turn(attached=True, ask=("api",))
     assert "takes only questions" in turn.denied(WORDS, "docs")
