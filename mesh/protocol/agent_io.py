@@ -721,3 +721,4 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     changed_count: int = 0
     lack: Lack | None = None  # why it has not begun
     never_passes: bool = False  # the `trouble` lasts until the lender mends it
+    commit: str = ""  # of the copy of `knows`, when the run began

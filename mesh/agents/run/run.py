@@ -67,6 +67,7 @@ class Run:
         self.start: Start | None = None  # None until it has files
         self.outcome: RunEnded | None = None  # before the files are added
         self.reason = ""  # why the node ends it
+        self._commit = ""  # of the copy of `knows`
         self.aborted = False  # this machine cannot continue the run, but another one may
         self.attempt = ""  # its name in `Interrupted`, if its agent can go on from what it has saved
         self.resumed = False  # another process or attempt began it; `open` says so for each process
@@ -160,7 +161,7 @@ class Run:
 
     def end(self, outcome: RunEnded) -> None:
         """Set the outcome. The first one counts."""
-        self.outcome = self.outcome or outcome
+        self.outcome = self.outcome or replace(outcome, commit=self._commit)
         self._context.changes.notify()
 
     def fail(self, error: str, *, lost: bool = False, retry_after_s: float = 0) -> None:
@@ -321,7 +322,7 @@ class Run:
             if self.attempt:
                 context.workspace.begin_attempt(self.attempt)
             context.changes.notify()
-            await context.shared.update_knows()
+            self._commit = await context.shared.update_knows()
             if self.socket is not None:
                 self.socket.open(context.workspace.sockets / TASK_SOCKET)
             earlier.write(order.after, context.workspace.sockets)

@@ -711,7 +711,7 @@ class Runs(Service):
             ended_ms=self._context.wall_ms(now),
             heard=_heard(ended),
             room=self._backlogs.room_after(run, now),
-            commit=self._roster.commit_of(run.pool),
+            commit=ended.commit or self._roster.commit_of(run.pool),
         )
 
     def _wanted_back(self, lent: LentLease, now: Instant) -> bool:

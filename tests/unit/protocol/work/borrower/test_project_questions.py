@@ -127,6 +127,13 @@ def test_a_later_turn_gets_the_same_answer_until_the_project_changes():
 
 
 @pytest.mark.long
+def test_an_answer_names_the_commit_that_its_agent_has_read_although_the_project_has_moved_on():
+    turn = Turn(ask=("api",))
+    turn.agents.ends = lambda run: {"commit": "c" * 40}
+    tell(turn.sim, "gamma", ProjectSeen(type="api", commit="d" * 40))
+    assert turn.ask()["commit"] == "c" * 40
+
+
 def test_a_failed_question_is_not_paid_again_and_a_turn_has_few():
     turn = Turn(ask=("api",))
     turn.agents.fails = lambda run: "the model refused"
