@@ -14,6 +14,7 @@ from mesh.protocol.agent_options import AgentOptions
 from mesh.protocol.commands import ServiceOperation, at_most, operation, rule
 from mesh.protocol.task_events import MAX_FIELDS, MAX_OPTIONS
 from mesh.protocol.work.messages import MAX_ATTACHMENTS, MAX_CONTEXT, MAX_VALUE, Choice, Presence
+from wire.errors import UsageError
 from zenmesh.project.services import MAX_SERVICES
 
 MAX_WAIT_S = 60
@@ -320,8 +321,8 @@ class GetLeases(ServiceOperation):
 
 
 def _check_context(context: str) -> None:
-    if len(context.encode()) > MAX_CONTEXT:
-        raise ValueError(f"the context has over {MAX_CONTEXT} bytes")
+    if (size := len(context.encode())) > MAX_CONTEXT:
+        raise UsageError(f"the context has {size} bytes, and the limit is {MAX_CONTEXT}")
 
 
 @operation("lease/request")

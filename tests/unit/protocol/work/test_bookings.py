@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 import pytest
 
 from consensus.governance.proposals import Choice
 from frontends.chat.waits import wait_of_turn
+from mesh.api import routes
 from mesh.protocol.agent_io import LocalTime, PoolsChanged
 from mesh.protocol.commands import FailureKind, Leave
 from mesh.protocol.config import NodeConfig, VotingPolicy
@@ -30,6 +32,7 @@ from tests.support.governed import propose, result
 from tests.support.lenders import Row, coder, forget_feature, restart, shown, tell
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
+from wire.errors import UsageError
 from wire.frame import code_of
 from wire.time import SECOND
 from wire.types import MessageType
@@ -97,8 +100,8 @@ def test_the_lender_reads_the_context_of_a_request_and_keeps_that_of_a_booking()
     book(sim, 600, context='{"release": "v2"}')
     restart(sim, "beta")
     assert [row["context"] for row in promised(sim)] == ['{"release": "v2"}']
-    with pytest.raises(ValueError, match="512 bytes"):
-        RequestAgents(type="indexer", context=longest + "!")
+    with pytest.raises(UsageError, match="the context has 513 bytes, and the limit is 512"):
+        routes.parse("lease/request", json.dumps({"type": "indexer", "context": longest + "!"}).encode())
 
 
 def test_a_window_lies_within_the_hours_of_its_pool() -> None:
