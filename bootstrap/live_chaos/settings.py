@@ -42,9 +42,7 @@ def settings_of(scenario: Scenario, folder: Path) -> dict[str, dict[str, Any]]:
         raise UsageError(f"config: the run sets {reserved[0]} itself")
     for pool in scenario.pools:
         if not set(pool.get("hosts", scenario.hosts)) & set(scenario.hosts):
-            raise UsageError(
-                f"pools: no host has the pool {pool.get('type')!r}: name some in hosts, or leave that out"
-            )
+            raise UsageError(f"pools: no host has the pool {pool.get('type')!r}: name some in its hosts")
     if scenario.check and not _is_program(scenario.check[0], folder):
         raise UsageError(f'check: {scenario.check[0]!r} is no program. Name a script so: ["python3", "check.py"]')
     settings = {host: _fields(scenario, host, folder) for host in scenario.hosts}

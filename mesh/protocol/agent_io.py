@@ -445,7 +445,9 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     options: AgentOptions = NO_OPTIONS
     chat: Chat = Chat()
     read_only: bool = False  # a question: no command of the project runs, and no change is reported
-    progress: bytes | None = None  # root of what a `lines` agent saved in an earlier attempt
+    progress: bytes | None = (
+        None  # root of what a `lines` agent saved in an earlier attempt; with `repo`, its `state`
+    )
     was_here: bool = False  # the last attempt ran on this node, so what it left here is newer than `progress`
 
     @property

@@ -274,7 +274,8 @@ class LinesAgent:
             if self._last is not None and (run.outcome or not await run.take_over(self._last)):
                 return
             self._last = None
-            if self._uses_state and not run.returns_changes:  # changes in `task` cannot be resumed
+            run.uses_state = self._uses_state
+            if run.uses_state and not run.returns_changes:  # changes in `task` are kept only in checkpoints
                 run.attempt = attempt_name(run.order, context.pool.type, dialogue.ready.version)
             await self._work(run, dialogue)
             if run.may_stay_warm and not dialogue.fault and await dialogue.process.pause():

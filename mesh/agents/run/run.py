@@ -32,7 +32,7 @@ from mesh.agents.run.live import LiveOutput
 from mesh.agents.run.mid_turn import checkpoint, save_meanwhile
 from mesh.agents.run.project import ProjectSteps, failure, on_one_line
 from mesh.agents.run.run_files import RunFiles, keep_workspace
-from mesh.agents.run.saved_progress import restore_progress, save_progress
+from mesh.agents.run.saved_progress import pack_progress, restore_progress, save_progress
 from mesh.agents.run.states import NEXT, RunState, Start
 from mesh.agents.run.talk import Talk
 from mesh.agents.sandbox.images.lender import mismatch_in
@@ -41,7 +41,7 @@ from mesh.agents.sandbox.processes import Ended, Process
 from mesh.agents.sandbox.program import TASK_SOCKET
 from mesh.agents.threads import in_thread
 from mesh.agents.workspaces import recovery
-from mesh.protocol.agent_io import Check, Mode, RunEnded, RunProgress, RunTask, RunUsage, TellRun
+from mesh.protocol.agent_io import Check, Mode, RunEnded, RunProgress, RunSaved, RunTask, RunUsage, TellRun
 from mesh.protocol.spending import NO_LIMITS, NO_USAGE, Limits, Quota
 from mesh.protocol.task_events import Wait
 from wire.errors import ZenmeshError
@@ -69,7 +69,8 @@ class Run:
         self.reason = ""  # why the node ends it
         self._commit = ""  # of the copy of `knows`
         self.aborted = False  # this machine cannot continue the run, but another one may
-        self.attempt = ""  # its name in `Interrupted`, if its agent can go on from what it has saved
+        self.uses_state = False  # its agent can go on from what it has saved
+        self.attempt = ""  # its name in `Interrupted`, if `state` and `out` are all that it has to keep
         self.resumed = False  # another process or attempt began it; `open` says so for each process
         self.deadline = trio.current_time() + order.duration_s
         self.notes: list[str] = []  # for a coding agent, before its prompt
@@ -318,6 +319,7 @@ class Run:
             else:
                 await in_thread(context.workspace.load_baseline)
             self.resumed = start.resumes or self.state is RunState.OPEN
+            is_set_up = start is Start.MOVED or self.state is RunState.OPEN
             self._enter(RunState.OPEN)
             if self.attempt:
                 context.workspace.begin_attempt(self.attempt)
@@ -330,7 +332,7 @@ class Run:
                 self.notes += earlier.notes(order.after)
             await self._open_gateway()
             await self._project.write_settings()
-            if not (self.resumed or self.outcome or self.reason):
+            if not (is_set_up or self.outcome or self.reason):
                 await self._set_up()
             if order.saves:
                 recovery.note_planning(context.workspace.side, self.talk.planning)
@@ -354,10 +356,10 @@ class Run:
         async with self._limited(process, ask_to_stop) as nursery:
             if self.socket is not None:
                 nursery.start_soon(self.socket.serve)
-            if self.order.saves_meanwhile and self.attempt:
-                nursery.start_soon(save_progress, self.order.run, self._context, self._files, process)
-            elif self.order.saves_meanwhile and self.order.saves:
+            if self.order.saves_meanwhile and self.order.saves:
                 nursery.start_soon(self._save_meanwhile)
+            elif self.order.saves_meanwhile and self.uses_state:
+                nursery.start_soon(save_progress, self._pack_progress, self._context, process)
             yield
 
     @asynccontextmanager
@@ -455,6 +457,8 @@ class Run:
         if order.repo and order.files and not await self._git.restore(order.files, order.changes):
             note = ASKED if order.read_only else REVIEWED if order.works_on else ONE_COMMIT
             self.notes += [] if self._files.goes_on else [note]
+        if order.repo:  # its progress came as `state` and `changes`
+            return Start.FRESH if order.progress is None else Start.INTERRUPTED
         return Start.INTERRUPTED if self.attempt and await self._resume_attempt() else Start.FRESH
 
     async def _resume_attempt(self) -> bool:
@@ -519,6 +523,15 @@ class Run:
         """Save checkpoints once the mode is known. An agent may write files at its start, also in plan mode."""
         await self._context.changes.until(lambda: self.talk.knows_mode)
         await save_meanwhile(self.order.run, self._files, self._save_changes, self._context.report)
+
+    async def _pack_progress(self) -> RunSaved | None:
+        """Pack what a `lines` agent needs to go on at another lender. Return None if it has saved nothing."""
+        run = self.order.run
+        if not self.order.repo:
+            return RunSaved(run=run, files=None, state=await in_thread(pack_progress, self._context, self._files))
+        if (state := await in_thread(self._files.pack_state, LOGGER.debug)) is None:
+            return None
+        return RunSaved(run=run, files=await self._pack_changes(LOGGER.debug), state=state)
 
     async def _save_changes(self, tell: Callable[[str], None]) -> bytes | None:
         """Pack the changes so far, but none in plan mode: not every agent enforces that mode."""

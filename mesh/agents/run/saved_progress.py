@@ -1,6 +1,7 @@
-"""The checkpoints of a `lines` agent: its `state` and its `out`, for the next attempt at another lender.
+"""The checkpoints of a `lines` agent, for the next attempt at another lender.
 
-    ROOT/state/  ROOT/out/
+    ROOT/state/  ROOT/out/    one root, if `out` goes back
+    state, and changes        two roots as for a coding agent, if it works on a repository
 
 A checkpoint is what a crash at one moment would leave. Its cost does not depend on how often the agent saves.
 """
@@ -8,9 +9,8 @@ A checkpoint is what a crash at one moment would leave. Its cost does not depend
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
 
 import trio
 
@@ -28,24 +28,33 @@ AGE_SHARE = 30  # an older run may lose this part of its time, and at most `SAVE
 BYTES_PER_S = 256 * 1024  # checkpoints add no more to the network and to both disks, on average
 PAUSE_S = 10.0  # a process that cannot be paused in this time is killed
 
+Pack = Callable[[], Awaitable[RunSaved | None]]  # None: the agent has saved nothing
+
 
 def interval_s(age_s: float, took_s: float, size: int) -> float:
     """Return the time until the next checkpoint, from the run's age and the duration and size of the last one."""
     return max(FIRST_S, min(SAVE_S, age_s / AGE_SHARE), SAVE_SHARE * took_s, size / BYTES_PER_S)
 
 
-async def save_progress(run: str, context: AgentContext, run_files: RunFiles, process: Process) -> None:
+async def save_progress(pack: Pack, context: AgentContext, process: Process) -> None:
     """Report each checkpoint that differs from the one before, until cancelled."""
-    pack = partial(_pack, context, run_files)
     started, took, size, last = trio.current_time(), 0.0, 0, None
     while True:
         await trio.sleep(interval_s(trio.current_time() - started, took, size))
         began = trio.current_time()
         with suppress(ZenmeshError, OSError):  # the next one may succeed
-            if context.workspace.has_state and (root := await _consistent(pack, process)) and root != last:
-                last, size = root, await in_thread(files.size_of, root, context.host.chunks)
-                context.report(RunSaved(run=run, files=None, state=root))
+            if context.workspace.has_state and (saved := await _consistent(pack, process)) and saved != last:
+                last, size = saved, await in_thread(_size_of, saved, context)
+                context.report(saved)
         took = trio.current_time() - began
+
+
+def pack_progress(context: AgentContext, run_files: RunFiles) -> bytes:
+    """Return the root of `state` and `out`. This blocks."""
+    directories = {path.name: path for path in (context.workspace.state, context.workspace.out)}
+    root = files.snapshot(directories, context.host.chunks, LOGGER.debug, run_files.caps)
+    run_files.packed.append(root)
+    return root
 
 
 def restore_progress(root: bytes, context: AgentContext, run_files: RunFiles) -> bool:
@@ -63,18 +72,15 @@ def restore_progress(root: bytes, context: AgentContext, run_files: RunFiles) ->
     return False
 
 
-def _pack(context: AgentContext, run_files: RunFiles) -> bytes:
-    directories = {path.name: path for path in (context.workspace.state, context.workspace.out)}
-    root = files.snapshot(directories, context.host.chunks, LOGGER.debug, run_files.caps)
-    run_files.packed.append(root)
-    return root
+def _size_of(saved: RunSaved, context: AgentContext) -> int:
+    return sum(files.size_of(root, context.host.chunks) for root in (saved.files, saved.state) if root)
 
 
-async def _consistent(pack: Callable[[], bytes], process: Process) -> bytes | None:
+async def _consistent(pack: Pack, process: Process) -> RunSaved | None:
     """Pack the files of one moment. If two copies differ, the agent writes too often, and is paused for a third."""
     with suppress(ZenmeshError, OSError):  # a file has vanished meanwhile
-        if (root := await in_thread(pack)) == await in_thread(pack):
-            return root
+        if (saved := await pack()) == await pack():
+            return saved
     if sys.platform != "linux":
         return None
     try:
@@ -82,7 +88,7 @@ async def _consistent(pack: Callable[[], bytes], process: Process) -> bytes | No
             await process.pause()  # if this were cancelled, the process could stop later, and stay so
         if pausing.cancelled_caught:
             process.kill()
-        return await in_thread(pack) if process.is_paused else None
+        return await pack() if process.is_paused else None
     finally:
         with trio.CancelScope(shield=True):
             await process.resume()

@@ -1,4 +1,4 @@
-"""The checkpoint of a `lines` agent is its saved progress: only `state`, and only for attempts at the same task."""
+"""The checkpoint of a `lines` agent is its saved progress. It is only for attempts at the same task."""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ import pytest
 
 from mesh.agents.run import saved_progress
 from mesh.agents.run.saved_progress import interval_s
-from mesh.protocol.agent_io import Mode, Pool, RunSaved
+from mesh.protocol.agent_io import Mode, Pool, Project, RunSaved
 from tests.support.agents import working
 from zenmesh import files
 
@@ -22,6 +22,19 @@ def work(task):
     if task.resumed or task.input == "look":
         return [task.resumed, task.saved, sum(path.stat().st_size for path in task.out.iterdir())]
     with open(task.out / "steps", "wb", buffering=0) as steps:
+        for step in itertools.count(1):
+            steps.write(b".")
+            task.save(step)
+work.run()
+"""
+EDITOR = """
+import itertools
+from zenmesh.agent import agent
+@agent(version="1")
+def work(task):
+    if task.resumed:
+        return [task.saved, (task.dir / "steps").stat().st_size, (task.dir / "built").exists()]
+    with open(task.dir / "steps", "ab", buffering=0) as steps:
         for step in itertools.count(1):
             steps.write(b".")
             task.save(step)
@@ -67,6 +80,29 @@ async def test_an_agent_that_never_rests_goes_on_from_the_newest_copy(
 
         await interrupted()
         assert (await seen(progress=roots[1], was_here=True))[1] != steps[0]
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux pauses an agent")
+async def test_in_a_repository_it_goes_on_with_the_changes_of_that_moment_and_a_new_set_up(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(saved_progress, "interval_s", lambda *_: 0.01)
+    (source := tmp_path / "source").mkdir()
+    (source / ".gitignore").write_text("built\n")
+    (source / "steps").touch()
+    pool = Pool(type="test", command=(sys.executable, "-c", EDITOR), mode=Mode.LINES, runs_code=True)
+    async with working(tmp_path, pool) as driver:
+        sent = files.snapshot(source, driver.chunks, print)
+        task = {"files": sent, "repo": True, "want_files": True, "project": Project(setup="touch built")}
+        run = await driver.start("test-1", saves_meanwhile=True, **task)
+        last = await driver.heard(RunSaved)
+        driver.stop(run)
+        await driver.ended(run)
+        ended = await driver.work("test-1", progress=last.state, state=last.state, changes=last.files, **task)
+        saved, written, is_built = msgspec.json.decode(ended.value)
+        assert (written - saved in (0, 1), is_built) == (True, True)
+        assert [entry.path for entry in files.entries_of(ended.files, driver.chunks)] == [b"steps"]
 
 
 @pytest.mark.long

@@ -271,8 +271,8 @@ class Runs(Service):
         agent.worked = True
         run.confined |= bool(run.pool.knows or agent.pool.knows or order.works_on)
         run.saves_progress = self._saves_progress(run)
-        state = self._state_for(run)
         progress = _progress_for(run)
+        state = progress.state if order.repo and progress.state else self._state_for(run)
         turn = self._open_turn(run, now, out)
         choices = order.choices or Choices()
         duration_s = min(order.duration_s, run.pool.max_duration_s, lent.left_s(now))
@@ -305,7 +305,7 @@ class Runs(Service):
             saves_meanwhile=run.saves_progress or (turn is not None and not turn.private),
             progress=progress.state,
             was_here=progress.number > 0,
-            changes=_changes_for(order),
+            changes=progress.changes or _changes_for(order),
             after=order.after,
             project=_project_for(run, draft),
             model=choices.model,
@@ -759,8 +759,8 @@ class Runs(Service):
 
 def _changes_for(order: TaskOrder) -> bytes | None:
     """Return the root of the changes that a run starts with: of an earlier attempt, or else of earlier tasks."""
-    if order.checkpoint is not None and order.checkpoint.changes:
-        return order.checkpoint.changes
+    if (start := _coding_checkpoint(order)) and start.changes:
+        return start.changes
     return changes_of(order.after)
 
 
@@ -818,9 +818,10 @@ def _is_private(run: Run) -> bool:
 def _progress_for(run: Run) -> Checkpoint:
     """Return the saved progress that a run starts from. It is empty if this agent may not, or cannot, read it."""
     given = run.order.checkpoint
-    if run.saves_progress and given is not None and given.coding_agent == lines_agent(run.loan.agent.version):
-        return given
-    return Checkpoint(LINES_AGENT)
+    if not run.saves_progress or given is None or given.coding_agent != lines_agent(run.loan.agent.version):
+        return Checkpoint(LINES_AGENT)
+    is_whole = given.state is not None and run.order.repo == (given.changes is not None)
+    return given if is_whole else Checkpoint(LINES_AGENT)
 
 
 def _coding_checkpoint(order: TaskOrder) -> Checkpoint | None:

@@ -63,6 +63,25 @@ def test_the_next_attempt_starts_anew(why: str) -> None:
     assert (ended(sim, task)["swarm"], agents.runs[-1].order.progress) == ("gamma", None)
 
 
+@pytest.mark.matrix
+@pytest.mark.parametrize(
+    ("version", "repo", "resumes"), [(None, True, True), ("another", True, False), (None, False, False)]
+)
+def test_changes_go_on_only_with_their_state_and_in_a_repository(
+    version: str | None, repo: bool, resumes: bool
+) -> None:
+    sim, agents = lenders(beta=pool(), gamma=pool())
+    task = start_at(sim, "beta", repo=repo, files="ab" * 32)
+    tell(sim, "beta", RunSaved(run=agents.runs[0].order.run, files=OLDER, state=NEWER))
+    if version:
+        tell(sim, "gamma", AgentReady(agent="indexer-1", type="indexer", version=version))
+    agents.takes = 2 * SECOND
+    sim.world.stop(sim["beta"])
+    assert ended(sim, task)["swarm"] == "gamma"
+    order = agents.runs[-1].order
+    assert (order.progress, order.state, order.changes) == ((NEWER, NEWER, OLDER) if resumes else (None, None, None))
+
+
 @pytest.mark.long
 def test_a_cancelled_task_keeps_no_progress() -> None:
     sim, _, task = after_two_saves()
