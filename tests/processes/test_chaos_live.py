@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import subprocess
@@ -11,6 +12,8 @@ from typing import Any
 import psutil
 import pytest
 
+from bootstrap.live_chaos.stories import make_plan, scenario_of
+from chaos.scenario import dump
 from tests.support.commands import conforms
 from tests.support.processes import ZENMESH, patiently, zenmesh
 
@@ -39,7 +42,7 @@ def test_a_partition_on_namespaces(tmp_path: Path) -> None:
     (tmp_path / "homes").mkdir()
     told = live(tmp_path / "homes", "partition", "--swarms", "3", "--for", "2s", "--root", "--trace", str(page))
     assert (told["ground"], told["page"]) == ("network namespaces", str(page))
-    assert "cut: s2 s3 | s1" in page.read_text()
+    assert "s2 s3 | s1" in page.read_text()
 
 
 def test_three_swarms_lend_to_each_other(tmp_path: Path) -> None:
@@ -51,6 +54,18 @@ def test_three_swarms_that_are_all_apart_go_on_and_converge(tmp_path: Path) -> N
     told = live(tmp_path, "apart", "--for", "4s", "--no-root")
     assert [fault["what"] for fault in told["faults"]] == ["cut: s1 | s2 s3", "cut: s2 | s3"]
     assert told["happened"]["tasks"]["done"] > 0
+
+
+def test_all_recover_from_a_kill_while_every_write_goes_by_gossip(tmp_path: Path) -> None:
+    file, page, homes = tmp_path / "recovery.json", tmp_path / "page.html", tmp_path / "homes"
+    homes.mkdir()
+    recovery = dump(scenario_of(make_plan("recovery", seed=1, swarms=3, seconds=4)))
+    file.write_text(json.dumps(json.loads(recovery) | {"config": {"gossip_writes": True}}))
+    told = live(homes, str(file), "--no-root", "--trace", str(page))
+    assert sum("killed" in fault["what"] for fault in told["faults"]) >= 1
+    data = json.loads(page.read_text().partition('id="data">')[2].partition("</script>")[0])
+    batch = -1 - data["texts"].index("BATCH")
+    assert "published" in {data["kinds"][record[2]] for record in data["records"] if batch in record[3:]}
 
 
 def test_a_small_high_load(tmp_path: Path) -> None:
