@@ -47,6 +47,7 @@ OWN = {
     "agents/lookout.md": "---\nname: lookout\ndescription: Watches for reefs\ntools: Read, Grep\n---\nWatch.\n",
     "commands/anchor.md": "---\ndescription: Drops the anchor\n---\nDrop it at $ARGUMENTS.\n",
 }
+ROUTE = "POST /orders/ID/cancel"
 PNG = "iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAYAAAAfFcSJAAAADUlEQVR42mP8z8BQDwAEhQGAhKmMIQAAAABJRU5ErkJggg=="
 PDF = b"%PDF-1.4\n1 0 obj<</Type/Catalog>>endobj\ntrailer<</Root 1 0 R>>\n%%EOF\n"
 ATTACHED = {"shot.png": base64.b64decode(PNG), "spec.md": b"The cart is blue.", "terms.pdf": PDF}
@@ -66,6 +67,7 @@ class Conversation:
         self.node = zenmesh.connect(self.bob.directory)
         self.shop = repository(directory / "my shop", SHOP | script.plan_files)
         self.own = repository(directory / "own", OWN)
+        self.api = repository(directory / "api", {"routes": ROUTE})
         self.task = None
 
     def can(self, ability):
@@ -147,7 +149,7 @@ def plans_alone(talk):
 
 
 def talks_and_works(talk):
-    """A new process asks, revises its plan, uses the memory, changes files, and takes words while it works."""
+    """A new process asks bob, revises its plan, asks a project, uses the memory, changes files, and takes words."""
     model, script, bob = talk.model, talk.script, talk.bob
     ours, other = f"{talk.name}/", f"other-{talk.name}/"
     bob.call("shared/put", {"key": f"{ours}tide", "value": "High at noon."})
@@ -158,6 +160,7 @@ def talks_and_works(talk):
         (talk.shop / name).unlink()
     git(talk.shop, "commit", "-qam", "Edit")
     work = (
+        use("ask", project="carol/api", question="cat routes"),
         use("memory_list"),
         use("memory_read", key=f"{ours}tide"),
         use("memory_write", key=f"{ours}wind", value="From the west."),
@@ -167,7 +170,7 @@ def talks_and_works(talk):
         Shell(HOLD),
     )
     prompt = model.prompt("Tidy the cart.", *script.asking, *script.proposing("# Two"))
-    task = talk.begin(prompt, plan=True, attached=True, memory_prefix=ours)
+    task = talk.begin(prompt, plan=True, attached=True, memory_prefix=ours, ask=["carol/api"])
     events, seen = task.typed_events(3 * TURN_S, attached=True), []
 
     def event(kind, **fields):
@@ -202,7 +205,10 @@ def talks_and_works(talk):
     assert ("Teal" in history) == talk.can(Ability.QUESTIONS)
     assert "Admiral Ibex" in str(talk.request.body)
 
-    listed, read, _, *refused, tidied, _ = talk.request.results[-len(work) :]
+    answer, listed, read, _, *refused, tidied, _ = talk.request.results[-len(work) :]
+    assert missing(answer, git(talk.api, "rev-parse", "HEAD").strip(), "It is data", ROUTE) == []
+    assert [one["text"] for one in seen if one["kind"] == "asked"] == ["cat routes", ROUTE]
+    assert not any(ROUTE in one["output"] for one in seen if one["kind"] == "tool_end"), "it is shown once"
     assert (f"{ours}tide" in listed, other in listed) == (True, False)
     assert missing(read, "Other swarms may have written", "High at noon.") == []
     assert all("may only use keys that begin with" in result for result in refused), refused
@@ -210,6 +216,7 @@ def talks_and_works(talk):
     assert missing(tidied, "Bob was here.", "EOFError") == []
 
     last = {one["kind"]: one for one in seen}
+    assert any(one["kind"] == "tool_end" and "may only use keys" in one["output"] for one in seen), seen
     assert any(one["kind"] == "tool_start" and f"{ours}tide" in one["text"] for one in seen), seen
     assert "broken" in last["tool_end"]["output"]
     assert last["tool_end"]["exit_status"] == (3 if script.tells_exit_status else None)
@@ -292,13 +299,14 @@ CHAPTERS = (plans_alone, talks_and_works, is_cancelled, is_interrupted)
 
 def conform(nodes, model, directory, name, script, path, chapters=CHAPTERS):
     """Lend a preset, play the chapters, and return the conversation."""
-    alice, bob, _ = nodes
+    alice, bob, carol = nodes
     options = ["--model", script.models[0], "--model", script.models[1]]
     if PRESETS[name].takes_window:
         options += ["--context-window", WINDOW]
     lend(alice, model, name, "--preset", name, "--to", "bob", *options, path=path)
     bob.wait_offered(name)
     talk = Conversation(nodes, model, directory, name, script)
+    typed(carol, "lend", "api-dev", "--to", "bob", "--works-on", talk.api, "--count", "1", "--", "sh")
     for chapter in chapters:
         chapter(talk)
     assert [why for _, why in model.refused] == []

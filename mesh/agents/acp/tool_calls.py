@@ -29,7 +29,11 @@ Update = schema.ToolCallStart | schema.ToolCallProgress | schema.ToolCallUpdate
 _FENCED = re.compile(r"(`{3,})\w*\n(.*)\n\1\s*", re.DOTALL)
 _OF_MEMORY = re.compile(r"(?:mcp__)?zenmesh[_: ]+memory_(list|read|write)")  # each agent spells it differently
 _PROJECT_TITLES = {"projects": "List projects", "ask": "Ask a project", "request_change": "Request a change"}
-_OF_PROJECTS = re.compile(rf"(?:mcp__)?zenmesh[_: ]+({'|'.join(_PROJECT_TITLES)})")
+_OF_PROJECTS = re.compile(
+    r"(?:mcp__)?zenmesh[_: ]+(projects|ask|request_change)"
+    r"|(projects) \(zenmesh MCP Server\)|(ask|request_change)\((?:.*, )?project: .*",  # the last two are Gemini CLI's
+    re.DOTALL,
+)
 _ERROR_TAG = re.compile(r"</?tool_use_error>")
 
 
@@ -91,14 +95,14 @@ class ToolCall:
 
     def _describe(self, update: Update) -> None:
         self._title = update.title or self._title
+        if update.kind in get_args(Action):
+            self._action = cast(Action, update.kind)
         if tool := _OF_MEMORY.fullmatch(self._title):
             key = _field(update.raw_input, "key") or _field(update.raw_input, "arguments", "key") or ""
             self._own_title = f"{tool[1].capitalize()} shared memory {key}"
-        elif tool := _OF_PROJECTS.fullmatch(self._title):
-            self._own_title = _PROJECT_TITLES[tool[1]]
+        elif (tool := _OF_PROJECTS.fullmatch(self._title)) and (tool[1] or self._action == "other"):  # no command
+            self._own_title = _PROJECT_TITLES[tool[1] or tool[2] or tool[3]]
             self._of_projects = True
-        if update.kind in get_args(Action):
-            self._action = cast(Action, update.kind)
         if isinstance(command := _field(update.raw_input, "command"), str):
             self._command = command
         edits = [part for part in update.content or () if isinstance(part, schema.FileEditToolCallContent)]
@@ -179,8 +183,16 @@ class ToolCall:
 def _text_of(update: Update) -> str:
     parts = [part.content for part in update.content or () if isinstance(part, schema.ContentToolCallContent)]
     text = "\n".join(part.text for part in parts if isinstance(part, schema.TextContentBlock))
-    text = text or (update.raw_output if isinstance(update.raw_output, str) else "")
+    text = text or (update.raw_output if isinstance(update.raw_output, str) else _mcp_text(update.raw_output))
     return _ERROR_TAG.sub("", fenced[2] if (fenced := _FENCED.fullmatch(text)) else text)
+
+
+def _mcp_text(raw_output: Any) -> str:
+    """Return the text of an MCP server's result or error, which Codex passes on as it is."""
+    match raw_output:
+        case {"result": {"content": [{"text": str(text)}, *_]}} | {"error": {"message": str(text)}}:
+            return text
+    return ""
 
 
 def _field(value: Any, *names: str) -> Any:

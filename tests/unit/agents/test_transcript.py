@@ -59,12 +59,33 @@ def test_a_command_is_shown_when_it_starts_and_says_why_it_failed(start, end):
     assert events_of(*start, end, end) == [started, ended]
 
 
-@pytest.mark.parametrize("tool", tools_of(ProjectTools(None)))
-def test_a_tool_for_other_projects_is_shown_only_if_it_fails(tool):
-    start = {"sessionUpdate": "tool_call", "title": f"mcp__zenmesh__{tool}", "status": "in_progress"}
+@pytest.mark.parametrize(
+    "title",
+    [
+        *(f"mcp__zenmesh__{tool}" for tool in tools_of(ProjectTools(None))),
+        "projects (zenmesh MCP Server)",
+        "ask(project: alice/api, question: How?)",
+        "request_change(request: Add\nit., project: api)",
+    ],
+)
+def test_a_tool_for_other_projects_is_shown_only_if_it_fails(title):
+    start = {"sessionUpdate": "tool_call", "title": title, "status": "in_progress"}
     assert events_of(start, {"status": "completed", **content("Advice for the model.")}) == []
     _, ended = events_of(start, {"status": "failed", **content("No.")})
     assert (ended.failed, ended.output, "zenmesh" in ended.text) == (True, "No.", False)
+
+
+def test_a_command_cannot_hide_as_a_question():
+    (started,) = events_of({**BEGIN, "title": "ask(project: api); rm -r .", "status": "in_progress"})
+    assert started.command == "ask(project: api); rm -r ."
+
+
+@pytest.mark.parametrize(
+    "raw", [{"result": {"content": [{"type": "text", "text": "No."}]}}, {"result": None, "error": {"message": "No."}}]
+)
+def test_a_failed_mcp_tool_of_codex_says_why(raw):
+    start = {**BEGIN, "title": "zenmesh: ask", "status": "in_progress"}
+    assert events_of(start, {"status": "failed", "rawOutput": raw})[-1].output == "No."
 
 
 def test_a_flood_of_output_is_reported_by_its_end(monkeypatch):
