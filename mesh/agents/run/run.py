@@ -162,7 +162,7 @@ class Run:
 
     def end(self, outcome: RunEnded) -> None:
         """Set the outcome. The first one counts."""
-        self.outcome = self.outcome or replace(outcome, commit=self._commit)
+        self.outcome = self.outcome or outcome
         self._context.changes.notify()
 
     def fail(self, error: str, *, lost: bool = False, retry_after_s: float = 0) -> None:
@@ -394,8 +394,8 @@ class Run:
     async def finish(self, *, in_place: bool = False) -> None:
         """Report the outcome with its files and state. With `in_place`, the files stay for the paused process."""
         await self.close()
-        ended = self.outcome
-        assert ended is not None, "the mode has set it"
+        assert self.outcome is not None, "the mode has set it"
+        ended = replace(self.outcome, commit=self._commit)
         # A run that has moved here may load its baseline only later.
         untouched = self._context.workspace.untouched() if self.order.checkpoint is None else None
         if (failure := self._upstream_error) is not None:  # some agents report a refusal of their model as success

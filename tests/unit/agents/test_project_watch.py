@@ -9,6 +9,7 @@ from mesh.agents.workspaces.followed import FollowedFiles
 from mesh.agents.workspaces.project_watch import ProjectWatch, fetch
 from mesh.protocol.agent_io import Pool
 from mesh.storage.chunks import ChunkStore
+from tests.support.agents import bubblewrap, shell, working
 from tests.support.trees import write
 from zenmesh.common.project_names import default_name, full_name
 from zenmesh.errors import Rejected, UsageError
@@ -76,6 +77,16 @@ def test_a_known_project_that_follows_has_the_files_of_its_remote(remote, tmp_pa
         assert (copy / "routes").read_text() == text
         assert {path.name for path in copy.iterdir()} == {"routes", ".zenmeshignore", *names}
         git(remote, "rm", "-rq", "--ignore-unmatch", "old")
+
+
+@pytest.mark.sandbox
+async def test_a_run_reports_the_commit_of_the_files_that_it_got(remote, tmp_path):
+    git(tmp_path, "clone", "-q", "remote", own := tmp_path / "api")
+    newest = commit(remote, "second")
+    fetch(pool := shell(closed=True, knows=str(own), follow=True, project="api"))
+    async with working(tmp_path, pool, sandbox=bubblewrap()) as driver:
+        ended = await driver.script("cat /knows/routes")
+    assert (ended.error, ended.value, ended.commit) == ("", b'"second"', newest)
 
 
 def test_a_repository_without_a_remote_cannot_be_followed(remote):
