@@ -88,6 +88,7 @@ from zenmesh.codes import Code
 from zenmesh.common import own_files
 
 DISK_S = 0.25  # the interval between checks of the machine, such as its free disk
+AMPLE_DISK = 4 << 30  # free bytes that no agent fills within a second. With more, one check a second is enough
 ROOM = SPARE_DISK * 5 // 4  # free space needed before agents take work again
 INODE_BYTES = 64 * 1024  # each free inode counts as this many free bytes, so agents leave 4,096 inodes
 FULL = "the disk of its machine is nearly full"
@@ -373,10 +374,12 @@ class Agents:
                 await in_thread(trash.empty)
 
     async def _watch_machine(self) -> None:
+        free = 0
         while True:
             await self._changes.until(lambda: self._kept)
-            await trio.sleep(DISK_S)
-            self._watch_disk()
+            await trio.sleep(_until_next_second() if free > AMPLE_DISK else DISK_S)
+            free = _free_disk(self._host.directory) if self._host.directory.exists() else SPARE_DISK
+            self._heed_disk(free)
             if own_files.have_changed():
                 self._heed_upgrade()
             if self._full:
@@ -395,10 +398,8 @@ class Agents:
                 inodes.append(os.stat(path).st_ino)
         return inodes
 
-    def _watch_disk(self) -> None:
+    def _heed_disk(self, free: int) -> None:
         """Abort runs and refuse tasks while the disk is nearly full, since a node that cannot write stops."""
-        directory = self._host.directory
-        free = _free_disk(directory) if directory.exists() else SPARE_DISK
         if free < SPARE_DISK:
             for agent in self._agents.values():
                 if agent.run is not None and agent.run.working:
@@ -408,7 +409,7 @@ class Agents:
             self._full = full
             if full:
                 self._host.warm.recall_all()
-                mib = SPARE_DISK >> 20
+                mib, directory = SPARE_DISK >> 20, self._host.directory
                 LOGGER.error("agents take no work: less than %d MiB are free on the disk of %s", mib, directory)
             self._report_agents(ReportAgents())
 
@@ -543,6 +544,11 @@ def _has_files(agent: OnceAgent | LinesAgent | RayAgent, order: DeleteKept) -> b
         return False
     owner = context.workspace.owner
     return bool(context.pool.coding_agent) if owner is None else order.covers(owner)
+
+
+def _until_next_second() -> float:
+    """The node's loop wakes at each whole second of this clock, so a check at that moment costs no wake-up."""
+    return 1 - time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)) % 1
 
 
 def _free_disk(directory: Path) -> int:
