@@ -10,6 +10,7 @@ from pathlib import Path
 import psutil
 import pytest
 import trio
+import trio.testing
 
 from mesh.agents.run import steps
 from mesh.agents.sandbox.processes import Launcher, Process, Program
@@ -61,6 +62,22 @@ async def test_a_step_is_reported_as_active_only_after_it_has_run(start) -> None
                 with trio.move_on_after(0.5) as scope:
                     await process.until_active()
                 is_quiet = scope.cancelled_caught
+        process.kill()
+
+
+async def test_an_agent_that_is_watched_while_it_pauses_goes_on(start) -> None:
+    process = await start("cat")
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(process.wait)
+        process.write(b"before\n")
+        assert await process.output.receive_some() == b"before\n"
+        async with trio.open_nursery() as watching:
+            assert await process.pause()
+            watching.start_soon(process.until_active)
+            await trio.testing.wait_all_tasks_blocked()
+            await process.resume()
+            process.write(b"after\n")
+            assert await process.output.receive_some() == b"after\n"
         process.kill()
 
 

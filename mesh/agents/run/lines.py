@@ -41,6 +41,7 @@ LOAD_S = 30.0  # a program that is not ready by then may not be an agent
 PROVED_S = 10.0  # a process that was ready this long counts as healthy when it exits
 FIRST_IDLE_S = 3.0  # the first process of a coding agent waits this long, since tasks may be queued for it
 QUICK_S = 0.01  # limits and live output start only after this time, which saves work for very short tasks
+SLOW_S = 0.25  # after a task that took this long, the next is not expected to be short
 DRAIN_S = 2.0
 MOVE_DRAIN_S = 10.0  # for an agent that goes on elsewhere to end its step
 ANSWER_S = 5.0  # for the borrower to answer an effect before a move
@@ -69,6 +70,7 @@ class LinesAgent:
         self._dialogue: Dialogue | None = None  # with the latest process
         self._last: Run | None = None  # the ended turn whose process is paused, with its files in place
         self._uses_state = False
+        self._is_slow = False  # its last task took longer than SLOW_S
         self._gives_way = False  # the latest process was ended, because the run needs another root or services
         self._held_input: bytes | None = None  # of the open run, for a process behind its services
         self._move = Move.NONE
@@ -382,10 +384,12 @@ class LinesAgent:
 
     async def _give(self, run: Run, dialogue: Dialogue, value: bytes) -> None:
         dialogue.give(run, value)
-        if run.socket is None:
+        began = trio.current_time()
+        if run.socket is None and not self._is_slow:
             await self._within(QUICK_S, lambda: run.outcome or run.reason or self._move is not Move.NONE)
         if run.outcome is None:
             await self._attend(run, dialogue)
+        self._is_slow = trio.current_time() - began > SLOW_S
         if dialogue.fault:
             run.fail(dialogue.fault)
 

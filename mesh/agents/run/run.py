@@ -39,6 +39,7 @@ from mesh.agents.sandbox.images.lender import mismatch_in
 from mesh.agents.sandbox.images.manifests import BadImage
 from mesh.agents.sandbox.processes import Ended, Process
 from mesh.agents.sandbox.program import TASK_SOCKET
+from mesh.agents.sandbox.supervisor import LOOK_S
 from mesh.agents.threads import in_thread
 from mesh.agents.workspaces import recovery
 from mesh.protocol.agent_io import Check, Mode, RunEnded, RunProgress, RunSaved, RunTask, RunUsage, TellRun
@@ -51,7 +52,7 @@ from zenmesh.files.git.returned import tree_id
 from zenmesh.files.lender.untouched import Untouched
 from zenmesh.files.trees.errors import Unusable
 
-MEASURE_S = 0.25  # between two measurements of an agent's files, at least
+MEASURE_S = LOOK_S  # between two measurements of an agent's files, at least
 MEASURE_SHARE = 10  # the interval is also at least this many times the duration of the last measurement
 ENTRY_S = 5e-6  # the estimate for one file, until there is a measurement
 FIX_THE_CAUSE = "Fix the cause, and do not weaken the check. Then answer the whole request again."
@@ -725,7 +726,8 @@ class Run:
     async def _watch_disk(self, process: Process) -> None:
         took = ENTRY_S * len(self._context.workspace.baseline.stamps)  # so it does not slow the agent's start
         while not self.aborted:
-            await trio.sleep(max(MEASURE_S, MEASURE_SHARE * took))
+            if MEASURE_SHARE * took > MEASURE_S:  # else the supervisor's looks set the pace
+                await trio.sleep(MEASURE_SHARE * took)
             await process.until_active()
             began = trio.current_time()
             if excess := await self._disk_excess():

@@ -205,10 +205,10 @@ class Process:
 
     async def until_active(self) -> None:
         """Wait until it has used the processor since this last returned. Only with a limit, while `wait` runs."""
-        if not self.is_paused:
+        if not self._has_run.is_set():
             await self._order(supervisor.WATCH)
-            await self._has_run.wait()
-            self._has_run = trio.Event()
+        await self._has_run.wait()
+        self._has_run = trio.Event()
 
     async def _order(self, word: bytes) -> None:
         with suppress(OSError, trio.ClosedResourceError):

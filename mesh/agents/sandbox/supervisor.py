@@ -17,7 +17,8 @@ PAUSE stops all processes of the agent, and is answered with the same byte once 
 on. A process can have the kernel wake it, by a timer that sends SIGCONT. So a paused agent that runs is ended.
 
 WATCH is answered with the same byte once the agent has run since the last such answer. An agent that waits takes no
-more memory, processes or disk, so neither the supervisor nor the node measures it.
+more memory, processes or disk, so neither the supervisor nor the node measures it. The supervisor looks once in
+`LOOK_S`, so no more answers come. One thread reads the clocks of all sandboxes: the threads of waiting agents sleep.
 
 On Linux the fork server and its forks are subreapers: a process that loses its parent becomes their child,
 whatever session it made for itself. A killed fork leaves its agent to the fork server, which kills it. A killed fork
@@ -46,13 +47,13 @@ from io import FileIO
 START, START_SANDBOX = b"+", b"s"
 TERM, PAUSE, RESUME, WATCH = b"t", b"p", b"r", b"w"
 DESCRIPTORS = 4  # input, output, error, and the agent's socket
+LOOK_S = 0.2  # the interval between checks of an agent's resource use
 
 _SUBREAPER = 36  # PR_SET_CHILD_SUBREAPER
 _SUBREAPS = sys.platform == "linux"
 _MANY = 1 << 16  # the assumed number of descriptors if there is no limit
 _NICE = 5  # the node has priority, or its peers would consider it dead
-_LOOK_S = 0.2  # the interval between checks of an agent's resource use
-_IDLE_LOOK_S = 15.0  # the same while it waits: a process outside may write to its files, or delete one
+_IDLE_LOOK_S = 15.0  # between checks of an agent that waits: a process outside may write to its files, or delete one
 _PAUSED_LOOK_S = 1.0
 _EXIT_LOOK_S = 0.01  # no signal tells the fork server that its last thread has ended
 _PAUSE_S = 2.0  # for all processes to stop
@@ -70,7 +71,7 @@ def main() -> None:
     listening = True
     orphans: list[int] = []
     while listening or supervisors or orphans or orphaned or threads:
-        timeout_s = _LOOK_S if orphaned else None
+        timeout_s = LOOK_S if orphaned else None
         for ready in _wait([wake, node.fileno()], timeout_s) if listening else _wait([wake], _EXIT_LOOK_S):
             if ready == wake:
                 _drain(wake)
@@ -126,6 +127,7 @@ class _Tree:
     def __init__(self, wake: int) -> None:
         self.agent = 0
         self.wake = wake  # readable when the agent may have exited
+        self._look_at = _next_look()
 
     def start(self, order: dict[str, object], streams: list[int]) -> str:
         """Fork the agent. Return why it could not be started, if so."""
@@ -143,6 +145,13 @@ class _Tree:
 
     def processes(self) -> list[int]:
         return _descendants(os.getpid())
+
+    def wait(self, control: int, activity: _Activity) -> tuple[list[int], bool]:
+        """Wait for `wake`, `control` or the next look. Return what is readable, and whether a look is due."""
+        ready = _wait([self.wake, control], max(0, self._look_at - time.monotonic()))
+        if is_due := time.monotonic() >= self._look_at:
+            self._look_at = _next_look()
+        return ready, is_due
 
     def status(self) -> int | None:
         """Return the agent's exit status if it has just exited. Call it when `wake` is readable."""
@@ -167,9 +176,10 @@ class _Sandbox(_Tree):
     lock = threading.Lock()  # without it, the main thread could take a new child for an orphan
     running: dict[int, _Sandbox] = {}  # noqa: RUF012  # `typing` would take a megabyte
 
-    def __init__(self, wake: int, waking: int) -> None:
+    def __init__(self, wake: int, waking: int, alarm: int) -> None:
         super().__init__(wake)
         self._waking = waking
+        self._alarm = alarm  # an eventfd, readable when a look is due
         self._status: int | None = None
         self._init = 0  # the first process of the namespace, which exits after all others
 
@@ -188,6 +198,17 @@ class _Sandbox(_Tree):
 
     def processes(self) -> list[int]:
         return [self.agent, *_descendants(self.agent)] if self._status is None else []
+
+    def wait(self, control: int, activity: _Activity) -> tuple[list[int], bool]:
+        _ALARMS.set(self._alarm, activity)
+        try:
+            ready = _wait([self.wake, control, self._alarm])
+        finally:
+            _ALARMS.cancel(self._alarm)
+        if is_due := self._alarm in ready:
+            ready.remove(self._alarm)
+            _drain(self._alarm)
+        return ready, is_due
 
     def status(self) -> int | None:
         return self._status
@@ -219,17 +240,70 @@ class _Activity:
         self._clocks: list[int] | None = None
         self._due = 0.0
 
+    def is_idle(self) -> bool:
+        """Return True if no process has run since the last call of `may_have_run`."""
+        return self._is_unchanged(self._read_clocks())
+
     def may_have_run(self) -> bool:
         """Return False if no process has run since the last call. Else bring `processes` up to date."""
-        clocks = None
-        if _SUBREAPS:
-            with contextlib.suppress(OSError):  # one has ended
-                clocks = [time.clock_gettime_ns(~one << 3 | 2) for one in self.processes]  # clock_getcpuclockid(3)
-        if clocks and clocks == self._clocks and time.monotonic() < self._due:
+        if self._is_unchanged(clocks := self._read_clocks()):
             return False
         known, self.processes = self.processes, self._tree.processes()  # after the clocks, so that no fork is missed
         self._clocks, self._due = clocks if known == self.processes else None, time.monotonic() + _IDLE_LOOK_S
         return True
+
+    def _is_unchanged(self, clocks: list[int] | None) -> bool:
+        return bool(clocks) and clocks == self._clocks and time.monotonic() < self._due
+
+    def _read_clocks(self) -> list[int] | None:
+        if _SUBREAPS:
+            with contextlib.suppress(OSError):  # one has ended
+                return [time.clock_gettime_ns(~one << 3 | 2) for one in self.processes]  # clock_getcpuclockid(3)
+        return None
+
+
+class _Alarms:
+    """One thread that wakes the supervisors of the sandboxes that have run.
+
+    It reads only clocks. Each supervisor reads /proc itself, so an agent that is slow to measure delays no other.
+    """
+
+    def __init__(self) -> None:
+        self._activities: dict[int, _Activity] = {}  # by the eventfd of a supervisor that sleeps
+        self._changed = threading.Condition()
+        self._is_started = False
+
+    def start(self) -> None:
+        """Start the thread, unless it runs. Raises RuntimeError if the system has none left."""
+        if not self._is_started:
+            threading.Thread(target=self._run, daemon=True).start()
+            self._is_started = True
+
+    def set(self, alarm: int, activity: _Activity) -> None:
+        with self._changed:
+            self._activities[alarm] = activity
+            self._changed.notify()
+
+    def cancel(self, alarm: int) -> None:
+        with self._changed:
+            del self._activities[alarm]
+
+    def _run(self) -> None:
+        while True:
+            time.sleep(max(0, _next_look() - time.monotonic()))
+            with self._changed:
+                for alarm, activity in self._activities.items():
+                    if not activity.is_idle():
+                        os.eventfd_write(alarm, 1)
+                self._changed.wait_for(lambda: self._activities)
+
+
+_ALARMS = _Alarms()
+
+
+def _next_look() -> float:
+    """Return the time of the next look. It is the same for all supervisors, so the processor wakes once."""
+    return (time.monotonic() // LOOK_S + 1) * LOOK_S
 
 
 def _supervise_in_fork(handles: list[int]) -> int:
@@ -257,17 +331,19 @@ def _supervise_in_fork(handles: list[int]) -> int:
 
 def _supervise_in_thread(handles: list[int]) -> list[threading.Thread]:
     """Start a supervisor that owns `handles`. Return its thread, if the system has one left."""
-    pipe: Sequence[int] = ()
+    own: list[int] = []
 
     def supervise() -> None:
-        _supervise(_Sandbox(*pipe), handles)
-        _close(pipe)
+        _supervise(_Sandbox(*own), handles)
+        _close(own)
 
     try:
-        pipe = os.pipe()
+        own += os.pipe()
+        own.append(os.eventfd(0))
+        _ALARMS.start()
         (thread := threading.Thread(target=supervise, daemon=True)).start()
     except (OSError, RuntimeError) as error:
-        _close(pipe)
+        _close(own)
         _refuse(handles, error)
         return []
     return [thread]
@@ -309,8 +385,11 @@ def _watch(tree: _Tree, control: socket.socket, quota: dict[str, int]) -> tuple[
     activity, is_limited = _Activity(tree), any(quota.values())
     status, failure, is_asked, has_run = None, "", False, False
     while status is None and not failure:
-        look_s = _LOOK_S - time.monotonic() % _LOOK_S  # all supervisors together, so the processor wakes once
-        for ready in _wait([tree.wake, control.fileno()], look_s if is_limited else None):
+        if is_limited:
+            readable, is_due = tree.wait(control.fileno(), activity)
+        else:
+            readable, is_due = _wait([tree.wake, control.fileno()]), False
+        for ready in readable:
             if ready == tree.wake:
                 status = tree.status()
             elif status is not None:
@@ -318,12 +397,12 @@ def _watch(tree: _Tree, control: socket.socket, quota: dict[str, int]) -> tuple[
             elif (word := _word(control)) == TERM:
                 _ask_to_end(tree.agent)
             elif word == PAUSE:
-                failure = _pause(tree, control)
+                failure, is_asked = _pause(tree, control), True  # WATCH may have come meanwhile
             elif word == WATCH:
                 is_asked = True
             else:
                 failure = "it was ended"
-        if is_limited and not failure and activity.may_have_run():
+        if is_due and not failure and activity.may_have_run():
             failure, has_run = _excess(activity.processes, **quota), True
         if is_asked and has_run:
             is_asked = has_run = False
@@ -390,11 +469,13 @@ def _pause(tree: _Tree, control: socket.socket) -> str:
         time.sleep(0.001)
     with contextlib.suppress(OSError):
         control.sendall(PAUSE)
-    activity = _Activity(tree)
-    while control.fileno() not in _wait([tree.wake, control.fileno()], _PAUSED_LOOK_S):
-        if tree.status() is not None or (activity.may_have_run() and _stand_still(tree) != still):
+    activity, word = _Activity(tree), WATCH
+    while word == WATCH:
+        if control.fileno() in _wait([tree.wake, control.fileno()], _PAUSED_LOOK_S):
+            word = _word(control)
+        elif tree.status() is not None or (activity.may_have_run() and _stand_still(tree) != still):
             return "it ran or ended while it was paused"
-    if _word(control) != RESUME:
+    if word != RESUME:
         return "it was ended"
     _kill(list(still), signal.SIGCONT)
     return ""
