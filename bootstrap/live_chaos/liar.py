@@ -12,7 +12,8 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -57,6 +58,12 @@ class CorruptingNetwork:
 
     async def receive(self) -> NetworkEvent:
         return await self._network.receive()
+
+    def hand_over(self, take: Callable[[NetworkEvent], bool]) -> None:
+        self._network.hand_over(take)
+
+    def corked(self) -> AbstractContextManager[None]:
+        return self._network.corked()
 
     def subscribe(self, topic: str) -> None:
         self._network.subscribe(topic)

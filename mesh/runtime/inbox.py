@@ -3,11 +3,14 @@
 A source is a peer, the gossip that a peer forwards, or this node's own network. A reader waits while its source's
 queue is full, so a peer that floods slows down only itself. The node takes one event of each source in turn. Events
 that may be lost are dropped when the queue is full (`offer`). Link events, which are few, are always queued (`post`).
+
+While nothing is queued, an event goes straight to a node that has room for it (`take`), which saves a task switch.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 
 import trio
 
@@ -34,6 +37,7 @@ class Inbox:
         self._boxes: dict[str, _Box] = {}  # of sources that have events
         self._turns: deque[str] = deque()  # the same sources
         self._size = 0
+        self.take: Callable[[NetworkEvent], bool] = lambda event: False  # returns False if the node has no room
         self._news = trio.lowlevel.ParkingLot()  # the node, while no event is queued
         self._room = trio.lowlevel.ParkingLot()  # readers of full sources
 
@@ -46,6 +50,10 @@ class Inbox:
         """Bytes of the messages that wait."""
         return self._size
 
+    @property
+    def is_empty(self) -> bool:
+        return not self._turns
+
     def full(self, source: str) -> bool:
         box = self._boxes.get(source)
         if box is None:
@@ -54,6 +62,8 @@ class Inbox:
 
     def post(self, source: str, event: NetworkEvent) -> None:
         """Queue an event at once."""
+        if self.is_empty and self.take(event):
+            return
         box = self._boxes.get(source)
         if box is None:
             box = self._boxes[source] = _Box()

@@ -8,6 +8,9 @@ on PRIORITY (a late probe is useless). On SYNC, BULK and JOIN nothing may be los
 Messages of PRIORITY that carry a block have a queue and a stream of their own (`has_block`): votes and probes do not
 wait behind them, and are not dropped for them.
 
+The node puts the messages of one round under a cork. When the cork comes off, a few small messages on an idle lane
+are written at once, and the lane's task sleeps on (`mesh.runtime.hardening.short_path`).
+
 A write is never cancelled while the connection is kept: that would leave half a frame on it.
 """
 
@@ -21,12 +24,14 @@ from typing import Any
 
 import trio
 
+from mesh.runtime.hardening.short_path import SMALL, ShortPath, short_path_of
 from wire.frame import encode_frame
 from wire.ids import PeerId
 from wire.types import KIB, MIB, Channel
 
 MESSAGES_PER_FRAME = 50
 BYTES_PER_FRAME = MIB
+FEW_BYTES = SMALL - 256  # of messages whose frame fits the short path, with the heads of 50
 LARGE = 512 * KIB  # bytes of a message that a thread puts into a frame
 BLOCK_ABOVE = 64 * KIB  # bytes; a larger message on PRIORITY carries a block, or is a long NEW_VIEW
 
@@ -68,12 +73,14 @@ class Lane:
         self._stats = stats
         self._queue: deque[bytes] = deque()
         self._size = 0
+        self._stream: Any = None
         self._writing = False
+        self._to_drain: ShortPath | None = None  # it holds the rest of the last frame
         self._news = trio.Event()
         self._idle = trio.Event()
 
-    def put(self, message: bytes) -> bool:
-        """Queue a message; False when the lane may lose nothing and is full."""
+    def put(self, message: bytes, corked: bool = False) -> bool:
+        """Queue a message; False when the lane may lose nothing and is full. If `corked`, it waits for `uncork`."""
         if self.blocks and message in self._queue:
             return True  # the same message is still queued
         self._queue.append(message)
@@ -83,8 +90,22 @@ class Lane:
                 return False
             self._size -= len(self._queue.popleft())
             self._stats[f"dropped_{self._channel.name.lower()}"] += 1
-        self._news.set()
+        if not corked:
+            self._news.set()
         return True
+
+    def uncork(self) -> None:
+        """Write the queued messages now, if they are few and nothing has to wait. Else wake the lane's task."""
+        is_few = 0 < len(self._queue) <= MESSAGES_PER_FRAME and self._size <= FEW_BYTES
+        is_idle = self._policy.keep and self._stream is not None and not self._writing
+        path = short_path_of(self._stream) if is_few and is_idle else None
+        if path is not None and path.can_write(self._stream):
+            frame = encode_frame(self._take(), compress=self._policy.compress)
+            self._count(frame)
+            if path.write(self._stream, frame):
+                return
+            self._to_drain, self._writing = path, True
+        self._news.set()
 
     async def drained(self) -> None:
         """Wait until everything queued so far was written."""
@@ -94,19 +115,21 @@ class Lane:
 
     async def run(self, open_stream: Callable[[], Awaitable[Any]]) -> None:
         """Write queued messages until cancelled; the caller must then close the connection. Raises stream errors."""
-        stream: Any = None
         while True:
-            while not self._queue:
+            while not self._queue and self._to_drain is None:
                 self._idle.set()
                 self._news = trio.Event()
                 await self._news.wait()
-            if stream is None:
-                stream = await open_stream()
             self._writing = True
-            await self._write_frame(stream)
+            if self._to_drain is not None:
+                await self._to_drain.drain()
+                self._to_drain = None
+            else:
+                self._stream = self._stream or await open_stream()
+                await self._write_frame(self._stream)
             if not self._policy.keep and not self._queue:
-                await stream.close()
-                stream = None
+                await self._stream.close()
+                self._stream = None
             self._writing = False
 
     async def _write_frame(self, stream: Any) -> None:
@@ -116,6 +139,9 @@ class Lane:
         # Compressing a large message is slow, so the node keeps running meanwhile.
         frame = encode() if len(messages[0]) < LARGE else await trio.to_thread.run_sync(encode)
         await stream.write(frame)
+        self._count(frame)
+
+    def _count(self, frame: bytes) -> None:
         self._stats["frames_sent"] += 1
         self._stats["bytes_sent"] += len(frame)
 

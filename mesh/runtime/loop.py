@@ -18,6 +18,8 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
+from itertools import groupby
 from typing import Any, Protocol
 
 import msgspec
@@ -64,14 +66,16 @@ MAX_COMMANDS = 256
 PAUSE = seconds(clock.PAUSE_S)
 READ_UP = seconds(1)  # timers wait this long after a pause, so that unread messages and late answers come first
 
-_AWAITED = frozenset((Send, Reply))  # another process waits for these effects
+_SLOW = frozenset((SaveFile, Settle, Joined))  # the loop waits for these effects
 
 
 class Network(Protocol):
     """The loop's interface to the network. Sending never raises because of the peer."""
 
     async def receive(self) -> NetworkEvent: ...
+    def hand_over(self, take: Callable[[NetworkEvent], bool]) -> None: ...
     def send(self, peer: PeerId, channel: Channel, message: bytes) -> None: ...
+    def corked(self) -> AbstractContextManager[None]: ...
     def publish(self, topic: str, message: bytes) -> None: ...
     def subscribe(self, topic: str) -> None: ...
     def dial(self, peer: PeerId, addresses: tuple[str, ...]) -> None: ...
@@ -203,7 +207,15 @@ class NodeLoop:
         self._disk.close(self.machine.clean_mark())
         self._refuse_waiting()
 
+    def _take(self, event: NetworkEvent) -> bool:
+        """Queue an event of the network if the next round has room for it."""
+        if has_room := len(self._inbox) < EVENTS_PER_ROUND:
+            self.post(event)
+        return has_room
+
     async def _pump_network(self) -> None:
+        """Fetch the events that `_take` had no room for."""
+        self._network.hand_over(self._take)
         while True:
             event = await self._network.receive()
             self.post(event)
@@ -258,9 +270,15 @@ class NodeLoop:
             if commit.records:
                 await self._disk.append([Record(record.kind, record.body) for record in commit.records])
             try:
-                for effect in commit.rest:
-                    await self._release(effect)
-                if self._traces and not self._inbox and not _AWAITED.isdisjoint(map(type, commit.rest)):
+                for is_slow, group in groupby(commit.rest, lambda effect: type(effect) in _SLOW):
+                    if is_slow:
+                        for effect in group:
+                            await self._complete(effect)
+                    else:
+                        with self._network.corked():
+                            for effect in group:
+                                self._release(effect)
+                if self._traces and not self._inbox and Reply in map(type, commit.rest):
                     await _let_woken_tasks_run()
             finally:
                 self._report_traces()
@@ -270,7 +288,16 @@ class NodeLoop:
         for record, at in traces:
             self._reporter.trace(record, at)
 
-    async def _release(self, effect: Effect) -> None:
+    async def _complete(self, effect: Effect) -> None:
+        match effect:
+            case SaveFile(name=name, data=data, durable=durable):
+                await self._disk.save_file(name, data, durable)
+            case Settle():
+                await self._disk.settle()
+            case Joined():
+                await self._become(effect)
+
+    def _release(self, effect: Effect) -> None:
         match effect:
             case Trace(record=record):  # the most frequent effects come first
                 self._traces.append((record, clock.now()))
@@ -282,10 +309,6 @@ class NodeLoop:
                 self._answer(request_id, effect.at(clock.now()))
             case Persist() | Compact():
                 raise AssertionError("made durable by the commit")
-            case SaveFile(name=name, data=data, durable=durable):
-                await self._disk.save_file(name, data, durable)
-            case Settle():
-                await self._disk.settle()
             case Publish(topic=topic, message=message):
                 self._network.publish(topic, message)
             case Subscribe(topic=topic):
@@ -304,8 +327,6 @@ class NodeLoop:
                     self._deliberation.conclude(proposal_id)
             case Penalize(peer=peer, offence=offence, detail=detail):
                 self._reporter.offence(peer, offence, detail)
-            case Joined():
-                await self._become(effect)
             case Halt(reason=reason):
                 raise Halted(reason)
 
@@ -347,6 +368,6 @@ class NodeLoop:
 
 
 async def _let_woken_tasks_run() -> None:
-    """Let lanes and the API write what they were given. That takes two turns, since each has a random order."""
+    """Let the API write the replies that it was given. That takes two turns, since each has a random order."""
     await trio.lowlevel.cancel_shielded_checkpoint()
     await trio.lowlevel.cancel_shielded_checkpoint()

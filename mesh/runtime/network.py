@@ -16,7 +16,7 @@ import functools
 import logging
 import math
 from collections import Counter
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -48,6 +48,7 @@ from mesh.runtime.dialling import (
     resolved,
     who_answers,
 )
+from mesh.runtime.hardening.short_path import offering
 from mesh.runtime.hardening.yamux import hurry
 from mesh.runtime.host import Host, open_host
 from mesh.runtime.inbox import Inbox
@@ -145,6 +146,7 @@ class Libp2pNetwork:
         self._asking: dict[PeerId, None] = {}  # the peers for which carriers are being asked
         self._dials = DialQueue(lambda: len(self._links))
         self._joins = 0
+        self._corked: dict[Lane, None] | None = None  # within `corked`, the lanes that got messages
         self._topics: dict[str, None] = {}
         self._mapped: tuple[str, ...] = ()
         self.interfaces = InterfaceWatch()
@@ -166,6 +168,10 @@ class Libp2pNetwork:
         """Wait for the next event and return it. The peers take turns."""
         return await self._inbox.get()
 
+    def hand_over(self, take: Callable[[NetworkEvent], bool]) -> None:
+        """Offer `take` each event before which none waits. Those that it refuses wait for `receive`."""
+        self._inbox.take = take
+
     def _handler(self, channel: Channel) -> Callable[[Any], Any]:
         async def handle(stream: Any) -> None:
             peer = PeerId(str(stream.muxed_conn.peer_id))
@@ -185,7 +191,8 @@ class Libp2pNetwork:
             try:
                 trusted, linked = (lambda: peer in self._trust), (lambda: self._links.get(peer) is link)
                 reader = Reader(peer, channel, self._inbox, self.stats, trusted, linked)
-                await reader.run(stream, link.bucket)
+                with offering(stream, functools.partial(reader.take_now, bucket=link.bucket)):
+                    await reader.run(stream, link.bucket)
             finally:
                 link.inbound[channel] -= 1
                 self._joins -= channel is Channel.JOIN
@@ -205,8 +212,22 @@ class Libp2pNetwork:
         if lane is None:
             lane = link.lanes[channel, blocks] = Lane(peer, channel, self.stats, blocks)
             self._nursery.start_soon(self._run_lane, peer, link, channel, lane)
-        if not lane.put(message):
+        if self._corked is not None:
+            self._corked[lane] = None
+        if not lane.put(message, corked=self._corked is not None):
             self._break(peer, link, f"it does not read what it asked for on {channel}")
+
+    @contextlib.contextmanager
+    def corked(self) -> Iterator[None]:
+        """Hold back what is sent in the block, and write it at its end, a frame for each lane. It must not await."""
+        lanes: dict[Lane, None] = {}
+        self._corked = lanes
+        try:
+            yield
+        finally:
+            self._corked = None
+            for lane in lanes:
+                lane.uncork()
 
     async def _run_lane(self, peer: PeerId, link: _Link, channel: Channel, lane: Lane) -> None:
         target = ID.from_base58(peer)

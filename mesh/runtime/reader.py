@@ -8,6 +8,8 @@ only until it is known as a member.
 A violation (length, compression, CBOR, a stranger's bytes) becomes a `StreamOffence` event and ends the stream. A
 member's flood is one offence per second of excess messages, and the stream stays open. Messages about tasks have
 their own bucket, and are only slowed: an honest batch sends them as fast as the agents answer.
+
+A member's small frames take the short path (`take_now`) while they are far from each limit. All others are read here.
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ from libp2p.network.stream.exceptions import StreamError
 
 from mesh.protocol.events import MessageReceived, StreamOffence
 from mesh.protocol.work.senders import SENDERS, Sender
+from mesh.runtime.hardening.short_path import SMALL
 from mesh.runtime.inbox import Inbox
 from mesh.runtime.tokens import Tokens
 from wire.errors import DecodeError, Offence
@@ -52,6 +55,7 @@ READ_CHUNK = 256 * KIB
 
 _WORK = frozenset(kind for kind, sender in SENDERS.items() if sender is not Sender.PERMITTED)  # no signature to check
 _WORK |= {MessageType.WORK_COPY, MessageType.WORK_COPIED}
+_SHORT = (Channel.MESH, Channel.PRIORITY)  # the lanes whose frames may take the short path
 
 
 @dataclass(slots=True)
@@ -101,6 +105,25 @@ class Reader:
         finally:
             await reset(stream)
 
+    def take_now(self, frame: bytes, bucket: Bucket) -> bool:
+        """Take a member's whole, small frame that no limit would delay. Else change nothing, and return False."""
+        body = frame[LENGTH_SIZE:]
+        is_whole = not self._within_frame and int.from_bytes(frame[:LENGTH_SIZE], "big") == len(body)
+        if not (is_whole and self._channel in _SHORT and self._trusted() and self._inbox.is_empty):
+            return False
+        try:
+            messages = decode_frame(body, SMALL)
+        except DecodeError:
+            return False
+        now = trio.current_time()
+        if not (bucket.work.has(len(messages), now) and bucket.member.has(len(messages), now)):
+            return False
+        self._count(len(body))
+        for message in messages:
+            (bucket.work if self._is_work(message) else bucket.member).take(1, now)
+            self._inbox.post(self._peer, MessageReceived(peer=self._peer, channel=self._channel, message=message))
+        return True
+
     async def _frame(self, stream: Any, bucket: Bucket) -> None:
         if not self._ahead:
             await self._more(stream)
@@ -112,13 +135,19 @@ class Reader:
         self._charge(size, bucket)
         body = await self._exactly(size, stream, deadline)
         self._within_frame = False
-        self._stats["frames_received"] += 1
-        self._stats["bytes_received"] += size
+        self._count(size)
         self._charge(max(0, unpacked_size(body, self._limit()) - size), bucket)
         for message in decode_frame(body, self._limit()):
             await self._keep_pace(message, bucket)
             event = MessageReceived(peer=self._peer, channel=self._channel, message=message)
             await self._inbox.put(self._peer, event)
+
+    def _count(self, size: int) -> None:
+        self._stats["frames_received"] += 1
+        self._stats["bytes_received"] += size
+
+    def _is_work(self, message: bytes) -> bool:
+        return self._channel is Channel.MESH and code_of(message) in _WORK
 
     def _charge(self, size: int, bucket: Bucket) -> None:
         if not self._trusted() and bucket.stranger.take(size, trio.current_time()):
@@ -155,7 +184,7 @@ class Reader:
         elif self._channel is Channel.SYNC:  # SYNC is bounded by our own requests
             if (debt := bucket.sync.take(cost, now)) >= REST_S:
                 await trio.sleep(debt)
-        elif self._channel is Channel.MESH and code_of(message) in _WORK:
+        elif self._is_work(message):
             if debt := bucket.work.take(1 + len(message) // WORK_UNIT, now):
                 await trio.sleep(debt)
         elif (debt := bucket.member.take(cost, now)) >= REST_S:

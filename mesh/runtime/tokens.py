@@ -35,6 +35,11 @@ class Tokens:
         self.level -= 1
         return True
 
+    def has(self, cost: float, now: float) -> bool:
+        """Return True if `cost` tokens could be taken without a debt."""
+        self._refill(now)
+        return self.level >= cost
+
     def debt(self, now: float) -> float:
         """The seconds until nothing is owed."""
         return self.take(0, now)

@@ -7,6 +7,7 @@ message have the same checksum.
 from __future__ import annotations
 
 import zlib
+from collections.abc import Callable
 
 import trio
 
@@ -26,7 +27,7 @@ class TracedNetwork:
         self._network = network
         self._reporting = reporting
         self.subscribe, self.set_trusted = network.subscribe, network.set_trusted
-        self.dial, self.disconnect = network.dial, network.disconnect
+        self.dial, self.disconnect, self.corked = network.dial, network.disconnect, network.corked
 
     def send(self, peer: PeerId, channel: Channel, message: bytes) -> None:
         self._note("sent", message, peer=peer, channel=channel.name.lower())
@@ -38,11 +39,22 @@ class TracedNetwork:
 
     async def receive(self) -> NetworkEvent:
         event = await self._network.receive()
+        self._note_received(event)
+        return event
+
+    def hand_over(self, take: Callable[[NetworkEvent], bool]) -> None:
+        def take_and_note(event: NetworkEvent) -> bool:
+            if is_taken := take(event):
+                self._note_received(event)
+            return is_taken
+
+        self._network.hand_over(take_and_note)
+
+    def _note_received(self, event: NetworkEvent) -> None:
         if isinstance(event, MessageReceived):
             self._note("received", event.message, peer=event.peer)
         elif isinstance(event, GossipReceived):
             self._note("gossip_received", event.message, peer=event.forwarder)
-        return event
 
     def _note(self, kind: str, message: bytes, **fields: str) -> None:
         about = {"type": type_name(message), "bytes": len(message), "crc": zlib.crc32(message)}

@@ -8,7 +8,7 @@
 | `pubsub` | end gossip with one malformed message; make this node dial addresses of its choice |
 | `peerstore` | make this node dial addresses of its choice, whenever a connection breaks |
 
-`locks` only saves time.
+`locks` and `short_path` only save time.
 
 The patched names are private to py-libp2p, so its version is pinned and the tests of this package attack each trap.
 `PATCHED` lists each name that the runtime overrides or assigns, and each private one that it uses. The import of this
@@ -19,7 +19,7 @@ from mesh.runtime.patched import require_names
 
 PATCHED = {
     "libp2p.host.basic_host:BasicHost": "_schedule_identify",
-    "libp2p.io.trio:TrioTCPStream": "read close read_lock write_lock _cached_remote_address",
+    "libp2p.io.trio:TrioTCPStream": "read write close read_lock write_lock _cached_remote_address",
     "libp2p.network.stream.net_stream:NetStream": "__init__ _state_lock",
     "libp2p.network.swarm:Swarm": "_dial_addr_single_attempt",
     "libp2p.peer.peerstore:PeerStore": "addrs",
@@ -33,13 +33,14 @@ PATCHED = {
         counter stream_handler continuously_read_stream push_msg
         _forget_all_subscriptions _handle_dead_peer _is_subscribed_to_msg _peer_is_connected
     """,
-    "libp2p.stream_muxer.yamux.yamux": "MAX_MESSAGE_SIZE MAX_WINDOW_SIZE RTT_MEASURE_INTERVAL",
+    "libp2p.security.secure_session:SecureSession": "conn _fill",
+    "libp2p.stream_muxer.yamux.yamux": "MAX_MESSAGE_SIZE MAX_WINDOW_SIZE RTT_MEASURE_INTERVAL read_exactly",
     "libp2p.stream_muxer.yamux.yamux:Yamux": """
         __init__ close handle_incoming streams_lock
         _nursery _read_data_body _stale_stream_sweeper _sweep_stale_streams _write_frame _write_lock
     """,
     "libp2p.stream_muxer.yamux.yamux:YamuxStream": """
-        write send_window _auto_tune_and_send_window_update _grow_threshold
+        write recv_window send_window _auto_tune_and_send_window_update _grow_threshold
     """,
     "libp2p.transport.tcp.tcp": "_set_reuse_flags",
     "libp2p.transport.tcp.tcp:TCP": "create_listener _dial_resolved",

@@ -21,6 +21,9 @@ class EagerLock:
         self._taken = 0
         self._waiting = trio.lowlevel.ParkingLot()
 
+    def locked(self) -> bool:
+        return self._held
+
     async def __aenter__(self) -> None:
         self._taken += 1
         if self._taken % BUDGET:

@@ -14,6 +14,7 @@ from __future__ import annotations
 import contextlib
 import ipaddress
 import math
+import os
 import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -55,6 +56,7 @@ class _Stream(TrioTCPStream):
         self.gone = trio.Event()
         self.local: tuple[Any, ...] = ()  # the address of this machine that it goes out from, as a socket binds it
         self.allowance = math.inf  # bytes that may still be read; then the stream seems to end
+        self.unsent = b""  # the rest of `write_nowait`, which the next `write` sends first
         self._ahead = memoryview(b"")
         with contextlib.suppress(OSError):
             stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -71,8 +73,30 @@ class _Stream(TrioTCPStream):
             self._ahead = memoryview(await super().read(int(min(READ_AHEAD, self.allowance))))
             self.allowance -= len(self._ahead)
             keep_slot()
+        return self.take(n)
+
+    async def peek(self) -> memoryview:
+        """Wait for bytes, and return them without taking them. If there are none, `read` tells why."""
+        if not self._ahead and self.allowance == math.inf:
+            with contextlib.suppress(OSError, ValueError, trio.ClosedResourceError):
+                await trio.lowlevel.wait_readable(self.stream.socket)
+                self._ahead = memoryview(os.read(self.stream.socket.fileno(), READ_AHEAD))
+        return self._ahead
+
+    def take(self, n: int | None) -> bytes:
+        """Take up to `n` of the bytes that were read ahead."""
         taken, self._ahead = bytes(self._ahead[:n]), self._ahead[n:]
         return taken
+
+    def write_nowait(self, data: bytes) -> None:
+        """Write what the socket takes now, and leave the rest in `unsent`. Call it only while nothing else waits."""
+        with contextlib.suppress(OSError):  # the buffer is full, or `write` meets the error again
+            data = data[os.write(self.stream.socket.fileno(), data) :]
+        self.unsent = data
+
+    async def write(self, data: bytes) -> None:
+        data, self.unsent = self.unsent + data, b""
+        await super().write(data)
 
     async def close(self) -> None:
         try:

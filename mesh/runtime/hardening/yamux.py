@@ -25,6 +25,7 @@ import struct
 from typing import Any
 
 import trio
+from libp2p.io.utils import read_exactly
 from libp2p.network.connection.exceptions import RawConnError
 from libp2p.network.stream.net_stream import NetStream
 from libp2p.security.noise.io import MAX_PLAINTEXT_LENGTH
@@ -33,6 +34,7 @@ from libp2p.stream_muxer.yamux import yamux
 from libp2p.stream_muxer.yamux.yamux import HEADER_SIZE, TYPE_DATA, YAMUX_HEADER_FORMAT, Yamux, YamuxStream
 
 from mesh.runtime.hardening.locks import EagerLock
+from mesh.runtime.hardening.short_path import add_short_path
 from wire.types import KIB, MIB
 
 MAX_REPLIES = 1024  # control frames waiting to be written
@@ -43,6 +45,7 @@ MIN_DATA = 4 * KIB
 FRAME_S = 0.05
 WINDOW_S = 60.0
 WINDOW_POLL_S = 0.01
+BODY_S = 60.0  # from the header of a frame to its last byte
 GO_AWAY_S = 1.0
 SWEEP_S = 30
 RTT_S = 600  # between two Yamux pings. They only tune the window, and cost traffic on every idle link
@@ -51,7 +54,6 @@ _init = Yamux.__init__
 _close = Yamux.close
 _init_stream = NetStream.__init__
 _handle_incoming = Yamux.handle_incoming
-_read_data_body = Yamux._read_data_body
 _release = YamuxStream._auto_tune_and_send_window_update
 
 
@@ -67,6 +69,7 @@ def _init_with_turns(self: Any, *args: Any, **named: Any) -> None:
     self._zenmesh_urgent = set()
     self._zenmesh_turn = EagerLock()  # normal streams take this first, so only one of them waits for the write lock
     self._zenmesh_data = MAX_DATA  # bytes that a frame may have
+    add_short_path(self)
 
 
 def _init_stream_eagerly(self: Any, *args: Any, **named: Any) -> None:
@@ -148,7 +151,15 @@ async def _read_data_body_if_room(self: Any, length: int) -> Any:
     session = self.secured_conn
     if length <= session.high_watermark - session.low_watermark:  # it came with its header, and needs no timeout
         return await session.read(length)
-    return await _read_data_body(self, length)
+    with trio.fail_after(BODY_S):
+        return await read_exactly(session, length)
+
+
+async def _read_header(session: Any, size: int) -> bytes:
+    """Stand in for the library's `read_exactly`. With the patch above, it calls that only for headers."""
+    if path := getattr(session, "_zenmesh_short_path", None):
+        await path.read_small_frames()
+    return await read_exactly(session, size)
 
 
 async def _release_by_halves(self: Any, *, bytes_read: int = 0) -> None:
@@ -193,6 +204,7 @@ def harden_yamux() -> None:
     Yamux._write_frame = _write_frame_without_waiting
     Yamux.handle_incoming = _remember_reader
     Yamux._read_data_body = _read_data_body_if_room
+    yamux.read_exactly = _read_header
     yamux.RTT_MEASURE_INTERVAL = RTT_S
     yamux.MAX_WINDOW_SIZE = MAX_WINDOW
     yamux.MAX_MESSAGE_SIZE = MAX_PLAINTEXT_LENGTH

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from types import SimpleNamespace
 
 import pytest
@@ -19,7 +21,15 @@ SEND = Send(peer=PeerId("peer"), channel=Channel.MESH, message=b"task")
 
 
 def _loop(machine: object, happened: list[str], queued: trio.Event) -> NodeLoop:
-    network = SimpleNamespace(receive=trio.sleep_forever, send=lambda *_: queued.set())
+    @contextmanager
+    def corked() -> Iterator[None]:
+        yield
+        if queued.is_set():
+            happened.append("written")
+
+    network = SimpleNamespace(
+        receive=trio.sleep_forever, hand_over=lambda take: None, send=lambda *_: queued.set(), corked=corked
+    )
     store = SimpleNamespace(append=lambda records: happened.append("durable"))
     return NodeLoop(machine, network, store, SimpleNamespace(trace=lambda *_: happened.append("logged")))
 
@@ -31,7 +41,6 @@ async def test_a_message_leaves_after_its_record_and_before_the_log_is_written()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_loop(machine, happened, queued).run, [])
         await queued.wait()
-        happened.append("written")
         nursery.cancel_scope.cancel()
     assert happened == ["durable", "written", "logged"]
 

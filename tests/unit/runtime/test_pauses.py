@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -59,7 +59,7 @@ class Patient:
 async def looping(machine: Any, directory: Path) -> AsyncIterator[trio.MemorySendChannel[NetworkEvent]]:
     """Run `machine` in a `NodeLoop`. Yield a channel that feeds it network events."""
     send, receive = trio.open_memory_channel[NetworkEvent](1)
-    network: Any = SimpleNamespace(receive=receive.receive)
+    network: Any = SimpleNamespace(receive=receive.receive, hand_over=lambda take: None, corked=nullcontext)
     reporter: Any = SimpleNamespace()
     store, _ = Store.open(directory)
     async with trio.open_nursery() as nursery:
