@@ -51,6 +51,7 @@ def test_the_adapter_needs_nothing_that_its_sandbox_hides() -> None:
 
 def test_a_node_starts_without_the_code_that_few_nodes_need() -> None:
     rare = {"tomlkit", "zenmesh.files.project", "zenmesh.files.borrower.survey"}
+    rare |= {"httpx", "rich", "certifi", "urllib.request"}  # 10 MB, of the gateway's own process
     assert not rare & loaded_by("bootstrap.daemon.daemon")
 
 

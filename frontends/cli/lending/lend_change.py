@@ -23,9 +23,9 @@ from frontends.cli.lending.lend_quota import cache_warnings, price_warnings, wit
 from frontends.cli.lending.lend_tools import environment_warnings, read_warnings, try_tools
 from frontends.cli.lending.lend_trial import try_pool
 from frontends.cli.lending.model_trial import try_model
+from mesh.agents.gateway.addresses import is_loopback
 from mesh.agents.gateway.apis import APIS
 from mesh.agents.gateway.control import key_problem
-from mesh.agents.gateway.hosts import is_loopback
 from mesh.agents.gateway.mirrors.names import mirror_problem
 from mesh.agents.gateway.private.tokens import token_problem
 from mesh.agents.sandbox.images.pulling import INSTALL, missing_programs

@@ -8,7 +8,7 @@ import shlex
 from collections.abc import Collection, Iterable, Iterator
 from urllib.parse import urlsplit
 
-from mesh.agents.gateway.hosts import allows_url
+from mesh.agents.gateway.addresses import allows_url
 from mesh.agents.gateway.mirrors.names import INDEX_HOSTS
 from mesh.agents.gateway.own_settings import own_indexes
 from mesh.agents.sandbox.packages import index_host

@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 from mesh.agents.gateway.apis import APIS
 
 WEB_PORTS = (80, 443)  # the ports that an entry without a port allows
+MAX_REFUSED = 8  # the most refused hosts that are reported for a run or a pool
 
 _BEARER, _AZURE_KEY = ("authorization", "Bearer "), ("api-key", "")
 _AZURE = re.compile(

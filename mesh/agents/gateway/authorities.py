@@ -12,8 +12,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-import certifi
-
 from mesh.agents.gateway.own_settings import values_of
 
 _CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
@@ -38,6 +36,8 @@ def has_own_authorities() -> bool:
 
 def bundle(more: bytes = b"") -> bytes:
     """Return all certificates as one file, also the usual ones: most variables replace a program's own list."""
+    import certifi  # a node imports this module, and never makes a bundle
+
     own = [*values_of("certificates"), *os.environ.get("SSL_CERT_DIR", "").split(os.pathsep), *_ADDED]
     usual = [ssl.get_default_verify_paths().openssl_cafile, "/etc/ssl/certs/ca-certificates.crt", certifi.where()]
     return b"\n".join([*_certificates_in([*own, *usual]), more])

@@ -28,6 +28,7 @@ import httpx
 import trio
 
 from mesh.agents.gateway import way_out
+from mesh.agents.gateway.addresses import MAX_REFUSED as MAX_REFUSED
 from mesh.agents.gateway.addresses import WEB_PORTS as WEB_PORTS
 from mesh.agents.gateway.addresses import allows_url as allows_url
 from mesh.agents.gateway.addresses import is_address
@@ -41,8 +42,6 @@ from mesh.agents.gateway.forwarding import Forwarded, join
 
 if TYPE_CHECKING:
     from mesh.agents.gateway.private.certificates import Identity
-
-MAX_REFUSED = 8  # the most refused hosts that are reported for a run or a pool
 
 Resolver = Callable[[str], Awaitable[list[str]]]
 

@@ -15,7 +15,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
-from urllib.request import getproxies_environment
 
 from mesh.agents.gateway.mirrors.names import INDEX_HOSTS, public_hosts
 from wire.errors import ZenmeshError
@@ -139,8 +138,9 @@ def scoped_indexes() -> dict[str, str]:
 
 
 def has_proxy() -> bool:
-    """Return True if the user has a proxy for some hosts."""
-    return bool(getproxies_environment().keys() & {"http", "https", "all"} or values_of("proxy"))
+    """Return True if the user has a proxy for some hosts. The rule is that of `urllib.request`, which takes 2 MB."""
+    variables = {name.lower(): value for name, value in sorted(os.environ.items())}  # so the lower case wins
+    return any(variables.get(f"{scheme}_proxy") for scheme in ("http", "https", "all")) or bool(values_of("proxy"))
 
 
 def own_proxy(host: str) -> tuple[str, str]:

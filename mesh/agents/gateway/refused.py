@@ -6,7 +6,7 @@ import logging
 import shlex
 from collections.abc import Sequence
 
-from mesh.agents.gateway.hosts import MAX_REFUSED
+from mesh.agents.gateway.addresses import MAX_REFUSED
 from mesh.protocol.agent_io import Pool
 from zenmesh.presets import PRESETS
 

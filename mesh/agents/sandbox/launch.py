@@ -12,9 +12,9 @@ from pathlib import Path
 from string import Template
 from urllib.parse import urlsplit
 
+from mesh.agents.gateway.addresses import is_loopback
 from mesh.agents.gateway.apis import APIS
 from mesh.agents.gateway.control import uses_gateway
-from mesh.agents.gateway.hosts import is_loopback
 from mesh.agents.gateway.messages import SOCKET
 from mesh.agents.presets import variables_of
 from mesh.agents.sandbox.images import lender

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from urllib.parse import urlsplit
 
-from mesh.agents.gateway.hosts import names_for
+from mesh.agents.gateway.addresses import names_for
 from mesh.agents.gateway.mirrors.names import mirrors_in, public_hosts, replaced_by
 from mesh.agents.gateway.own_settings import own_indexes
 from mesh.agents.sandbox.packages import index_host

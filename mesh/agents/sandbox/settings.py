@@ -19,7 +19,7 @@ from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 
-from mesh.agents.gateway.hosts import allows_url, names_for
+from mesh.agents.gateway.addresses import allows_url, names_for
 from mesh.agents.gateway.mirrors.names import is_public, mirrors_in
 from mesh.agents.gateway.own_settings import extra_indexes, scoped_indexes
 from mesh.agents.gateway.private.paths import hidden
