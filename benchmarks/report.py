@@ -40,15 +40,19 @@ class Figure:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Target(Figure):
-    """A figure beside its `aim`, as a row of a Markdown table. A miss is shown, and does not fail the run."""
+    """A figure beside its `aim`, as a row of a Markdown table. A miss is shown, and does not fail the run.
 
-    HEAD: ClassVar[str] = "| what | target | measured | result |\n|---|---|---|---|"
+    Its `ratio` is to the last release.
+    """
+
+    HEAD: ClassVar[str] = "| what | target | measured | result | to the last release |\n|---|---|---|---|---|"
 
     met: bool = False
 
     def __str__(self) -> str:
         result = f"not measured: {self.lack}" if self.lack else "met" if self.met else "**missed**"
-        return f"| {self.name} | {self.aim} | {self.value} | {result} |"
+        ratio = "" if self.ratio is None else f"{self.ratio:.2f} ×"
+        return f"| {self.name} | {self.aim} | {self.value} | {result} | {ratio} |"
 
 
 def left_out(name: str, why: str) -> Figure:
