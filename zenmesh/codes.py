@@ -71,6 +71,8 @@ class Code(StrEnum):
     PROMPTS_LOST = auto()
     NO_PROJECT_SETTINGS = auto()
     MERGE_NOTE = auto()
+    KEY_REUSED = auto()
+    BLOCKED_LENDER = auto()
     UNCHECKED = auto()
 
     # warnings of the client
@@ -119,6 +121,8 @@ class Code(StrEnum):
 
     # why something waits or has stopped
     WAITS_FOR_TASK = auto()
+    WAITS_FOR_REVIEW = auto()
+    NOT_ACCEPTED = auto()
     FETCHING_FILES = auto()
     BAD_KEY = auto()
     MOVED = auto()

@@ -183,6 +183,7 @@ class AskedReview(TypedDict):
     added: Annotated[int, _doc("lines")]
     removed: Annotated[int, _doc("lines")]
     warnings: NotRequired[Annotated[list[str], _doc("what it leaves out, and what was not checked")]]
+    warning_codes: NotRequired[Annotated[list[str], _doc("the code of each warning")]]
 
 
 class TaskLimits(TypedDict):
@@ -532,8 +533,9 @@ class PlanStepInfo(TypedDict):
     reason: Annotated[str | None, _doc("why it waits, or why it has failed")]
     usd: float
     review: NotRequired[Annotated[ReviewState | None, _doc("of its change to a lender's project")]]
-    reason_code: NotRequired[Annotated[str | None, _doc("of a step that has not ended")]]
+    reason_code: NotRequired[Annotated[str | None, _doc("the code of `reason`, if it has one")]]
     warnings: NotRequired[Annotated[list[str], _doc("of its task, such as an earlier change that it lacks")]]
+    warning_codes: NotRequired[Annotated[list[str], _doc("the code of each warning")]]
 
 
 class PlanInfo(PlanSummary):
@@ -545,6 +547,7 @@ class PlanInfo(PlanSummary):
         Annotated[dict[str, str], _doc("of `plan/run`: why each step of the last run gets a new task")]
     ]
     warnings: NotRequired[Annotated[list[str], _doc("one for each branch that is not checked as a whole")]]
+    warning_codes: NotRequired[Annotated[list[str], _doc("the code of each warning")]]
 
 
 class PlanList(TypedDict):

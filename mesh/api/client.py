@@ -67,4 +67,4 @@ def _as_call_failed(caught: type[ZenmeshError]) -> Iterator[None]:
     try:
         yield
     except caught as error:
-        raise CallFailed(FailureKind(code_of(error)), str(error), error.retry_after_s) from error
+        raise CallFailed(FailureKind(code_of(error)), error.coded_message, error.retry_after_s) from error

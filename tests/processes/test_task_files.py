@@ -124,7 +124,8 @@ def test_a_dry_run_a_turn_without_changes_markers_and_an_undo(homes, tmp_path):
     task = zenmesh.Client(homes["bob"].directory).submit("shell", text="echo theirs >> a.txt", repo=top)
     task.wait()
     write(top, {"a.txt": LINES + "mine\n"})
-    assert "With --conflicts" in run("apply", task.id, code=1).stderr
+    error = json.loads(run("apply", task.id, "--json", code=1).stdout)["error"]
+    assert ("With --conflicts" in error["message"], error["error_code"]) == (True, "conflict")
     for options, status in (([task.id, "--conflicts"], "conflict"), (["--undo"], "modified")):
         printed = json.loads(run("apply", *options, "--json", code=int(status == "conflict")).stdout)
         conforms(printed, "task-apply")

@@ -7,12 +7,14 @@ import json
 import pickle
 import re
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 
 import zenmesh
 from frontends.cli.failures import tell
+from frontends.cli.work.task_branches import make_branch
 from frontends.text.complaints import complaint_of
 from mesh.api import routes
 from mesh.protocol.commands import Failure, FailureKind
@@ -21,6 +23,7 @@ from mesh.protocol.work.commands import TaskState
 from zenmesh.codes import Code, Coded, Serious
 from zenmesh.common.coded_rows import field_code, warning_fields, warnings_in
 from zenmesh.common.old_sentences import SENTENCES, frozen, gaps_in, recognise
+from zenmesh.files import DirectoryError
 
 ROOT = Path(__file__).parents[2]
 # What version 0.6.0 wrote, word for word. No later wording belongs here.
@@ -134,6 +137,15 @@ def test_a_code_travels_from_the_node_to_the_exception_and_to_json(message, code
     assert pickle.loads(pickle.dumps(raised.value)).error_code == code
     assert tell(complaint_of(raised.value), as_json=True) == 6
     assert json.loads(capsys.readouterr().out)["error"]["error_code"] == code
+
+
+def test_a_command_that_adds_words_to_an_error_keeps_its_code():
+    def branch(*given, **options):
+        raise DirectoryError(Coded(Code.BRANCH_TAKEN, "no"))
+
+    with pytest.raises(zenmesh.OperationFailed, match=r"^task 0123abcd: no$") as raised:
+        make_branch(SimpleNamespace(id="0123abcdef", branch=branch), "fix", None)
+    assert raised.value.error_code == "branch_taken"
 
 
 def test_an_older_node_without_the_operation_is_too_old():

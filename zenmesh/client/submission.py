@@ -256,7 +256,7 @@ def file_fields(
         expired = f"the node no longer has the files of task {last_turn['id'][:8]}, nor their excludes"
         if path is None:
             raise UsageError(f"{expired}: start a new conversation, or name the repository again")
-        session.warn(f"{expired}: the repository is sent as for a new task")
+        session.warn(Coded(Code.OTHER_FILES, f"{expired}: the repository is sent as for a new task"))
     if path is not None:
         from zenmesh.files import send_directory, send_repository
         from zenmesh.files.trees.memo import remembering

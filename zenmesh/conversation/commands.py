@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
+from zenmesh.codes import Coded
 from zenmesh.common.text import counted, shortened
 from zenmesh.common.version import node_too_old
 from zenmesh.conversation.conversation import Conversation
@@ -171,7 +172,8 @@ def _advising(command: str) -> Iterator[None]:
     try:
         yield
     except Conflict as error:
-        raise OperationFailed(f"{error}. `{command.strip()} --conflicts` writes the rest and marks these") from error
+        text = f"{error}. `{command.strip()} --conflicts` writes the rest and marks these"
+        raise OperationFailed(Coded(error.error_code, text)) from error
 
 
 def _commit_message(line: str) -> str:

@@ -14,6 +14,7 @@ from zenmesh.client.session import given
 from zenmesh.client.submission import Patterns, TaskOptions, blocked_swarms, is_rewind, several, work_of
 from zenmesh.client.target import StrPath
 from zenmesh.client.task import ENDED, Task, optional_path, printable
+from zenmesh.codes import Code, Coded
 from zenmesh.conversation import notes
 from zenmesh.conversation.listing import LAST, last_of_branch, show, turn_to_continue
 from zenmesh.errors import NotRunning, UsageError, ZenmeshError
@@ -410,7 +411,8 @@ class Conversation:
             if record := GitData(applied.sent, self._client._session.chunks()).sent():
                 committed = committed_between(place, record.head, git.commit_of(place, "HEAD"))
                 if names := some([printable(one.path) for one in undone if os.fsencode(one.path) in committed]):
-                    self._client._session.warn(f"only your files are restored: your commits to {names} stay")
+                    text = f"only your files are restored: your commits to {names} stay"
+                    self._client._session.warn(Coded(Code.OTHER_FILES, text))
 
     def _tell_taken_away(self, work: Task) -> None:
         """Name the applied work of earlier turns that git has taken away since. The last turn's patch lacks it."""
@@ -436,7 +438,8 @@ class Conversation:
         for turn in rewound:
             origin = origins.recall(bytes.fromhex(sent)) if (sent := turn.get("sent_files")) else None
             if origin and turn["files"] in origin.applied and (work_of(turn), turn["files"]) not in handled:
-                self._client._session.warn(f"your files keep what they have of task {turn['id'][:8]}")
+                text = f"your files keep what they have of task {turn['id'][:8]}"
+                self._client._session.warn(Coded(Code.OTHER_FILES, text))
 
     @property
     def _directory(self) -> StrPath | None:

@@ -12,6 +12,7 @@ from wire.errors import UsageError
 from wire.text import counted
 from zenmesh import OperationFailed, Task
 from zenmesh.client.target import StrPath
+from zenmesh.codes import prefixed
 
 if TYPE_CHECKING:
     from zenmesh.files import Branch
@@ -40,7 +41,7 @@ def make_branch(
     try:
         branch = task.branch(name, directory, source=source, include=include)
     except DirectoryError as error:
-        raise OperationFailed(f"task {task.id[:8]}: {error}") from error
+        raise OperationFailed(prefixed(f"task {task.id[:8]}: ", error.coded_message)) from error
     return branch_row(branch)
 
 

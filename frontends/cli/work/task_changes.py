@@ -22,6 +22,7 @@ from wire.errors import UsageError
 from wire.text import counted
 from zenmesh import Client, OperationFailed, Task, ZenmeshError
 from zenmesh.client.task import UNFINISHED
+from zenmesh.codes import Coded
 
 if TYPE_CHECKING:
     from zenmesh.files import Change, Preview
@@ -173,8 +174,10 @@ def _explained(task: Task | None, verb: str = "apply") -> Iterator[None]:
         yield
     except DirectoryError as error:
         command = f"`zenmesh task {verb}`" if task is None else f"`zenmesh task {verb} {task.id[:8]}`"
-        advice = f". With --conflicts, {command} writes the rest and marks these" * isinstance(error, Conflict)
-        raise OperationFailed(f"{'' if task is None else f'task {task.id[:8]}: '}{error}{advice}") from error
+        text = str(error) if task is None else f"task {task.id[:8]}: {error}"
+        if isinstance(error, Conflict):
+            text += f". With --conflicts, {command} writes the rest and marks these"
+        raise OperationFailed(Coded(error.error_code, text)) from error
 
 
 def show_changes(result: Result) -> None:

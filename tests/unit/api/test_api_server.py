@@ -80,7 +80,7 @@ async def test_a_bad_request_is_a_usage_failure(control: FakeControl, path: Path
     async with serving(control, path):
         with pytest.raises(CallFailed, match="no field 'bogus'") as caught:
             await call(path, "invite", {"bogus": 1})
-    assert caught.value.kind is FailureKind.USAGE
+    assert (caught.value.kind, caught.value.error_code) == (FailureKind.USAGE, "unknown_field")
     assert control.asked == []
 
 

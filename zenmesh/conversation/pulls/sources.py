@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, cast
 
 from zenmesh.client.submission import is_rewind, work_of
 from zenmesh.client.task import UNFINISHED, Task
-from zenmesh.codes import Code
+from zenmesh.codes import Code, Coded
 from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.text import counted
 from zenmesh.conversation.drafts import Drafts
@@ -77,7 +77,8 @@ def task_work(
 ) -> tuple[Branch, Work]:
     """Make the branch of a task, and return it with its work."""
     if (name := local_name(to)) != to.branch:
-        task._session.warn(f"you have checked out or moved {to.branch}, so the work is on your branch {name}")
+        text = f"you have checked out or moved {to.branch}, so the work is on your branch {name}"
+        task._session.warn(Coded(Code.BRANCH_TAKEN, text))
     drafts = Drafts(task, directory)
     branch = task._branch(name, directory, source, include, describe=drafts.commit)
     facts, turns = task_facts(task, branch.unchecked)

@@ -28,7 +28,7 @@ from wire.time import Instant
 from zenmesh.codes import Code, Coded, code_in
 from zenmesh.common.coded_rows import warning_fields
 from zenmesh.common.old_sentences import recognise
-from zenmesh.results import AgentHistory, AskedReview, TaskEvent, TaskInfo, TaskLimits
+from zenmesh.results import AgentHistory, AskedReview, ProjectCheck, TaskEvent, TaskInfo, TaskLimits, Words
 from zenmesh.results import Attempt as AttemptRow
 
 OUTPUT_TAIL = 8192  # bytes of a failed task's output in its row
@@ -107,27 +107,20 @@ class Answers:
 
     def row(self, task: Task, now: Instant, *, results: bool = True, warning: str = "") -> TaskInfo:
         """Return a task as a row of the API. With `results`, the task must have its output loaded."""
-        live, done, failed = self._store.live(task), task.state is TaskState.DONE, task.state is TaskState.FAILED
+        live = self._store.live(task)
         kept = task.roots if self._store.has_files(task, now) else []
-        tail = output_of(task)[-OUTPUT_TAIL:] if results and failed else b""
-        command = _check_command(task)
         reason = None if task.ended else self.reason(task)
-        of_check = (Coded(Code.UNCHECKED, text) for text in check_warnings(command, task.check))
-
-        def directory(root: bytes | None) -> str | None:
-            return root.hex() if root is not None and root in kept else None
-
         return {
             "id": task.id,
             "type": task.type,
             "state": task.state.value,
             "swarm": task.at or None,
             "agent": task.agent or None,
-            "progress": 1.0 if done else live.permille / 1000,
+            "progress": 1.0 if task.state is TaskState.DONE else live.permille / 1000,
             "note": live.note,
-            "result": msgspec.Raw(task.value) if results and done and task.value is not None else None,
+            "result": _result(task) if results else None,
             "want_files": task.want_files,
-            "files": directory(task.result_files),
+            "files": _directory(task.result_files, kept),
             "error": task.error or None,
             "error_code": task.code or None,
             "reason": reason and str(reason),
@@ -145,27 +138,23 @@ class Answers:
             "attempts": [_attempt_row(attempt) for attempt in task.attempts],
             "not_before_ms": task.not_before_ms or None,
             "exit_status": task.exit_status,
-            "output": tail.decode(errors="replace") or None,
+            "output": _output_tail(task) if results else None,
             "output_exact": task.exact,
-            "output_files": directory(task.output_files),
+            "output_files": _directory(task.output_files, kept),
             "repo": task.repo,
-            "sent_files": directory(task.files),
+            "sent_files": _directory(task.files, kept),
             "conversation": task.conversation or None,
             "continues": task.continues or None,
             "parent": task.parent or None,
-            "check": check_shown(command, task.check) if command else None,
+            "check": _check_row(task),
             "agent_history": _history_row(task, kept),
             "checkpoint_due": self._tasks.awaits_checkpoint(task, now),
-            **warning_fields([*task.warnings, Coded(Code.AGENT_BOOKED, live.warning), warning, *of_check]),
+            **warning_fields([*task.warnings, Coded(Code.AGENT_BOOKED, live.warning), warning, *_of_check(task)]),
             "model": task.model or None,
             "effort": task.effort or None,
             "plan": task.plan,
             "question": self._question_row(task),
-            "words": [
-                {"id": remark.id, "text": remark.text, "said": remark.id in live.heard or remark.id in task.heard}
-                for remark in task.remarks
-                if remark.reply is None
-            ],
+            "words": _word_rows(task, live.heard),
             "next_turn": task.next_turn or None,
             "name": task.name or None,
             "after": list(task.after),
@@ -199,7 +188,7 @@ class Answers:
         if task.blocked:
             if open_ := next(filter(None, map(self._store.active, task.after)), None):
                 return Coded(Code.WAITS_FOR_TASK, f"it waits for {open_.label}")
-            return f"it waits for {task.awaits or 'the results of the tasks before it'}"
+            return Coded(task.awaits_code, f"it waits for {task.awaits or 'the results of the tasks before it'}")
         if task.comparison:
             return task.comparison.progress
         if task.state is TaskState.QUEUED and task.budget.is_all_reserved:
@@ -225,6 +214,36 @@ def output_of(task: Task) -> bytes:
         return msgspec.json.decode(task.value, type=str).encode() + b"\n"
     except (msgspec.MsgspecError, UnicodeError):
         return task.value + b"\n"
+
+
+def _result(task: Task) -> msgspec.Raw | None:
+    if task.state is not TaskState.DONE or task.value is None:
+        return None
+    return msgspec.Raw(task.value)
+
+
+def _output_tail(task: Task) -> str | None:
+    if task.state is not TaskState.FAILED:
+        return None
+    return output_of(task)[-OUTPUT_TAIL:].decode(errors="replace") or None
+
+
+def _directory(root: bytes | None, kept: list[bytes]) -> str | None:
+    return root.hex() if root is not None and root in kept else None
+
+
+def _word_rows(task: Task, heard_now: set[str]) -> list[Words]:
+    heard = {*task.heard, *heard_now}
+    return [{"id": one.id, "text": one.text, "said": one.id in heard} for one in task.remarks if one.reply is None]
+
+
+def _check_row(task: Task) -> ProjectCheck | None:
+    command = _check_command(task)
+    return check_shown(command, task.check) if command else None
+
+
+def _of_check(task: Task) -> list[Coded]:
+    return [Coded(Code.UNCHECKED, text) for text in check_warnings(_check_command(task), task.check)]
 
 
 def _check_command(task: Task) -> str:
@@ -262,8 +281,14 @@ def _review_row(review: Review) -> AskedReview:
         "files_changed": review.files,
         "added": review.added,
         "removed": review.removed,
-        "warnings": list(map(escaped, review.warnings)),
+        **warning_fields(_of_review(text) for text in review.warnings),
     }
+
+
+def _of_review(warning: str) -> Coded:
+    """The owner's node sends only the sentence."""
+    is_of_check = recognise("warning", warning) == Code.UNCHECKED
+    return Coded(Code.UNCHECKED if is_of_check else Code.REVIEW_NOTE, escaped(warning))
 
 
 def _attempt_row(attempt: Attempt) -> AttemptRow:

@@ -26,6 +26,7 @@ from mesh.protocol.work.messages import ONLY_WORDS, Choices, Offer
 from mesh.protocol.work.permits import MAX_SWARMS
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant, seconds
+from zenmesh.codes import Code, Coded
 from zenmesh.common.policy import access_text, forbidden_text, withdrawn_text
 from zenmesh.images.names import lack_of
 
@@ -260,7 +261,8 @@ class ReceivedOffers:
     def block_warning(self, task: Task) -> str:
         """Return a warning for a task whose command has named blocked swarms."""
         reasons = (self.why_distrusted(SwarmId(swarm)) for swarm in task.despite_block)
-        return "; ".join(f"{why}, and may get this task only because --to names it" for why in reasons if why)
+        text = "; ".join(f"{why}, and may get this task only because --to names it" for why in reasons if why)
+        return Coded(Code.BLOCKED_LENDER, text)
 
     def permitted(self, task: Task) -> tuple[bytes, ...]:
         """Return the swarms to which a running task may move. Empty means all."""

@@ -610,10 +610,8 @@ def _other_work(known: Task, asked: Task) -> str:
         differs = "other files"
     else:
         return ""
-    return (
-        f"this key was used for other work: task {known.id[:8]} had {differs}, and is returned. "
-        "Use another --key for new work"
-    )
+    why = f"this key was used for other work: task {known.id[:8]} had {differs}, and is returned"
+    return Coded(Code.KEY_REUSED, f"{why}. Use another --key for new work")
 
 
 def _refuse(failure: Failure | None) -> None:

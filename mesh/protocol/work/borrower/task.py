@@ -237,6 +237,8 @@ class Task(Struct, array_like=True, kw_only=True):
     told: tuple[str, ...] = ()  # the turns of requests whose outcomes its agent gets, or has got before
     news: bytes = b""  # the new outcomes, which follow its input, until it ends
 
+    awaits_code: str = ""  # of `awaits`
+
     @property
     def budget(self) -> Budget:
         return Budget(self)

@@ -24,6 +24,7 @@ from mesh.protocol.work.priorities import lease_priority
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant
 from zenmesh.codes import Code, Coded
+from zenmesh.common.old_sentences import frozen
 
 
 class Allocation(NamedTuple):
@@ -82,10 +83,8 @@ class Entitlement:
         for pool in self._roster.pools.values():
             for name in dict.fromkeys((*pool.lend_to, *(pool.move_to or ()))):
                 if name not in ("*", self._context.me.name) and chain.member(swarm_named(chain, name)) is None:
-                    yield Coded(
-                        Code.POOL_NAMES_NOBODY,
-                        f"the pool {pool.type} names {name}, but {self._why_nobody(name, pool)}",
-                    )
+                    whom = f"{name}, but {self._why_nobody(name, pool)}"
+                    yield frozen("warning", Code.POOL_NAMES_NOBODY, pool.type, whom)  # `lend` reads the type in it
             if "*" not in pool.lend_to:
                 continue
             for swarm in self._context.others():

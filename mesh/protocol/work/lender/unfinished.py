@@ -20,10 +20,11 @@ from mesh.protocol.work.lender.conversations import Conversation
 from mesh.protocol.work.lender.roster import Roster, run_name
 from mesh.protocol.work.messages import TaskMoved, TaskOutput
 from wire import cbor
-from zenmesh.codes import Code, Coded, code_in
+from zenmesh.codes import Code, code_in
+from zenmesh.common.old_sentences import frozen
 
 RESTARTED = "its node was restarted"
-BOOKED = Coded(Code.AGENT_BOOKED, "another swarm has booked its agent for this time")
+BOOKED = frozen("cause", Code.AGENT_BOOKED)  # it reaches the borrower without its code
 
 
 class Turn(Struct, frozen=True, array_like=True, kw_only=True):

@@ -36,7 +36,7 @@ from mesh.protocol.work.plans.checks import Checks
 from wire.errors import StoreError
 from wire.ids import PeerId
 from wire.time import Instant, seconds
-from zenmesh.codes import Code, Coded
+from zenmesh.codes import Code, Coded, code_in
 
 COMBINING = 4  # tasks at once
 LOOK_AGAIN = seconds(1)  # while memory has no room for what the ready tasks would get
@@ -116,7 +116,8 @@ class Dependencies(Service):
             return
         self._open[task.id] = {turn.id for turn in open_}
         if (awaits := next(map(_awaited, open_), "")) != task.awaits:
-            task.awaits = awaits
+            task.awaits = str(awaits)
+            task.awaits_code = code_in(awaits)
             self._tasks.changed(task, now, out)
         for turn in open_:
             self._waiting.setdefault(turn.id, {})[task.id] = task
@@ -287,7 +288,9 @@ def _holds_back(turn: Task, task: Task) -> bool:
 
 
 def _awaited(turn: Task) -> str:
-    return f"{turn.at} to accept the change of {turn.label}" if turn.ended else turn.label
+    if turn.ended:
+        return Coded(Code.WAITS_FOR_REVIEW, f"{turn.at} to accept the change of {turn.label}")
+    return Coded(Code.WAITS_FOR_TASK, turn.label)
 
 
 def _room(task: Task) -> int:

@@ -39,10 +39,12 @@ from wire.errors import StoreError
 from wire.time import SECOND, Instant
 from zenmesh import results
 from zenmesh.codes import Code, Coded, code_in
+from zenmesh.common.coded_rows import warning_fields
 
 KEPT = 100  # the most ended plans that are kept
 MAX_SHARING = 1000  # the most steps under one budget, since the start of each step scans all others
 MAX_WARNINGS = 20  # of a step; its task has all
+REMOVED = Coded(Code.UNKNOWN_TASK, "its task was removed")
 
 
 class Plans(Service):
@@ -227,7 +229,8 @@ class Plans(Service):
         in_review = [step for step in plan.open if step.review is ReviewState.WAITING]
         self._stop(plan.open, why, now, out)
         for step in in_review:  # cancel only the step; its review stays open at the owner
-            step.state, step.error, step.review = TaskState.CANCELLED, why, None
+            step.enter(TaskState.CANCELLED, Coded(Code.PLAN_CANCELLED, why))
+            step.review = None
             self._open[plan.name].pop(step.task, None)
         if in_review:
             self._save(plan, now, out)
@@ -262,7 +265,8 @@ class Plans(Service):
             steps = (step for step in (*plan.steps, *plan.unsettled) if step.task in notice.tasks)
             if quoting := [step for step in steps if step.error or step.warnings]:
                 for step in quoting:
-                    step.error, step.warnings = step.error and "its task was removed", ()
+                    step.error = step.error and str(REMOVED)  # its code stays
+                    step.warn(())
                 self._save(plan, now, out)
 
     def _look_at(self, is_meant: Callable[[Step], bool], now: Instant, out: Outbox) -> None:
@@ -285,7 +289,8 @@ class Plans(Service):
             if (task := self._store.get(step.task)) is not None:
                 self._note_end(step, task)
                 return
-        step.state, step.error, step.review = TaskState.FAILED, "its task was removed", None
+        step.enter(TaskState.FAILED, REMOVED)
+        step.review = None
 
     def _note_end(self, step: Step, task: Task) -> None:
         if step.task == task.id:
@@ -296,23 +301,24 @@ class Plans(Service):
             step.earlier_micro_usd += sum(turn.budget.micro_usd_spent for turn in before)
             step.earlier_reserved_micro_usd += sum(turn.budget.micro_usd_reserved for turn in before)
             if last.ended:
-                doubt = "; ".join(last.own_warnings) if last.comparison or last.merges else ""  # about its check
-                step.state, step.swarm, step.error = last.state, last.at, (last.error or doubt)[: 3 * SUMMARY]
-                step.warnings = _warnings(last)
+                step.enter(last.state, _reason(last))
+                step.swarm = last.at
+                step.warn(_warnings(last))
                 step.micro_usd, step.reserved_micro_usd = last.budget.micro_usd_spent, last.budget.micro_usd_reserved
             if last.state is TaskState.DONE and step.change:
                 self._note_review(step, last if last.review else self._store.get(step.change))
 
     def _note_review(self, step: Step, turn: Task | None) -> None:
         if turn is None or turn.review is None:
-            step.state, step.error = TaskState.FAILED, "its task was removed"
+            step.enter(TaskState.FAILED, REMOVED)
         elif why := self._unaccepted(turn.at, turn.review):
-            step.state, step.error = TaskState.FAILED, f"it made a change, which {why}"
+            step.enter(TaskState.FAILED, Coded(Code.NOT_ACCEPTED, f"it made a change, which {why}"))
             step.review = None if turn.is_open else turn.review.state
         else:
             step.review = turn.review.state
             if turn.is_open:
-                step.state, step.error = TaskState.RUNNING, f"its change waits for the review of {turn.at}"
+                why = f"its change waits for the review of {turn.at}"
+                step.enter(TaskState.RUNNING, Coded(Code.WAITS_FOR_REVIEW, why))
 
     # answers
 
@@ -363,16 +369,18 @@ class Plans(Service):
     def _row(self, plan: Plan) -> results.PlanInfo:
         row = cast(results.PlanInfo, self._summary(plan))
         row["steps"] = [self._step_row(step) for step in plan.steps]
-        row["warnings"] = list(plan.warnings)
+        warnings = [Coded(Code.UNCHECKED, text) for text in plan.warnings]
         if held := sum(map(self._budgets.reserved_by, plan.unsettled)):
-            row["warnings"].append(
-                f"earlier runs may have spent {dollars(held)} more than they have reported, so that stays reserved"
-            )
+            text = f"earlier runs may have spent {dollars(held)} more than they have reported, so that stays reserved"
+            warnings.append(Coded(Code.LIMIT_RESERVED, text))
+        fields = warning_fields(warnings)
+        row["warnings"] = fields["warnings"]
+        row["warning_codes"] = fields["warning_codes"]
         return row
 
     def _step_row(self, step: Step) -> results.PlanStepInfo:
         task = self._store.active(step.task)
-        reason = step.error if task is None else self._answers.reason(task)
+        reason = Coded(step.error_code, step.error) if task is None else self._answers.reason(task)
         return {
             "name": step.name,
             "task": step.task,
@@ -386,11 +394,20 @@ class Plans(Service):
             "reason_code": code_in(reason) or None,
             "usd": self._budgets.spent_by(step) / USD,
             "review": None if step.review is None else step.review.value,
-            "warnings": list(step.warnings if task is None else _warnings(task)),
+            **warning_fields(step.coded_warnings if task is None else _warnings(task)),
         }
 
 
-def _warnings(task: Task) -> tuple[str, ...]:
-    warnings = list(map(str, task.warnings))
-    more = [f"{len(warnings) - MAX_WARNINGS:,} more: `zenmesh task show {task.id[:8]}`"]
-    return (*warnings[:MAX_WARNINGS], *more * (len(warnings) > MAX_WARNINGS))
+def _reason(ended: Task) -> Coded:
+    """Return the error of a step's task. Without one, a merge or a best-of task gives the doubts about its check."""
+    text = ended.error
+    if not text and (ended.comparison or ended.merges):
+        text = "; ".join(ended.own_warnings)
+    return Coded(ended.code, text[: 3 * SUMMARY])
+
+
+def _warnings(task: Task) -> list[str]:
+    warnings = task.warnings
+    if (more := len(warnings) - MAX_WARNINGS) > 0:
+        return [*warnings[:MAX_WARNINGS], f"{more:,} more: `zenmesh task show {task.id[:8]}`"]
+    return warnings

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from msgspec import Struct
 
 from mesh.protocol.messages import Natural
 from mesh.protocol.work.borrower.task import ENDED
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.messages import ReviewState
+from zenmesh.codes import Coded, code_in
+from zenmesh.common.coded_rows import warning_fields, warnings_in
 
 
 class Step(Struct, array_like=True, kw_only=True):
@@ -32,6 +36,24 @@ class Step(Struct, array_like=True, kw_only=True):
     warnings: tuple[str, ...] = ()
     reserved_micro_usd: Natural = 0  # for attempts that had not reported when it ended
     earlier_reserved_micro_usd: Natural = 0  # the same for the turns before its task
+    error_code: str = ""
+    warning_codes: tuple[str, ...] = ()
+
+    def enter(self, state: TaskState, why: str) -> None:
+        """Note its state, and the reason with its code."""
+        self.state = state
+        self.error = str(why)
+        self.error_code = code_in(why)
+
+    def warn(self, warnings: Iterable[str]) -> None:
+        """Replace its warnings."""
+        fields = warning_fields(warnings)
+        self.warnings = tuple(fields["warnings"])
+        self.warning_codes = tuple(fields["warning_codes"])
+
+    @property
+    def coded_warnings(self) -> list[Coded]:
+        return warnings_in({"warnings": self.warnings, "warning_codes": self.warning_codes})
 
 
 class Plan(Struct, array_like=True, kw_only=True):

@@ -113,6 +113,7 @@ def test_a_blocked_swarm_gets_a_task_only_by_name():
     assert "only with --to beta" in refused(sim, "alpha", earlier_choice).message
     task = ask(sim, "alpha", TaskSubmit(type="indexer", swarms=("beta",)))
     assert task["warnings"] == ["beta is blocked, and may get this task only because --to names it"]
+    assert task["warning_codes"] == ["blocked_lender"]
     assert ended(sim, task)["state"] == "DONE"
 
 

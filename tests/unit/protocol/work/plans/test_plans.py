@@ -217,4 +217,5 @@ def test_a_step_is_not_done_while_a_conflict_remains_and_tells_what_it_lacks(cod
     _, step = ended(sim)["steps"]
     assert [judged[-1].start, judged[-1].result] == [run.work.ended.files for run in agents.runs]
     assert (step["state"], step["warnings"]) == ("FAILED" if marked else "DONE", ["lost"])
+    assert step["warning_codes"] == ["merge_note"]
     assert step["reason"] == ("a conflict is not resolved: git's markers remain in app.py" if marked else None)

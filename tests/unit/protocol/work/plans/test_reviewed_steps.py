@@ -39,6 +39,7 @@ def test_a_step_follows_a_send_back_and_a_later_turn_until_it_is_accepted(world,
     sim, _ = world
     run(sim)
     assert (steps(sim), steps(sim, "review")) == (["RUNNING", "QUEUED"], ["waiting", None])
+    assert steps(sim, "reason_code") == ["waits_for_review", "waits_for_review"]
     sent_back = decide(sim, SendReviewBack, comment="name it currency")
     assert steps(sim, "task")[0] != sent_back["task"]
     if restarts:
@@ -57,6 +58,7 @@ def test_a_rejected_step_fails_and_runs_again(world):
     decide(sim, RejectReview, comment="not here")
     assert (steps(sim)[0], steps(sim, "review")[0]) == ("FAILED", "rejected")
     assert steps(sim, "reason")[0].endswith("beta has rejected: not here")
+    assert steps(sim, "reason_code") == ["not_accepted", None]
     assert run(sim)["new"] == ["api", "client"]
 
 
@@ -67,6 +69,17 @@ def test_a_step_fails_if_its_change_is_taken_back(world):
     agents.workspaces["beta"].reverts = True
     decide(sim, SendReviewBack, comment="undo it")
     assert steps(sim) == ["FAILED", "FAILED"]
+    restart(sim)
+    assert steps(sim, "reason_code") == ["not_accepted", "dependency_failed"]
+
+
+def test_a_step_waits_for_a_task_while_a_later_turn_runs(world):
+    sim, agents = world
+    run(sim)
+    steps(sim)
+    agents.takes = 60 * SECOND
+    decide(sim, SendReviewBack, comment="name it currency")
+    assert steps(sim, "reason_code") == [None, "waits_for_task"]
 
 
 def test_a_change_that_waits_holds_its_money(world):
