@@ -3,7 +3,7 @@
 Its name is that of `--preset`, and its `PRESET` says all that is special about the agent. Client, node and adapter
 read it, and know no agent themselves. So a preset does no I/O, and imports little.
 
-This package is internal. CONTRIBUTING.md says how to add a preset.
+CONTRIBUTING.md says how to add a preset.
 
 This package is internal. docs/reference/stability.md says which names keep working.
 """
@@ -14,17 +14,18 @@ from collections.abc import Iterable, Mapping
 from importlib import import_module
 from pkgutil import iter_modules
 
-from zenmesh.presets.preset import PLAIN_ACP, Ability, Dialect, Preset
+from zenmesh.presets.preset import Ability, Dialect, Preset, any_of
 
 _NAMES = sorted(module.name for module in iter_modules(__path__) if module.name != "preset")
 
 PRESETS: Mapping[str, Preset] = {name: import_module(f"{__name__}.{name}").PRESET for name in _NAMES}
 MOVABLE = tuple(name for name, preset in PRESETS.items() if preset.transcripts)  # for `chat --from` and exports
+_WITHOUT_PRESET = any_of([preset.dialect for preset in PRESETS.values()])
 
 
 def dialect_of(preset: str) -> Dialect:
-    """Return the dialect of a preset, or plain ACP for an agent without one."""
-    return PRESETS[preset].dialect if preset else PLAIN_ACP
+    """Return the dialect of a preset. An agent without one may still be a known agent, lent by its command."""
+    return PRESETS[preset].dialect if preset else _WITHOUT_PRESET
 
 
 def declared_by(preset: str) -> tuple[Ability, ...]:

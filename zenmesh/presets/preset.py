@@ -71,6 +71,30 @@ class Dialect:
 PLAIN_ACP = Dialect()
 
 
+def any_of(dialects: Sequence[Dialect]) -> Dialect:
+    """Return the dialect that understands the messages of all these agents.
+
+    It has only the fields that act on an agent's own marks in a message, so other agents notice nothing.
+    """
+
+    def plain_form(message: str, form: Json) -> tuple[str, Json]:
+        for one in dialects:
+            message, form = one.plain_form(message, form)
+        return message, form
+
+    return Dialect(
+        session_meta={key: value for one in dialects for key, value in one.session_meta.items()},
+        tool_meta={key: value for one in dialects for key, value in one.tool_meta.items()},
+        noise="|".join(one.noise for one in dialects if one.noise),
+        failure_meta=lambda meta: any(one.failure_meta(meta) for one in dialects),
+        async_meta=lambda meta: any(one.async_meta(meta) for one in dialects),
+        plain_form=plain_form,
+        plan_option=next((one.plan_option for one in dialects if one.plan_option), ""),
+        after_plan=next((one.after_plan for one in dialects if one.after_plan), ""),
+        plan_title=next((one.plan_title for one in dialects if one.plan_title), ""),
+    )
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Places:
     """Where a lent agent looks for personal files, relative to its home unless absolute, and how it wants them."""

@@ -21,7 +21,7 @@ from tests.support import small_acp_agent
 from tests.support.agents import bubblewrap, eventually, working
 from tests.support.talking import Turn
 from zenmesh import files
-from zenmesh.presets import PRESETS
+from zenmesh.presets import PRESETS, dialect_of
 
 AGENT = small_acp_agent.__file__
 POOL = Pool(type="test", mode=Mode.ACP, command=(sys.executable, "-I", "-S", AGENT), closed=True, readable=(AGENT,))
@@ -340,3 +340,18 @@ async def test_a_model_that_is_not_on_offer_fails_the_task(tmp_path):
     async with working(tmp_path, replace(POOL, models=("small",)), sandbox=bubblewrap(tmp_path)) as driver:
         ended = await (await Turn.begin(driver, "hello", model="large")).ended()
     assert (ended.error, ended.lost) == ("the model large is not on offer; choose small", False)
+
+
+def test_a_known_agent_that_is_lent_by_its_command_is_still_understood():
+    dialect = dialect_of("")
+    assert dialect.failure_meta({"codex": {"threadStatus": {"type": "systemError"}}})
+    assert dialect.async_meta({"codex": {"delivery": "async"}})
+    assert (dialect.plan_option, dialect.after_plan) == ("collaboration_mode", "build")
+    assert dialect.plan_title.startswith("Requesting plan approval")
+    assert dialect.tool_meta == {"anthropic/alwaysLoad": True}
+    of_claude = {"properties": {"q": {"title": "Which?"}, "q_custom": {}}}
+    assert list(dialect.plain_form("Tell me.", of_claude)[1]["properties"]) == ["q"]
+    of_codex = {"properties": {"q": {"title": "Which?", "_meta": {"codex": {}}}}}
+    assert dialect.plain_form("Tell me.", of_codex)[0] == "Which?"
+    assert not dialect.failure_meta({})
+    assert (dialect.saves_each_turn, dialect.rewinds, dialect.answer_is_plan) == (False, False, False)
