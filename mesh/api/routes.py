@@ -91,7 +91,10 @@ def parse(name: str, body: bytes) -> Operation:
         known = ", ".join(repr(expected.name) for expected in _FIELDS[kind]) or "none"
         raise BadRequest(Coded(Code.UNKNOWN_FIELD, f"{name} has no field {next(iter(given))!r}; its fields: {known}"))
     make: Callable[..., Operation] = kind
-    return make(**values)
+    try:
+        return make(**values)
+    except UsageError as error:  # a rule that no annotation can state
+        raise BadRequest(error.coded_message) from None
 
 
 def no_operation(name: str) -> Coded:

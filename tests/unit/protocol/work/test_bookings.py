@@ -32,7 +32,6 @@ from tests.support.governed import propose, result
 from tests.support.lenders import Row, coder, forget_feature, restart, shown, tell
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
-from wire.errors import UsageError
 from wire.frame import code_of
 from wire.time import SECOND
 from wire.types import MessageType
@@ -100,7 +99,7 @@ def test_the_lender_reads_the_context_of_a_request_and_keeps_that_of_a_booking()
     book(sim, 600, context='{"release": "v2"}')
     restart(sim, "beta")
     assert [row["context"] for row in promised(sim)] == ['{"release": "v2"}']
-    with pytest.raises(UsageError, match="the context has 513 bytes, and the limit is 512"):
+    with pytest.raises(routes.BadRequest, match="the context has 513 bytes, and the limit is 512"):
         routes.parse("lease/request", json.dumps({"type": "indexer", "context": longest + "!"}).encode())
 
 
