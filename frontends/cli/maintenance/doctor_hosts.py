@@ -25,7 +25,8 @@ _RESTART = (
 )
 _MEND = (
     "start the node in a shell where curl reaches it: the node follows HTTPS_PROXY, NO_PROXY and SSL_CERT_FILE. "
-    "A private address needs an --add-host of its own"
+    "A private address needs an --add-host of its own. "
+    "If your proxy refuses, ask its operator; through one that takes only names, the server needs HTTPS"
 )
 
 

@@ -1,4 +1,4 @@
-"""Keeps the password of the lender's proxy out of the errors that agents get.
+"""Recognises the errors of the lender's proxy, and keeps its password out of those that agents get.
 
 A proxy's error page may quote the request to the proxy, with the password. A proxy that inspects TLS shows such pages
 inside the tunnel, where they look like answers of the server.
@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import html
 import re
+from collections.abc import Iterable
 from urllib.parse import unquote
 
 import h11
@@ -24,6 +25,12 @@ _IGNORED = re.compile(r"[\s\\]")  # a page may break lines, and JSON may escape 
 def has_login(proxy: httpx.Proxy | None) -> bool:
     """Return True if requests to this proxy carry a password. That of SOCKS is in no request."""
     return proxy is not None and proxy.raw_auth is not None and proxy.url.scheme in ("http", "https")
+
+
+def is_of_proxy(status: int, headers: Iterable[tuple[bytes, bytes]]) -> bool:
+    """Return True if the proxy has made this error itself. Squid marks its pages; others may go unnoticed."""
+    is_marked = status >= httpx.codes.BAD_REQUEST and any(name.lower() == b"x-squid-error" for name, _ in headers)
+    return is_marked or status == httpx.codes.PROXY_AUTHENTICATION_REQUIRED
 
 
 def safe_body(proxy: httpx.Proxy | None, content_type: str, body: bytes) -> bytes:

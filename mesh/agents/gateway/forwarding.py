@@ -12,7 +12,7 @@ import trio
 
 from mesh.agents.gateway import way_out
 from mesh.agents.gateway.connection import Connection, Refused
-from mesh.agents.gateway.error_pages import has_login, safe_error
+from mesh.agents.gateway.error_pages import has_login, is_of_proxy, safe_error
 
 _METHODS = (b"GET", b"HEAD", b"POST", b"PUT", b"PATCH", b"DELETE", b"OPTIONS")  # TRACE shows a password
 _NOT_PASSED = (
@@ -68,7 +68,7 @@ class Forwarded:
                         received += (part := await far.receive_some())
                         http.receive_data(part)
             status = answer.status_code
-            if status == httpx.codes.PROXY_AUTHENTICATION_REQUIRED or status in failures:
+            if is_of_proxy(status, answer.headers) or status in failures:
                 raise way_out.refusal(status, address)
             if has_login(proxy) and status >= httpx.codes.BAD_REQUEST:
                 received[:] = await safe_error(proxy, answer, http, far)

@@ -174,8 +174,10 @@ class Proxy:
                     await forwarded.send(connection.stream, far, proxy, failures=_UNREACHED if addresses else ())
                 return
             except Refused as refused:
-                if not addresses or refused.status == httpx.codes.FORBIDDEN:  # the proxy's rules forbid the name
+                if refused.status == httpx.codes.FORBIDDEN:  # the proxy's rules forbid the name
                     raise
+                if not addresses:
+                    raise Refused(f"{refused}; {_only_https(host)}", refused.status) from None
                 self._without_https.add(host)
         origin = ""
         if proxy is not None and way_out.speaks_http(proxy) and addresses:
@@ -215,8 +217,12 @@ async def _connect(proxy: httpx.Proxy | None, host: str, addresses: list[str], p
     if proxy is None:
         return await way_out.connect(host, addresses, port)
     if not addresses:
-        raise Refused(f"only the lender's proxy can resolve {host}, so it can be reached only with HTTPS", 502)
+        raise Refused(_only_https(host), 502)
     return await way_out.tunnel_to_any(proxy, addresses, port)
+
+
+def _only_https(host: str) -> str:
+    return f"only the lender's proxy can resolve {host}, so it can be reached only with HTTPS"
 
 
 def _not_listed(host: str, port: int) -> NotAllowed:

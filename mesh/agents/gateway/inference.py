@@ -16,7 +16,7 @@ from mesh.agents.gateway.budget import Budget
 from mesh.agents.gateway.client import failure_of_transport, parsed_proxy, proxy_for
 from mesh.agents.gateway.connection import Connection, Refused
 from mesh.agents.gateway.endings import Ending
-from mesh.agents.gateway.error_pages import safe_body
+from mesh.agents.gateway.error_pages import is_of_proxy, safe_body
 from mesh.agents.gateway.failures import REFUSES_ALL, REPAIR_S, error_in, failure_of, is_too_long, words_of
 from mesh.agents.gateway.keys import renewed
 from mesh.agents.gateway.litellm import unwrapped
@@ -197,6 +197,8 @@ class Inference:
         self, answer: httpx.Response, upstream: Upstream, connection: Connection, note: _Note
     ) -> None:
         proxy = parsed_proxy(address) if (address := proxy_for(self._access.url)) else None
+        if proxy is not None and is_of_proxy(answer.status_code, answer.headers.raw):
+            raise httpx.ProxyError(f"the proxy answers with status {answer.status_code}")
         body = safe_body(proxy, answer.headers.get("content-type", ""), await answer.aread())
         error = error_in(body)
         failure = failure_of(answer.status_code, error, answer.headers, upstream.key)

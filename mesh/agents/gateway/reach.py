@@ -20,9 +20,13 @@ from mesh.agents.gateway import way_out
 from mesh.agents.gateway.addresses import is_address
 from mesh.agents.gateway.client import tls_context
 from mesh.agents.gateway.connection import Connection, Refused
+from mesh.agents.gateway.error_pages import is_of_proxy
+from mesh.agents.gateway.forwarding import Forwarded
 from mesh.agents.gateway.hosts import Proxy, joined, serve_host
 
 TRY_S = 15.0
+
+_UNREACHED = (502, 503, 504)
 
 
 class Targets(msgspec.Struct, frozen=True):
@@ -74,23 +78,32 @@ async def _try_index(url: str, targets: Targets) -> str:
         answer = await way_out.package_client(httpx.URL(url)).head(url)
     except httpx.HTTPError as error:
         return str(error) or type(error).__name__
-    if answer.status_code == httpx.codes.PROXY_AUTHENTICATION_REQUIRED:
+    if is_of_proxy(answer.status_code, answer.headers.raw):
         raise way_out.refusal(answer.status_code, url)
-    return f"the answer has status {answer.status_code}" if answer.status_code in (502, 503, 504) else ""
+    return f"the answer has status {answer.status_code}" if answer.status_code in _UNREACHED else ""
 
 
 async def _try_host(entry: str, targets: Targets) -> str:
-    proxy, place = Proxy(targets.hosts, lambda host: None), urlsplit(f"//{entry}")
+    place = urlsplit(f"//{entry}")
     host = place.hostname or ""
     try:
-        far = await proxy.open(host, place.port or 443)
+        return await _try_tls(Proxy(targets.hosts, lambda host: None), host, place.port or 443)
     except Refused as refused:
         return "" if await _answers_without_tls(targets.hosts, joined(host, place.port or 80)) else str(refused)
+
+
+async def _try_tls(proxy: Proxy, host: str, port: int) -> str:
+    far = await proxy.open(host, port)
     async with far.stream:
-        if far.is_proved or place.port not in (None, 443):
-            return ""
-        secure = await way_out.secured(far.stream, host, tls_context())
-        return secure if isinstance(secure, str) else ""
+        if far.is_proved:  # a proxy that inspects TLS opens every tunnel, and refuses only the request inside
+            headers = [(b"host", joined(host, port).removesuffix(":443").encode()), (b"connection", b"close")]
+            agent, gateway = map(trio.SocketStream, trio.socket.socketpair())
+            async with agent, gateway:
+                request = Forwarded(b"HEAD", "/", headers, b"")
+                await request.send(gateway, far.stream, way_out.proxy_to("https", host, port), failures=_UNREACHED)
+        elif port == 443 and isinstance(secure := await way_out.secured(far.stream, host, tls_context()), str):
+            return secure
+    return ""
 
 
 async def _answers_without_tls(allowed: tuple[str, ...], address: str) -> bool:

@@ -70,6 +70,7 @@ class Asked(list):
         super().__init__()
         self.misleads = False  # it resolves each name to a server of the company, which has another certificate
         self.login = LOGIN
+        self.refuses = 0  # the status with which it answers each request but CONNECT, as Squid does
 
 
 @pytest.fixture
@@ -82,6 +83,9 @@ def asked(monkeypatch, tmp_path):
         lines.append(line := head.decode().partition(" HTTP/")[0])
         if lines.login.encode() not in login + head:
             return b"HTTP/1.1 407 No\r\n\r\n" + head
+        if lines.refuses and not line.startswith("CONNECT"):
+            stream.read(int((re.findall(rb"(?i)content-length: (\d+)", head) or [0])[0]))
+            return b"HTTP/1.1 %d No\r\nX-Squid-Error: ERR_ACCESS_DENIED 0\r\n\r\n" % lines.refuses
         if "/failing" in line:
             stream.read(int(re.search(rb"(?i)content-length: (\d+)", head)[1]))
             return b"HTTP/1.1 503 No\r\n\r\n" + login
@@ -273,6 +277,34 @@ async def test_doctor_tries_each_host_through_the_proxy(asked):
     ((private, public),) = await try_all([Targets(("public.test", "private.test"), ())])
     assert public == Tried("public.test", "")
     assert "private address" in private.problem
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("status", [403, 503])
+async def test_doctor_sees_a_refusal_inside_of_the_tunnel(asked, status):
+    asked.refuses = status
+    (found,) = await try_all([Targets(("unknown.test",), (f"https://public.test:{status}/simple/",))])
+    assert [f"proxy answers with status {status}" in one.problem for one in found] == [True, True]
+
+
+async def test_a_refusal_of_the_proxy_is_called_that(asked):
+    asked.refuses = 403
+    assert "proxy answers with status 403" in await ask("GET /", through="public.test:443")
+    with pytest.raises(Refused, match="proxy answers with status 403"):
+        await send("GET", httpx.URL("http://public.test/simple/greet/"), [])
+    asked.refuses = 503
+    with pytest.raises(Refused, match="only with HTTPS"):
+        await ask("GET http://unknown.test/")
+
+
+@pytest.mark.long
+def test_a_proxy_that_forbids_the_model_server_is_no_bad_key(asked, tmp_path):
+    asked.refuses = 403
+    (key := tmp_path / "key").write_text("made-up-key")
+    with gateway_of(model_api="anthropic", model_url="https://public.test", key_file=str(key)) as open_run:
+        run = open_run()
+        run.http.post("/v1/messages", json={"model": "m", "max_tokens": 1, "messages": []})
+        assert "through the lender's proxy" in run.close().reason
 
 
 def test_the_proxy_of_a_package_manager_serves_only_its_hosts(monkeypatch):

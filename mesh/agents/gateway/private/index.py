@@ -14,6 +14,7 @@ import trio
 
 from mesh.agents.gateway import way_out
 from mesh.agents.gateway.connection import Refused
+from mesh.agents.gateway.error_pages import is_of_proxy
 from mesh.agents.gateway.hosts import Proxy, joined
 from mesh.agents.gateway.messages import PrivateIndex
 from mesh.agents.gateway.mirrors.pages import Page
@@ -162,7 +163,7 @@ async def send(method: str, url: httpx.URL, headers: Headers) -> httpx.Response:
     """
     request = httpx.Request(method, url, headers={b"accept-encoding": b"identity", **dict(headers)})
     answer = await way_out.package_client(url).send(request, stream=True)
-    if answer.status_code == httpx.codes.PROXY_AUTHENTICATION_REQUIRED:  # the index has not seen the request
+    if is_of_proxy(answer.status_code, answer.headers.raw):  # the index has not seen the request
         await answer.aclose()
         raise way_out.refusal(answer.status_code, address_of(url))
     return answer
