@@ -70,5 +70,7 @@ PRESET = Preset(
         toml_bodies={"commands": "prompt"},
         tool_names=_TOOLS,
     ),
-    project=ProjectFiles(instructions=("GEMINI.md",), read_at_start=r"GEMINI(\.\w+)?\.md|\.gemini/.*"),
+    project=ProjectFiles(
+        instructions=("GEMINI.md",), read_at_start=r"GEMINI(\.\w+)?\.md|\.gemini/.*", settings=".gemini"
+    ),
 )

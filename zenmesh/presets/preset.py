@@ -134,6 +134,7 @@ class ProjectFiles:
     commands: Sequence[str] = ()  # directories; a chat completes their names
     skills: Sequence[str] = ()
     read_at_start: str = ""  # a regular expression for paths. If one changes, the agent starts anew
+    settings: str = ""  # the directory of a project's settings, which may choose the model
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -123,6 +123,8 @@ _NO_CREDIT = re.compile(
 )
 _NO_BUDGET = re.compile(r"Budget has been exceeded|ExceededBudget:")  # LiteLLM's Anthropic API drops the type
 _NO_MODEL = re.compile(r"[\w ]+ not allowed to access model")  # of LiteLLM
+# Any other 404 may pass: a router gives it while its server restarts, and vendors for a missing part of a request.
+_OF_A_MODEL = re.compile(r"\bmodel|DeploymentNotFound", re.IGNORECASE)
 _NO_QUOTA = re.compile(r"^\* Quota exceeded for metric: \S+ limit: 0\b", re.MULTILINE)  # of Google
 _NO_HEADER = re.compile(r"anthropic-workspace-id\b|OpenAI-(Organization|Project) header")
 _TOO_OLD = re.compile(r"The \S+ model requires a newer version of ")  # of OpenAI
@@ -162,7 +164,7 @@ def upstream_error_of(status: int, error: Mapping[str, Any], headers: Mapping[st
             reason=f"the lender's model server does not have this model or API (HTTP {status})",
             retry_after_s=REPAIR_S,
             of_one_model=True,
-            never_passes=not 300 <= status < 400,  # a network's login page redirects too
+            never_passes=status >= 400 and _OF_A_MODEL.search(f"{code} {message}") is not None,
             remedy="name a model that the key may use with --model, and check --model-url and --model-api; "
             "or give the server this model, and run `zenmesh reload`",
         )

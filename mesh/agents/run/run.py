@@ -11,6 +11,7 @@ await run.finish()                        # what goes back, then RunEnded
 
 from __future__ import annotations
 
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -51,6 +52,7 @@ from zenmesh.common.old_sentences import NOTE_TAG
 from zenmesh.files.git.returned import tree_id
 from zenmesh.files.lender.untouched import Untouched
 from zenmesh.files.trees.errors import Unusable
+from zenmesh.presets import PRESETS
 
 MEASURE_S = LOOK_S  # between two measurements of an agent's files, at least
 MEASURE_SHARE = 10  # the interval is also at least this many times the duration of the last measurement
@@ -686,13 +688,21 @@ class Run:
 
     def _failed_upstream(self, ended: RunEnded, failure: UpstreamError) -> RunEnded:
         """Return the outcome after an upstream error. A model that the task may have chosen pauses no pool."""
-        order, pool = self.order, self._context.pool
         ended = replace(ended, value=None, error=failure.reason)
-        is_lenders_choice = not order.model and (pool.models or (pool.preset and order.state is None))
-        if failure.never_passes and not is_lenders_choice:
+        if failure.never_passes and self._may_have_chosen_model():
             return replace(ended, lost=False)
         ended = replace(ended, retry_after_s=failure.retry_after_s, never_passes=failure.never_passes)
         return replace(ended, lost=not failure.limit, trouble=not failure.limit, out_of_tokens=failure.limit)
+
+    def _may_have_chosen_model(self) -> bool:
+        """Unless the pool names models, the choice may be a program's, an earlier turn's or the project's."""
+        order, pool = self.order, self._context.pool
+        if order.model or pool.models:
+            return bool(order.model)
+        if not pool.preset or order.state is not None:
+            return True
+        settings = PRESETS[pool.preset].project.settings
+        return bool(settings) and os.path.lexists(self._context.workspace.task / settings)
 
     def _on_upstream_error(self, failure: UpstreamError) -> None:
         if not failure.of_task:

@@ -13,6 +13,7 @@ from tests.support.scripted_model import Raw, ScriptedModel
 
 pytestmark = [pytest.mark.long, pytest.mark.sandbox]
 
+MISSING = Raw(404, [b'{"error": {"code": "model_not_found"}}'])
 ASK = f"""{shlex.quote(sys.executable)} -S -c '
 import json, os, urllib.request
 body = json.dumps(dict(model="small", messages=[dict(role="user", content="hi")])).encode()
@@ -23,9 +24,18 @@ urllib.request.urlopen(os.environ["ZENMESH_MODEL_URL"] + "/v1/chat/completions",
 async def test_only_the_lenders_own_choice_pauses_her_pool(tmp_path):
     with ScriptedModel() as model:
         pool = shell(closed=True, model_api="openai", model_url=model.url, models=("small",))
-        model.queue.extend([Raw(404), Raw(404), Raw(302)])
+        model.queue.extend([MISSING, MISSING, Raw(302)])
         async with working(tmp_path, pool, replace(pool, type="any", models=()), sandbox=bubblewrap()) as driver:
             ends = [await driver.script(ASK, agent) for agent in ("test-1", "any-1", "test-1")]
     assert all("does not have this model" in one.error for one in ends)
     flags = [(one.lost, one.trouble, one.never_passes) for one in ends]
     assert flags == [(True, True, True), (False, False, False), (True, True, False)]
+
+
+async def test_a_projects_settings_may_have_chosen_the_model(tmp_path):
+    with ScriptedModel() as model:
+        pool = shell(closed=True, preset="codex", model_api="openai", model_url=model.url)
+        model.queue.extend([MISSING, MISSING])
+        async with working(tmp_path, pool, sandbox=bubblewrap()) as driver:
+            ends = [await driver.script(script) for script in (ASK, f"mkdir .codex; {ASK}")]
+    assert [one.never_passes for one in ends] == [True, False]

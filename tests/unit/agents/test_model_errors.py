@@ -57,6 +57,22 @@ def test_an_error_that_does_not_pass_is_known_with_and_without_litellm(wrap, sta
     assert failure.retry_after_s > PATIENCE_S
 
 
+@pytest.mark.parametrize(
+    ("error", "never_passes"),
+    [
+        ({"type": "not_found_error", "message": "model: claude-2"}, True),
+        ({"message": "models/pro is not found"}, True),
+        ({"code": "model_not_found"}, True),
+        ({"code": "DeploymentNotFound", "message": "The API deployment for this resource does not exist."}, True),
+        ({"message": "404 page not found"}, False),
+        ({"message": "No endpoints found that support image input"}, False),
+        ({"message": f"{OPENAI}Item not found.{FOOTER}"}, False),
+    ],
+)
+def test_only_a_missing_model_makes_a_404_last(error, never_passes):
+    assert judged(404, **error).never_passes == never_passes
+
+
 def test_the_quota_of_a_minute_passes():
     failure = judged(429, **quota(10, "Minute"))
     assert (failure.rate_limit, failure.retry_after_s) == (True, 8)

@@ -111,6 +111,7 @@ PRESET = Preset(
         commands=(".claude/commands",),
         skills=(".claude/skills",),
         read_at_start=r"CLAUDE(\.\w+)?\.md|\.mcp\.json|\.claude/.*",
+        settings=".claude",
     ),
     transcripts=f"{__name__}.transcripts:Claude",
 )

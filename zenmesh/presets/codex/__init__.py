@@ -110,6 +110,8 @@ PRESET = Preset(
         toml_bodies={"subagents": _SUBAGENT_TEXT},
         settings=r"openai\.ya?ml",
     ),
-    project=ProjectFiles(instructions=("AGENTS.override.md", "AGENTS.md"), read_at_start=r"\.codex/.*"),
+    project=ProjectFiles(
+        instructions=("AGENTS.override.md", "AGENTS.md"), read_at_start=r"\.codex/.*", settings=".codex"
+    ),
     transcripts=f"{__name__}.transcripts:Codex",
 )
