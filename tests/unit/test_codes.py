@@ -14,6 +14,7 @@ import pytest
 
 import zenmesh
 from frontends.cli.failures import tell
+from frontends.cli.lending import lend_change
 from frontends.cli.work.task_branches import make_branch
 from frontends.text.complaints import complaint_of
 from mesh.api import routes
@@ -146,6 +147,12 @@ def test_a_command_that_adds_words_to_an_error_keeps_its_code():
     with pytest.raises(zenmesh.OperationFailed, match=r"^task 0123abcd: no$") as raised:
         make_branch(SimpleNamespace(id="0123abcdef", branch=branch), "fix", None)
     assert raised.value.error_code == "branch_taken"
+
+
+def test_lend_warns_only_of_its_own_pool(monkeypatch):
+    warnings = [f"the pool {type_} names bbo, but no member has that name" for type_ in ("coder", "member")]
+    monkeypatch.setattr(lend_change, "ask", lambda home, operation: {"warnings": warnings})
+    assert lend_change._strangers(SimpleNamespace(path=""), SimpleNamespace(type="member")) == warnings[1:]
 
 
 def test_an_older_node_without_the_operation_is_too_old():

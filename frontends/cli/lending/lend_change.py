@@ -37,6 +37,7 @@ from mesh.protocol.work.check_io import CHECKER
 from wire.errors import ConfigError, NotRunning, UsageError, ZenmeshError
 from zenmesh.codes import Code
 from zenmesh.common.coded_rows import warnings_in
+from zenmesh.common.old_sentences import gaps_in
 from zenmesh.common.own_files import RESTART
 from zenmesh.common.version import node_too_old
 from zenmesh.images.registry import has_login
@@ -309,4 +310,4 @@ def _strangers(home: Home, pool: Pool) -> list[str]:
     """Warn of each name that means no member. A typo would lend to nobody, or to whoever takes that name."""
     status = ask(str(home.path), "status")
     of_all_pools = (warning for warning in warnings_in(status) if warning.code == Code.POOL_NAMES_NOBODY)
-    return [str(warning) for warning in of_all_pools if pool.type in warning.split()]
+    return [str(one) for one in of_all_pools if gaps_in("warning", Code.POOL_NAMES_NOBODY, one)[:1] == (pool.type,)]
