@@ -250,20 +250,16 @@ class Lending(Service):
         self._publish(now, out)
 
     def _answer(self, peer: PeerId, request: LeaseRequest, now: Instant, out: Outbox) -> LeaseGrant | LeaseRefusal:
+        if (absent := self._without_conversation(peer, request)) is not None:
+            return absent
         entitlement, refusal = self._entitlement, partial(LeaseRefusal, request.correlation)
-        if request.conversation and (
-            absent := self._lender.conversations.absent(peer, request.conversation, request.type)
-        ):
-            busy = not (absent.gone or absent.moved_to)
-            return refusal(busy=busy, reason=absent.reason, moved_to=absent.moved_to, gone=absent.gone)
         decided = entitlement.decided(peer, request, now)
         if decided is None and (why := entitlement.refusal(peer, request.type, request.budget_milli)):
             return refusal(busy=False, reason=why)
         room, longest_s = decided or (entitlement.room(peer), entitlement.longest_s(peer, request.duration_s))
         pool = self._roster.pools[request.type]
         self._calendar.set_aside(now)  # a window may have opened just now
-        booked = [] if decided else self._calendar.claimable(peer, pool.type)
-        booked = booked and booked[: max(0, entitlement.room(peer, booked=True))]
+        booked = [] if decided else self._booked(peer, pool.type)
 
         def later(*, busy: bool, reason: str, resumes_ms: int = 0) -> LeaseRefusal:
             window = self._calendar.offer(peer, pool, 1, 0, SHORTEST_MS, longest_s * 1000, now)
@@ -277,8 +273,28 @@ class Lending(Service):
         if not agents or self.draining:
             self._offers.waits(peer, request)
             return later(busy=True, reason=DRAINS if self.draining else f"all agents of type {pool.type} are busy")
+        return self._grant_all(agents[: min(request.count, MAX_GRANTED)], peer, request, longest_s, now, out)
+
+    def _without_conversation(self, peer: PeerId, request: LeaseRequest) -> LeaseRefusal | None:
+        """Return a refusal if the request names a conversation that cannot go on here now."""
+        if not request.conversation:
+            return None
+        if not (absent := self._lender.conversations.absent(peer, request.conversation, request.type)):
+            return None
+        busy = not (absent.gone or absent.moved_to)
+        return LeaseRefusal(request.correlation, busy, absent.reason, moved_to=absent.moved_to, gone=absent.gone)
+
+    def _booked(self, peer: PeerId, type_: str) -> list[Agent]:
+        """Return the agents that a borrower has booked for now, as far as she has room for them."""
+        if not (agents := self._calendar.claimable(peer, type_)):
+            return []
+        return agents[: max(0, self._entitlement.room(peer, booked=True))]
+
+    def _grant_all(
+        self, agents: list[Agent], peer: PeerId, request: LeaseRequest, longest_s: int, now: Instant, out: Outbox
+    ) -> LeaseGrant:
+        """Lend these agents. The lease of another borrower on a booked agent ends."""
         self._offers.served(peer, request.type)
-        agents = agents[: min(request.count, MAX_GRANTED)]
         for other in filter(None, [agent.loan for agent in agents]):
             self._close(other, BOOKED, now, out)
         self._context.counters["leases_granted"] += len(agents)

@@ -171,12 +171,17 @@ class Reviews(Service):
                 self._step(old, ReviewState.REPLACED, now, out, next_task=draft.task, replaced_by=new and new.id)
         if new is None:
             return result
+        self._open(new, now, out)
+        return replace(result, proposal=new.proposal(result))
+
+    def _open(self, new: Review, now: Instant, out: Outbox) -> None:
+        """Store a new review, and tell the owner."""
+        draft = new.draft
         REVIEWS.step(new.id.hex(), None, new.state, out, task=draft.task, borrower=new.swarm)
         self._drafts.reviewed(draft.key, True, "", now, out)
         self._save(new, out)
         self._expire(now, out)
         out.add(Instruct(order=NotifyReview(type=draft.type, review=msgspec.json.encode(new.row(with_diff=False)))))
-        return replace(result, proposal=new.proposal(result))
 
     def _new(self, draft: Draft, change: Change, files: bytes, result: TaskResult, now: Instant) -> Review:
         wall_ms, pool = self._context.wall_ms(now), self._roster.pools.get(draft.type)
