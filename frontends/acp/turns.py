@@ -15,6 +15,7 @@ from frontends.acp.events import TurnView
 from mesh.protocol.spending import dollars, micro_usd
 from zenmesh import Task, ZenmeshError
 from zenmesh.client.async_client import in_thread
+from zenmesh.client.session import session_of
 from zenmesh.client.task import ENDED
 
 if TYPE_CHECKING:
@@ -89,7 +90,7 @@ class Turns:
         if any(self._usd.values()):
             with suppress(ZenmeshError):
                 found = await in_thread(
-                    lambda: turn._session.retry("conversation/show", {"conversation": turn.id, "results": False})
+                    lambda: session_of(turn).retry("conversation/show", {"conversation": turn.id, "results": False})
                 )
                 for earlier in found["turns"]:
                     if earlier["id"] in self._usd:

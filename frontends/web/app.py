@@ -39,6 +39,8 @@ from mesh.api.routes import PREFIX, answer
 from mesh.api.server import Limits
 from mesh.protocol.commands import Failure, FailureKind
 from zenmesh import Client
+from zenmesh.client.session import session_of
+from zenmesh.client.task import check_next_turn
 from zenmesh.common.settings import offered_by
 from zenmesh.conversation.settings import restricted_request
 from zenmesh.errors import UsageError, ZenmeshError, code_of
@@ -190,7 +192,7 @@ def _restricted(node: Client, body: bytes) -> bytes:
         fields = msgspec.json.decode(body, type=dict[str, object])
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         return body  # the node says what is wrong with the request
-    bound = restricted_request(node._session, fields)
+    bound = restricted_request(session_of(node), fields)
     return body if bound == fields else msgspec.json.encode(bound)
 
 
@@ -200,7 +202,7 @@ def _check_next_turn(node: Client, body: bytes) -> None:
         task = node.task(json.loads(body)["task"])
     except (ValueError, RecursionError, LookupError, TypeError, UsageError):
         return  # the node says what is wrong with the request
-    task._check_next_turn()
+    check_next_turn(task)
 
 
 async def _body(request: Request) -> bytes:

@@ -11,6 +11,7 @@ import msgspec
 from frontends.web.colours import Line, coloured_files
 from wire.text import clean
 from zenmesh import Client
+from zenmesh.client.session import session_of
 from zenmesh.client.submission import work_of
 from zenmesh.codes import without_label
 from zenmesh.errors import UsageError
@@ -107,7 +108,7 @@ def review_diff(node: Client, body: bytes) -> ReviewDiff:
     """Answer `review/diff`. Blocks. Raises ZenmeshError."""
     request, warnings = _decode(body, GetReviewDiff, f'{OF_REVIEW} takes {{"review": ID}}'), list[str]()
     review = node.review(request.review)
-    if (proposal := Proposal.of_review(review, node._session.chunks(), warnings.append)) is None:
+    if (proposal := Proposal.of_review(review, session_of(node).chunks(), warnings.append)) is None:
         kept = readable((review["diff"] or "").encode())
         return {"diff": kept, "truncated": review["diff_cut"], "warnings": [], "commits": [], "paths": []}
     if len(patch := proposal.diff(MAX_DIFF + 1)) > MAX_DIFF:
@@ -120,7 +121,7 @@ def review_files(node: Client, body: bytes) -> ReviewFiles:
     """Answer `review/files`. Blocks. Raises ZenmeshError."""
     request = _decode(body, GetReviewFiles, 'review/files takes {"review": ID, "paths": [[OLD, NEW]]}')
     review = {**node.review(request.review), "commit_count": 0}
-    if (proposal := Proposal.of_review(review, node._session.chunks(), lambda _: None)) is None:
+    if (proposal := Proposal.of_review(review, session_of(node).chunks(), lambda _: None)) is None:
         raise UsageError("this review is decided, and its files are no longer kept")
     texts, edits = [], proposal.edits
     for old, new in (map(bytes.fromhex, pair) for pair in request.paths):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import subprocess
 import sys
 import tomllib
@@ -27,6 +28,19 @@ def test_every_package_but_the_interpreters_is_kept_from_trio() -> None:
     trio = next(contract for contract in CONTRACTS if contract["name"].startswith("trio"))
     everyone = {part.strip() for layer in CONTRACTS[0]["layers"] for part in layer.split("|")}
     assert set(trio["source_modules"]) == everyone - set(INTERPRETERS)
+
+
+def test_no_front_end_reaches_a_private_attribute_of_zenmesh() -> None:
+    """The import contract sees only modules."""
+
+    def private(*folders: str) -> set[str]:
+        sources = (source for source in modules(*folders) if source.path != "frontends/_earlier.py")
+        nodes = (node for source in sources for node in ast.walk(source.tree))
+        return {ast.unparse(one) for one in nodes if isinstance(one, ast.Attribute) and one.attr.startswith("_")}
+
+    own = {name.removeprefix("self.") for name in private("zenmesh/client", "zenmesh/conversation", "zenmesh/plans")}
+    reached = (name.rpartition(".") for name in private("frontends"))
+    assert [(owner, name) for owner, _, name in reached if owner != "self" and name in own and name[1] != "_"] == []
 
 
 def test_no_modules_import_each_other_in_a_cycle() -> None:

@@ -6,7 +6,7 @@ import json
 import re
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar
 
 from zenmesh.client.transport import Transport
 from zenmesh.codes import Code, Coded, coded
@@ -118,6 +118,16 @@ class Session:
                 if outage is None or not outage.left_s:
                     raise
                 deadline.pause(_RETRY_S)
+
+
+class _HasSession(Protocol):
+    @property
+    def _session(self) -> Session: ...
+
+
+def session_of(owner: _HasSession) -> Session:
+    """Return the session of a client, a task or a plan. Front ends need it, and their users must not see it."""
+    return owner._session
 
 
 def given(**fields: object) -> dict[str, object]:

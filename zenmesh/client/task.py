@@ -600,3 +600,8 @@ def _value_of(output: bytes) -> Any:
 def _lenders(info: TaskInfo) -> list[str]:
     """Return the swarms that have had the task, in the order of their first attempts."""
     return list(dict.fromkeys(attempt["swarm"] for attempt in info.get("attempts", ())))
+
+
+def check_next_turn(task: Task) -> None:
+    """Raise Rejected as `Task.say` does, for a front end that passes words on by itself."""
+    task._check_next_turn()

@@ -444,3 +444,13 @@ class Conversation:
     @property
     def _directory(self) -> StrPath | None:
         return self.options.get("repo") or self.options.get("dir")
+
+
+def check_ended(conversation: Conversation, why: str) -> None:
+    """Raise as `Conversation.commit` does while a turn runs, for a front end."""
+    conversation._check_ended(why)
+
+
+def tell_taken_away(conversation: Conversation, work: Task) -> None:
+    """Warn as `Conversation.apply` does, for a front end that writes the files by itself."""
+    conversation._tell_taken_away(work)

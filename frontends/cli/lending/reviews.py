@@ -14,7 +14,7 @@ from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import pull_requests as pulls
 from frontends.cli.work.task_changes import show_patch
 from zenmesh import UsageError
-from zenmesh.client.session import given
+from zenmesh.client.session import given, session_of
 from zenmesh.client.target import is_home
 from zenmesh.codes import Code
 from zenmesh.common.coded_rows import warning_fields, warnings_in
@@ -55,7 +55,7 @@ def show(
         raise UsageError("--commits goes with neither --patch nor --json")
     node, notes = node_of(home, credentials), list[str]()
     row = node.call("review/show", {"review": review})
-    proposal = Proposal.of_review(row, node._session.chunks(), notes.append)
+    proposal = Proposal.of_review(row, session_of(node).chunks(), notes.append)
     notes += proposal.unreadable() if proposal else []
     row |= warning_fields(dict.fromkeys([*warnings_in(row), *notes]))  # an older node has stored none
     row["commits"] = [commit.message for commit in proposal.commits] if proposal else []

@@ -24,7 +24,7 @@ from frontends.cli.work.task_progress import Bar, follow
 from frontends.cli.work.tasks import SILENT_S
 from wire.errors import FailureKind
 from zenmesh import Client, NotRunning, Task, UsageError
-from zenmesh.client.session import given
+from zenmesh.client.session import given, session_of
 from zenmesh.common.checker import CHECKER
 from zenmesh.common.settings import TaskOptions
 from zenmesh.conversation.offers import STARTING_S, offline_members
@@ -101,7 +101,7 @@ def check(
         node = node_of(home, credentials, bar.transfer)
         options: TaskOptions = {"repo": top, "setup": setup, "check": command, "to": to or (), "history": history}
         type_ = type_ or (_type_at(node, to) if to else CHECKER)
-        task = submit_trial(node._session, type_, f"check {top.resolve().name}", options)
+        task = submit_trial(session_of(node), type_, f"check {top.resolve().name}", options)
     try:
         follow(task, as_json, SILENT_S)
     except KeyboardInterrupt:

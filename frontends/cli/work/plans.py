@@ -28,6 +28,7 @@ from frontends.text.costs import usd_text
 from frontends.text.times import ago
 from wire.errors import FailureKind, UsageError
 from zenmesh import NotRunning, Plan
+from zenmesh.client.session import session_of
 from zenmesh.client.submission import several
 from zenmesh.codes import Code
 from zenmesh.common.coded_rows import field_code
@@ -98,7 +99,7 @@ def status(
 
     plan = node_of(home, credentials).plan(_name_of(name))
     hand_over(plan.info, as_json, _show_with_advice)
-    warn_of_open_steps(plan._session, plan.info)
+    warn_of_open_steps(session_of(plan), plan.info)
 
 
 def list_(home: NodeOption = None, credentials: CredentialsOption = None, as_json: JsonOption = False) -> None:

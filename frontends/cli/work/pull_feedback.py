@@ -115,6 +115,7 @@ def fix(
     """
     from frontends.cli.first_steps.chat import begin
     from frontends.cli.work.tasks import deliver
+    from zenmesh.conversation.conversation import check_ended
     from zenmesh.conversation.feedback import has_uncommitted_work, look, words_for
 
     if apply and pr:
@@ -124,7 +125,7 @@ def fix(
     wishes = _wishes(type_, TaskOptions(max_usd=max_usd, checks="changes"), no_settings)
     conversation = _conversation(node, wishes, id_)
     if conversation.id is not None:
-        conversation._check_ended("it cannot take more work")
+        check_ended(conversation, "it cannot take more work")
     found = look(conversation, again=again, prompts=_has_terminal())
     _show(found, warn)
 
@@ -168,7 +169,7 @@ class _CommittingPublisher(pulls.Publisher):
         from zenmesh.conversation.drafts import Drafts
         from zenmesh.conversation.pulls.own_branch import OwnBranch
 
-        with pulls._explained("The work is kept. In `zenmesh chat --continue`, /pr"):
+        with pulls.explained("The work is kept. In `zenmesh chat --continue`, /pr"):
             branch = self.conversation.commit()
             (saved,) = self._publish([OwnBranch(task, Drafts(task), self.wishes).pull])
         return {"branch": branch_row(branch), "pull_request": saved}

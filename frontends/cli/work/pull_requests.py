@@ -71,7 +71,7 @@ class Publisher:
         if repo is None and turn is None:
             raise UsageError("--pr needs a repository: add --repo DIR")
         wishes = Wishes(None, self.wishes.base, self.wishes.prompts) if may_exist else self.wishes
-        with _explained():
+        with explained():
             to = sources.task_destination(turn, optional_path(repo), wishes)
             sources.local_name(to)
         if not may_exist:
@@ -84,7 +84,7 @@ class Publisher:
         from zenmesh.conversation.pulls import sources
         from zenmesh.conversation.pulls.pull import NothingNew, Pull
 
-        with _explained(f"`zenmesh task apply {task.id[:8]} --pr`"):
+        with explained(f"`zenmesh task apply {task.id[:8]} --pr`"):
             to = sources.task_destination(task, optional_path(repo), self.wishes)
             branch, work = sources.task_work(task, to, optional_path(repo), source, include)
             try:
@@ -107,7 +107,7 @@ class Publisher:
             raise UsageError("--pr needs a step with a repo. The owner of a project opens her own pull request")
         ended = []
         for place in places:
-            with _explained(place=place):
+            with explained(place=place):
                 try:
                     warn(f"a pull request will go {sources.plan_destination(file, place, None, self.wishes)}")
                 except Ended as error:
@@ -127,7 +127,7 @@ class Publisher:
         from zenmesh.conversation.pulls.pull import Pull
 
         pulls, links = dict[str, Pull](), list[str]()
-        with _explained(f"`zenmesh plan run {file.path} --keep-base --pr`"):
+        with explained(f"`zenmesh plan run {file.path} --keep-base --pr`"):
             for one in sources.plan_works(plan, file, branches, self.wishes):
                 if isinstance(one, Ended):
                     warn(str(one))
@@ -140,14 +140,14 @@ class Publisher:
     def check_review(self, review: Result, base: str) -> None:
         from zenmesh.conversation.pulls import sources
 
-        with _explained():
+        with explained():
             sources.review_destination(cast("Review", review), base, self.wishes)
 
     def review(self, review: Result, base: str) -> PullRequest:
         from zenmesh.conversation.pulls import sources
         from zenmesh.conversation.pulls.pull import Pull
 
-        with _explained(f"The review stays accepted. `zenmesh review accept {review['id'][:8]} --pr`"):
+        with explained(f"The review stays accepted. `zenmesh review accept {review['id'][:8]} --pr`"):
             to = sources.review_destination(cast("Review", review), base, self.wishes)
             return self._publish([Pull(to, sources.review_work(cast("Review", review), to))])[0]
 
@@ -192,7 +192,7 @@ def _agrees() -> bool:
 
 
 @contextmanager
-def _explained(again: str = "", place: Path | None = None) -> Iterator[None]:
+def explained(again: str = "", place: Path | None = None) -> Iterator[None]:
     """Add the repository to an error, or the command that goes on without new work."""
     from zenmesh.conversation.pulls.destination import Ended
 

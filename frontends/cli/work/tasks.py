@@ -34,7 +34,7 @@ from wire.errors import FailureKind
 from wire.text import counted, dump_json
 from zenmesh import Client, NotRunning, Task, TaskOptions, UsageError
 from zenmesh.client.batch import MAX_KEY
-from zenmesh.client.session import given
+from zenmesh.client.session import given, session_of
 from zenmesh.client.submission import text_bytes
 from zenmesh.common.settings import Derived
 from zenmesh.conversation.listing import turn_to_continue
@@ -148,7 +148,7 @@ def submit(
     sent = options["repo"] or options["dir"]
     with ExitStack() as opened, Bar() as bar:
         node = node_of(home, credentials, bar.transfer, restricted=not no_settings)
-        before = None if continues is None else turn_to_continue(node._session, continues, sent, key)
+        before = None if continues is None else turn_to_continue(session_of(node), continues, sent, key)
         if before is not None and takes_files:
             check_own_files(before)
         if apply and not (sent or (before and before.info.get("sent_files"))):
