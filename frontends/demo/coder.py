@@ -1,19 +1,24 @@
 """The coding agent of the demo. It speaks the Agent Client Protocol, and follows a script in place of a model.
 
-Its commands, edits and commits are real. Its history is a file in its home, as with other coding agents. It runs in
-the closed sandbox, so it imports only the standard library.
+Its commands, edits, commits and questions are real. Its history is a file in its home, as with other coding agents.
+It runs in the closed sandbox, so it imports only the standard library.
 """
 
 from __future__ import annotations
 
+import http.client
 import json
 import os
+import re
 import select
 import subprocess
 import sys
 import time
 import uuid
+from contextlib import closing
 from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
 
 SESSION = "demo"
 HISTORY = Path.home() / "requests"
@@ -23,11 +28,18 @@ WAIT_S = 300  # the longest wait for the move. Then the agent goes on where it i
 WAITING = "Wait for the demo to move me"
 GREETING = "I am scripted: no model is behind me. My edits and commands are real."
 MOVED = "I go on from my checkpoint: my edit of cart.py came along."
+PROJECT = "alice/pricing"
+QUESTION = "How is a discount taken off a total?"
+RULES = "RULES.md"  # the file of that project which has the answer
+ASKS = 5  # a call returns after 40 s, and the same words then wait for the same answer
+CAPABILITIES = {"loadSession": True, "mcpCapabilities": {"http": True}}
 
 # Each edit has a file, its old text and its new text.
 ADD_PRICES = ("cart.py", "max(prices) * (100 - percent_off) // 100", "sum(prices)")
 KEEP_DISCOUNT = ("cart.py", "sum(prices)", "sum(prices) * (100 - percent_off) // 100")
 TEST_EMPTY_LIST = ("test_cart.py", "CASES = [\n", "CASES = [\n    ([], 0, 0),\n")
+
+_servers: list[dict[str, Any]] = []  # the session's MCP servers: that of zenmesh, if the turn has tools
 
 
 class _Cancelled(Exception):
@@ -45,10 +57,9 @@ def answer(prompt: str) -> None:
     elif client := next((name for name in CLIENTS if Path(name).exists()), None):
         _change_client(client)
     elif "do not weaken the check" in request:
-        _say("The check is red, because I dropped the discount.")
-        _edit(*KEEP_DISCOUNT)
-        _run("git commit -qam 'Keep the discount'")
-        _say("total() adds the prices, and takes off the discount.")
+        _keep_discount()
+    elif request == QUESTION:
+        _say(Path(RULES).read_text().splitlines()[-1])
     elif "failing test" in request:
         _fix_total(resumed=request in earlier)
     elif "empty list" in request and earlier:
@@ -73,6 +84,19 @@ def _fix_total(*, resumed: bool) -> None:
             raise _Cancelled
     _run("git commit -qam 'Add the prices'")
     _say("total() took the highest price. Now it adds them.")
+
+
+def _keep_discount() -> None:
+    for _ in range(ASKS):
+        if formula := re.search("`(.+// 100)`", _use_tool("ask", project=PROJECT, question=QUESTION)):
+            break
+    else:
+        _say(f"{PROJECT} has not told me the formula.")
+        return
+    _say("The check is red, because I dropped the discount. I take its formula from the answer.")
+    _edit("cart.py", "sum(prices)", f"sum(prices) * {formula[1]}")
+    _run("git commit -qam 'Keep the discount'")
+    _say("total() adds the prices, and takes off the discount.")
 
 
 def _change_service() -> None:
@@ -132,6 +156,16 @@ def _run(command: str) -> None:
     _update("tool_call_update", toolCallId=call, status=status, rawOutput=ran.stdout + ran.stderr)
 
 
+def _use_tool(name: str, **arguments: str) -> str:
+    """Call a tool of zenmesh, and return its text. Its server needs no handshake."""
+    (server,) = _servers
+    url, headers = urlsplit(server["url"]), {header["name"]: header["value"] for header in server["headers"]}
+    call = {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": name, "arguments": arguments}}
+    with closing(http.client.HTTPConnection(url.netloc)) as connection:
+        connection.request("POST", url.path, json.dumps(call), headers)
+        return str(json.load(connection.getresponse())["result"]["content"][0]["text"])
+
+
 def _begin(kind: str, title: str) -> str:
     call = uuid.uuid4().hex
     _update("tool_call", toolCallId=call, kind=kind, title=title, status="in_progress")
@@ -152,8 +186,9 @@ def main() -> None:
     for call in map(json.loads, sys.stdin):
         match call["method"]:
             case "initialize":
-                _send(id=call["id"], result={"protocolVersion": 1, "agentCapabilities": {"loadSession": True}})
+                _send(id=call["id"], result={"protocolVersion": 1, "agentCapabilities": CAPABILITIES})
             case "session/new" | "session/load":
+                _servers[:] = call["params"]["mcpServers"]
                 _send(id=call["id"], result={"sessionId": SESSION})
             case "session/prompt":
                 try:

@@ -1,6 +1,7 @@
-"""The demo's main job: a lent agent fixes a failing test, moves to another lender, and outlives that lender.
+"""The demo's main job: a lent agent fixes a failing test, moves, asks another project, and outlives its lender.
 
-The steps are the same on every machine. Only the agent and a few options depend on what is installed.
+The agent and a few options depend on what is installed. Without a sandbox nobody can offer a project, so the agent
+asks none. The other steps are the same on every machine.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ _IN_SANDBOX = _Variant(
     agent="a scripted coding agent, in a closed sandbox. `--preset claude` lends Claude Code",
     lend=f"--count 1 {SCRIPTED}",  # the story moves coder-1
     # No branch yet: after a move, the lender cannot name the files that it has checked.
-    first=f'--repo . --history --check "{shop.CHECK}" --wait',
+    first=f'--repo . --history --check "{shop.CHECK}" --ask {coder.PROJECT} --wait',
     second="--continue {} --branch fix",
     survives="the agent's history and commits",
 )
@@ -65,6 +66,8 @@ def play(story: Story, swarms: list[Swarm]) -> None:
     variant = _choose_variant(story)
     with story.step(f"{first.name} lends {variant.agent}"):
         _lend(story, variant, first, bob)
+    if variant is _IN_SANDBOX:
+        _offer_project(story, swarms[1], bob)
     with story.step("bob has a project with a failing test"):
         make_project(bob, ".", shop.FILES, "Add the cart")
         story.type(bob, shop.CHECK, status=1)
@@ -76,7 +79,7 @@ def play(story: Story, swarms: list[Swarm]) -> None:
     with story.step(f"the work goes on at {first.name}'s, with {variant.survives}"):
         for line in variant.between:
             story.type(bob, line)
-        options = variant.second.format(bob.call("task/list", limit=1)["tasks"][0]["id"][:8])
+        options = variant.second.format(bob.call("task/list")["tasks"][0]["id"][:8])
         story.type(bob, f'zenmesh task submit --text "now add a test for the empty list" {options}')
     with story.step(f"{second.name} starts her node again"):
         second.start()
@@ -91,6 +94,7 @@ def _choose_variant(story: Story) -> _Variant:
     with story.step(f"no coding agent can run here: {'; '.join(lacks)}"):
         story.say("So the demo's own script plays the agent, and it works only on the demo's own files.")
         story.say("Real coding agents never run without a closed sandbox.")
+        story.say("The demo leaves out the agent's question to another project, which needs the sandbox too.")
     return _WITHOUT_SANDBOX if shutil.which("git") else _WITHOUT_GIT
 
 
@@ -101,6 +105,14 @@ def _lend(story: Story, variant: _Variant, lender: Swarm, bob: Swarm) -> None:
 
     story.type(lender, f"zenmesh lend coder --to bob {variant.lend}", quiet=True)
     until(is_free, f"{lender.name}'s agent is free")  # a task waits for an agent's start, but a move fails
+
+
+def _offer_project(story: Story, alice: Swarm, bob: Swarm) -> None:
+    with story.step("alice also offers a project of her own, so that bob's agents can ask it"):
+        make_project(alice, "../pricing", shop.PRICING, "Add the rules")
+        own = '--works-on ../pricing --about "the rules for prices"'
+        story.type(alice, f"zenmesh lend pricing-dev --to bob {own} --count 1 {SCRIPTED}", quiet=True)
+        until(lambda: bob.ask("agents").get("projects"), "the project is offered")
 
 
 def _fix_and_move(story: Story, variant: _Variant, bob: Swarm, first: Swarm, second: Swarm) -> None:

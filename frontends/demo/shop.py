@@ -1,4 +1,4 @@
-"""The repository of the demo: a shopping cart with a bug, and its test."""
+"""The repositories of the demo: a shopping cart with a bug and its test, and the project that its agent asks."""
 
 from __future__ import annotations
 
@@ -22,5 +22,12 @@ for prices, percent_off, expected in CASES:
     if (got := total(prices, percent_off)) != expected:
         sys.exit(f"FAIL: total({prices}, {percent_off}) is {got}, not {expected}")
 print(f"{len(CASES)} tests pass")
+""",
+}
+PRICING = {
+    "RULES.md": """\
+# Rules for prices
+
+Multiply the total by `(100 - percent_off) // 100`. That rounds down to whole cents.
 """,
 }

@@ -53,7 +53,7 @@ def assert_in_order(told: str, *parts: str) -> None:
 
 @pytest.mark.smoke
 @pytest.mark.sandbox
-def test_a_coding_agent_moves_outlives_its_lender_and_returns_a_branch(surroundings: dict[str, str]) -> None:
+def test_a_coding_agent_moves_asks_outlives_its_lender_and_returns_a_branch(surroundings: dict[str, str]) -> None:
     told = zenmesh("demo", env=surroundings, patience_s=PATIENCE_S).out
     assert_in_order(
         told,
@@ -61,6 +61,10 @@ def test_a_coding_agent_moves_outlives_its_lender_and_returns_a_branch(surroundi
         "in a closed sandbox",
         *MOVE,
         f"the check failed, and goes back to the agent (1 of 2): {RED}",
+        "Question to alice/pricing",
+        "How is a discount taken off a total?",
+        "Answer of alice/pricing (commit ",
+        "rounds down to whole cents",
         "its check passed",
         "carol$ kill -9",
         'It begins with "make the failing test pass"',
@@ -84,6 +88,7 @@ def test_without_a_sandbox_its_own_script_plays_the_same_story(surroundings: dic
         *FEDERATION,
         "bubblewrap does not run here: No permissions",
         "the demo's own script plays the agent",
+        "leaves out the agent's question",
         *MOVE,
         RED,
         "2 tests pass",
