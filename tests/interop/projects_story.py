@@ -97,7 +97,7 @@ class Story(ExitStack):
             use("request_change", project="alice/api", request=REQUEST),
             Say("The API has no currency. I go on when Alice has decided."),
         )
-        self.chat = self.enter_context(Terminal(self.bob, self.shop, *CHAT, PROMPT, columns=102, lines=100))
+        self.chat = self.enter_context(Terminal(self.bob, self.shop, *CHAT, PROMPT, columns=104, lines=100))
         self.chat.shows("May the agent request this change")
         self.before_yes = self.alice.call("lent/list")
         self.chat.enter("y")
