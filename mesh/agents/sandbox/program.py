@@ -34,7 +34,8 @@ from mesh.agents.sandbox.packages import index_variables, install_variables, ins
 from mesh.agents.sandbox.processes import Program, obstacle
 from mesh.agents.sandbox.sandbox import Isolation, Mount, Sandbox, is_below, read_only
 from mesh.agents.sandbox.seccomp import closed_filter
-from mesh.agents.sandbox.settings import settings_variables
+from mesh.agents.sandbox.settings import DIRECTORY as SETTINGS_DIR
+from mesh.agents.sandbox.settings import YARNRC, settings_variables
 from mesh.agents.sandbox.system import SYSTEM, closed_path
 from mesh.agents.sandbox.tools import ToolMounts, activation_scripts, needs_of
 from mesh.agents.workspaces.workspace import Retention, Workspace
@@ -245,6 +246,8 @@ class Setup:
                 directories = {Path(path).parent for path in PRESETS[name].settings}
                 shown += [Mount(self.shared / "presets" / name / one.relative_to("/"), one) for one in directories]
             links = {link: to for link, to in self._links.items() if not is_below(link, self._readable)}
+            if not is_below(YARNRC, self._readable):
+                links[YARNRC] = Path(GATEWAY_DIR, SETTINGS_DIR, YARNRC.name)
             shown += [Mount(to, link, link=True) for link, to in links.items() if self.image is None]
         else:
             shown = read_only([space.sockets, self.shared / "python", _PACKAGE])

@@ -1,6 +1,6 @@
-"""Writes the settings that uv, pip, npm and git would find in a user's home, as those of the sandbox's system.
+"""Writes the settings that package managers and git would find in a user's home, as those of the sandbox's system.
 
-The project's own files therefore win over them. They come from three places:
+The project's own files therefore win over them, except for a `.yarnrc`. They come from three places:
 
 - A lock file shows the settings with which it was made. Teams keep those in each member's home. Without them,
   one `uv add` moves every package to the public index.
@@ -14,7 +14,7 @@ import json
 import os
 import re
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain
 from pathlib import Path
@@ -27,6 +27,7 @@ from mesh.protocol.agent_io import Pool
 from zenmesh.files.trees.disk import READ, opened, parent_of
 
 DIRECTORY = "settings"  # beside the sockets, where the agent cannot write
+YARNRC = Path("/etc/yarnrc")  # a link to the file of that name: each variable of Yarn 1 is an error for Yarn 2
 MAX_BYTES = 32 << 20  # that are read of a file
 MAX_LOCKS = 16  # of one kind
 MAX_PROJECTS = 100  # in one workspace of uv
@@ -42,7 +43,7 @@ _UV_NAMES = {  # of an option in a lock file, and in uv.toml. A later one replac
     "exclude-newer": "exclude-newer",
     "exclude-newer-span": "exclude-newer",
 }
-_TARBALL = re.compile(rf'"resolved": "({_URL}?/)(?:(@[\w.-]+)/)?[\w.-]+/-/', re.ASCII)
+_TARBALL = re.compile(rf'resolved(?:":)? "({_URL}?/)(?:(@[\w.-]+)/)?[\w.-]+/-/', re.ASCII)
 
 
 def settings_variables(beside: str) -> dict[str, str]:
@@ -61,6 +62,7 @@ def write_settings(sockets: Path, task: Path, paths: Collection[bytes], pool: Po
         "uv/uv.toml": _uv(task, paths),
         "pip/pip.conf": _pip(pool.allow_hosts),
         "npmrc": _npm(task, paths, pool),
+        YARNRC.name: _yarn(task, paths, pool),
         "gitconfig": _git(pool.allow_hosts),
     }
     for name, lines in texts.items():
@@ -94,15 +96,27 @@ def _pip(hosts: Collection[str]) -> Iterator[str]:
 
 def _npm(task: Path, paths: Collection[bytes], pool: Pool) -> Iterator[str]:
     settings = {name: hidden(url) for name, url in scoped_indexes().items() if allows_url(url, pool.allow_hosts)}
+    settings |= _registries(_texts(task, paths, (b"npm-shrinkwrap.json", b"package-lock.json"), MAX_LOCKS), pool)
+    return (f"{name}={url}" for name, url in settings.items())
+
+
+def _yarn(task: Path, paths: Collection[bytes], pool: Pool) -> Iterator[str]:
+    """Yarn 1 takes only options from the system's file, so one of them names the file again."""
+    if settings := _registries(_texts(task, paths, (b"yarn.lock",), MAX_LOCKS), pool):
+        yield f'--use-yarnrc "{YARNRC}"'
+        yield from (f'"{name}" "{url}"' for name, url in settings.items())
+
+
+def _registries(locks: Iterable[str], pool: Pool) -> dict[str, str]:
+    """Return npm's settings for the private registries in these lock files."""
     locked: dict[str, str] = {}
-    for lock in _texts(task, paths, (b"npm-shrinkwrap.json", b"package-lock.json"), MAX_LOCKS):
+    for lock in locks:
         for (url, scope), _ in Counter(_TARBALL.findall(lock)).most_common():
             locked.setdefault(f"{scope}:registry" if scope else "registry", url)
     mirror = mirrors_in(pool.indexes).get("npm", "").rstrip("/") + "/"
     if mirror in locked.values():  # the project may have had only packages with a scope so far
         locked.setdefault("registry", mirror)
-    settings |= {name: url for name, url in locked.items() if not _is_public("npm", url)}
-    return (f"{name}={url}" for name, url in settings.items())
+    return {name: url for name, url in locked.items() if not _is_public("npm", url)}
 
 
 def _git(hosts: Collection[str]) -> Iterator[str]:

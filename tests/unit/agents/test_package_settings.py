@@ -85,6 +85,17 @@ def test_npm_gets_the_registries_of_the_lock_file_and_the_lenders_allowed_scopes
     }
 
 
+def test_yarn_1_gets_the_private_registries_of_its_lock_file(written):
+    tarballs = "https://m.test/npm/x/-/x-1.tgz", "https://s.test/@c/y/-/y-1.tgz", f"https://{NPM}/@d/z/-/z-1.tgz"
+    entries = [f'x@1:\n  resolved "{url}#0a1b"\n' for url in tarballs]
+    assert written("yarnrc", {"yarn.lock": "".join(entries)}).splitlines() == [
+        '--use-yarnrc "/etc/yarnrc"',
+        '"registry" "https://m.test/npm/"',
+        '"@c:registry" "https://s.test/"',
+    ]
+    assert not written("yarnrc", {"yarn.lock": entries[2]})
+
+
 @pytest.mark.parametrize("url", ["git@git.test:a/b", "ssh://git@git.test/a/b"])
 def test_git_fetches_an_address_of_ssh_with_https(written, tmp_path, url):
     written("gitconfig", {}, ["git.test"])
