@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from frontends.cli.work.pull_requests import Publisher, _explained
+from frontends.cli.work.pull_requests import Publisher, explained
 from tests.support.git_talk import Talk
 from tests.support.trees import repository, sh
 from zenmesh import OperationFailed, UsageError
@@ -137,7 +137,7 @@ def test_a_closed_pull_request_takes_no_more_work_but_an_old_one_of_that_name_do
     (tmp_path / "forge.json").write_text(json.dumps(closed))
     assert publish([prepared(repo, "echo 1 >> a")])[0]["opened"]
     (tmp_path / "forge.json").write_text(json.dumps(closed))
-    with pytest.raises(UsageError, match=r"is closed.* with --branch NAME$"), _explained():
+    with pytest.raises(UsageError, match=r"is closed.* with --branch NAME$"), explained():
         destination(repo)
 
 
