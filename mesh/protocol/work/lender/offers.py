@@ -52,6 +52,8 @@ class OwnOffers:
         # by type: the waiting peers that were told since the last grant
         self._invited: dict[str, dict[PeerId, None]] = {}
         self._passed_over: Counter[tuple[PeerId, str]] = Counter()
+        self._described: dict[str, Pool] = {}
+        self._descriptions: dict[str, Offer] = {}  # of those pools
 
     def of(self, peer: PeerId, now: Instant) -> AgentOffers:
         """The pools that `peer` may borrow from."""
@@ -94,28 +96,23 @@ class OwnOffers:
     def _offer(self, peer: PeerId, pool: Pool, now: Instant) -> Offer:
         agents = [] if self._availability.draining else self._roster.of_type(pool.type)
         pause = self._availability.pause(peer, pool, now)
-        room = LISTINGS_BYTES // (4 * max(1, len(self._roster.pools)))
-        return Offer(
-            type=pool.type,
+        return replace(
+            self._description(pool),
             total=len(agents),
             free=0 if pause else sum(agent.free for agent in agents),
             cost_milli=self._entitlement.cost_milli(peer, pool),
-            max_duration_s=pool.max_duration_s,
-            tags=pool.tags,
             paused=pause.reason if pause else "",
             resumes_ms=pause.resumes_ms if pause else 0,
-            coding_agent=pool.coding_agent,
-            hosts=_listing(pool.allow_hosts, room) if pool.confined else ("*",),
-            tools=_listing([tool.rpartition("/")[2] for tool in pool.tools], room),
-            abilities=abilities_of(pool),
-            models=_listing(models_of(pool), room),
-            efforts=efforts_of(pool),
-            about=clipped(pool.about[:MAX_ABOUT], ABOUT_BYTES // max(1, len(self._roster.pools))),
-            works_on=bool(pool.works_on),
-            images=_listing(pool.images, room),
-            project=pool.project,
             commit=self._roster.commit_of(pool),
         )
+
+    def _description(self, pool: Pool) -> Offer:
+        """Return what only the configuration changes in an offer. Each grant needs it once for each member."""
+        pools = self._roster.pools
+        if pools is not self._described:  # the roster makes a new table for each configuration
+            self._described = pools
+            self._descriptions = {type_: _describe(one, len(pools)) for type_, one in pools.items()}
+        return self._descriptions[pool.type]
 
     def _waiters(self, type_: str) -> list[PeerId]:
         return [peer for peer, types in self._waiting.items() if type_ in types]
@@ -153,6 +150,29 @@ def unmet_by(pool: Pool, order: TaskOrder) -> str:
     lack = order.choices.unmet(abilities_of(pool), models_of(pool), efforts_of(pool)) if order.choices else ""
     lack = lack or lack_of(pool.images, order.image, pool.type)
     return lack and f"its agent of type {pool.type} {lack}"
+
+
+def _describe(pool: Pool, pools: int) -> Offer:
+    """Return the offer of a pool without agents or a price. It shares the room of a message with all `pools`."""
+    room = LISTINGS_BYTES // (4 * pools)
+    return Offer(
+        type=pool.type,
+        total=0,
+        free=0,
+        cost_milli=0,
+        max_duration_s=pool.max_duration_s,
+        tags=pool.tags,
+        coding_agent=pool.coding_agent,
+        hosts=_listing(pool.allow_hosts, room) if pool.confined else ("*",),
+        tools=_listing([tool.rpartition("/")[2] for tool in pool.tools], room),
+        abilities=abilities_of(pool),
+        models=_listing(models_of(pool), room),
+        efforts=efforts_of(pool),
+        about=clipped(pool.about[:MAX_ABOUT], ABOUT_BYTES // pools),
+        works_on=bool(pool.works_on),
+        images=_listing(pool.images, room),
+        project=pool.project,
+    )
 
 
 def _listing(names: Sequence[str], room: int) -> tuple[str, ...]:
