@@ -121,6 +121,7 @@ def plans_alone(talk):
     """It gets the choices, attachments and personal files. With nobody attached, its plan is the answer."""
     model, script = talk.model, talk.script
     options = {"plan": not script.plan_files, "memory_prefix": f"other-{talk.name}/"}
+    options["ask"] = ["carol/api"]  # from the start, or Claude Code makes its model search for the new tools
     if talk.can(Ability.MODEL):
         options["model"] = script.models[1]
     if talk.can(Ability.EFFORT):
@@ -170,7 +171,7 @@ def talks_and_works(talk):
         Shell(HOLD),
     )
     prompt = model.prompt("Tidy the cart.", *script.asking, *script.proposing("# Two"))
-    task = talk.begin(prompt, plan=True, attached=True, memory_prefix=ours, ask=["carol/api"])
+    task = talk.begin(prompt, plan=True, attached=True, memory_prefix=ours)
     events, seen = task.typed_events(3 * TURN_S, attached=True), []
 
     def event(kind, **fields):
@@ -307,6 +308,7 @@ def conform(nodes, model, directory, name, script, path, chapters=CHAPTERS):
     bob.wait_offered(name)
     talk = Conversation(nodes, model, directory, name, script)
     typed(carol, "lend", "api-dev", "--to", "bob", "--works-on", talk.api, "--count", "1", "--", "sh")
+    bob.wait_offered("api-dev")
     for chapter in chapters:
         chapter(talk)
     assert [why for _, why in model.refused] == []
