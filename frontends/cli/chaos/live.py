@@ -10,7 +10,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -160,7 +160,7 @@ def _result(scenario: Scenario, verdict: Verdict) -> dict[str, Any]:
                 "lag_longest_ms": lag[name].longest if name in lag else None,
                 "converged": name not in evidence.hostile and not unlike & {name, ""},
                 "rss_bytes": most[name],
-                "cpu": _cores(evidence.final[name]) if name in evidence.final else None,
+                "cpu": _cores([seen.status for seen in evidence.sightings if seen.swarm == name]),
             }
             for name in scenario.hosts
         ],
@@ -215,9 +215,12 @@ def _faults(faults: list[dict[str, Any]]) -> list[str]:
     return lines + ([f"and {len(faults) - MAX_FAULTS} more"] if len(faults) > MAX_FAULTS else [])
 
 
-def _cores(status: Mapping[str, Any]) -> float:
-    """Return the average number of cores that a node has used since its start."""
-    return round(float(status["cpu_s"]) / max(1, int(status["uptime_s"])), 3)
+def _cores(statuses: Sequence[Mapping[str, Any]]) -> float | None:
+    """Return the average number of cores that a node's last process has used, apart from loading its code."""
+    seen = [status for status in statuses if status["pid"] == statuses[-1]["pid"]]
+    if not seen or not (seconds := seen[-1]["uptime_s"] - seen[0]["uptime_s"]):
+        return None
+    return round(float(seen[-1]["cpu_s"] - seen[0]["cpu_s"]) / int(seconds), 3)
 
 
 def _latencies(result: Result, share: str) -> str:

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from bootstrap.live_chaos.checks import CHECKS, MAX_RSS, Evidence, Sighting, Task, Write, judge
+from frontends.cli.chaos.live import _cores
 
 
 def status(**changed: object) -> dict[str, Any]:
@@ -180,3 +181,9 @@ def test_a_users_check_may_accept_a_failed_task_but_no_unfinished_one() -> None:
 
 def test_every_check_is_shown_failing() -> None:
     assert {check for check, *_ in BAD.values()} == set(CHECKS)
+
+
+def test_the_cpu_of_a_node_counts_from_the_first_answer_of_its_last_process() -> None:
+    seen = [(7, 50, 9.0), (8, 0, 2.0), (8, 4, 2.2)]
+    statuses = [{"pid": pid, "uptime_s": uptime_s, "cpu_s": cpu_s} for pid, uptime_s, cpu_s in seen]
+    assert [_cores(statuses[:count]) for count in (0, 2, 3)] == [None, None, 0.05]
