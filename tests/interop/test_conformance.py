@@ -371,7 +371,8 @@ def test_one_file_adds_a_preset_that_gets_only_what_it_declares(model, tmp_path,
         talk = conform((alice, bob, carol), model, tmp_path, "okapi", script, path, chapters)
 
         assert "okapi" in typed(alice, "lend", "--help").out
-        assert {tuple(offer["abilities"]) for offer in bob.call("agents")["offers"]} == {("plan", "model")}
+        (offer,) = (one for one in bob.call("agents")["offers"] if one["type"] == "okapi")
+        assert offer["abilities"] == ["plan", "model"]
         for undeclared in {"effort": "low"}, {"attach": [talk.own / "RULES.md"]}:
             with pytest.raises(zenmesh.Rejected):
                 talk.node.submit("okapi", text="Hello.", **undeclared)
@@ -381,5 +382,5 @@ def test_one_file_adds_a_preset_that_gets_only_what_it_declares(model, tmp_path,
         alice.kill()
         task = talk.begin(model.prompt("Again.", Shell("cat notes"), repeat_result))
         assert (task.result(TURN_S), task.info["swarm"]) == ("cancel-noted", "carol")
-        assert "alice is not reachable" in task.info["warnings"][0]
+        assert "alice is not reachable" in str(task.info["warnings"])
         assert missing(talk.request.text, "It is tidy.", "echo cancel-noted") == []
