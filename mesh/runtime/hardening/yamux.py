@@ -155,7 +155,7 @@ async def _read_data_body_if_room(self: Any, length: int) -> Any:
         return await read_exactly(session, length)
 
 
-async def _read_header(session: Any, size: int) -> bytes:
+async def _read_header(session: Any, size: int) -> Any:
     """Stand in for the library's `read_exactly`. With the patch above, it calls that only for headers."""
     if path := getattr(session, "_zenmesh_short_path", None):
         await path.read_small_frames()
