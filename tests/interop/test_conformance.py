@@ -262,8 +262,9 @@ def is_interrupted(talk):
     model.on(prompt, Shell(note("busy")), *[Raw(429, headers={"retry-after": "3600"})] * 20)
     task = talk.begin(prompt)
     waits("429", "busy")
+    assert "You can no longer use the shared memory" in talk.request.text
     still = [tool for tool in talk.request.tools if "memory_" in tool]
-    assert not still or "MCP server removed" in talk.request.text  # an agent may withdraw tools in words
+    assert not still or name == "claude"  # it keeps a conversation's first tools, though the server lacks them now
 
     model.on(prompt, Shell(note("quota")), *[Raw(500)] * 20)
     spent = sum(
