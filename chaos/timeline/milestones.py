@@ -60,18 +60,22 @@ def milestones(records: Sequence[Record]) -> list[Milestone]:
 
 
 def _leaders(steps: Sequence[_Event]) -> Iterator[Milestone]:
-    """Yield each change of the node whose blocks are decided. A leader that is cut off proposes in vain."""
+    """Yield each view change, and each other change of the node whose blocks are decided.
+
+    A leader that is cut off proposes in vain. So the node before and after a view change may be the same.
+    """
     decided = _decided(steps)
     leader, view, left = "", None, None
     for step in steps:
         if step.fields.get("step") == "view_left" and view in (None, step.fields.get("view")):
             left = step.at if left is None else left
         elif step.fields.get("step") == "proposed" and _block(step) in decided:
-            text, begin = f"{step.host} leads", step.at
+            text, end = f"{step.host} leads", decided[_block(step)]
             if left is not None and step.fields.get("view") != view:
-                text, begin = f"{text} after a view change (view {step.fields.get('view')})", left
-            if step.host != leader:
-                yield Milestone(step.record, "leader", text, begin, decided[_block(step)])
+                text += f" after a view change (view {step.fields.get('view')})"
+                yield Milestone(step.record, "leader", text, left, end)
+            elif step.host != leader:
+                yield Milestone(step.record, "leader", text, step.at, end)
             leader, view, left = step.host, step.fields.get("view"), None
 
 

@@ -178,6 +178,17 @@ def test_a_leader_that_is_cut_off_does_not_count_and_its_successor_does() -> Non
     ]
 
 
+def test_a_view_change_is_listed_although_the_lost_leader_has_proposed_nothing() -> None:
+    steps = [("proposed", 0, 5), ("decided", 0, 5), ("view_left", 0, 6), ("proposed", 1, 6), ("decided", 1, 6)]
+    lines = [
+        line(at, "consensus", step=one[0], view=one[1], height=one[2], detail="") for at, one in enumerate(steps)
+    ]
+    assert [one[2] for one in data_of(s1=lines)["milestones"]] == [
+        "s1 leads",
+        "s1 leads after a view change (view 1)",
+    ]
+
+
 def test_the_page_knows_where_it_happened() -> None:
     assert data_of(s1=[line(1, "member")])["ground"] == "loopback relays"
 

@@ -233,8 +233,8 @@ def _directory(root: bytes | None, kept: list[bytes]) -> str | None:
 
 
 def _word_rows(task: Task, heard_now: set[str]) -> list[Words]:
-    heard = {*task.heard, *heard_now}
-    return [{"id": one.id, "text": one.text, "said": one.id in heard} for one in task.remarks if one.reply is None]
+    said = heard_now.union(task.heard)
+    return [{"id": one.id, "text": one.text, "said": one.id in said} for one in task.remarks if one.reply is None]
 
 
 def _check_row(task: Task) -> ProjectCheck | None:
