@@ -54,7 +54,8 @@ def branches(repo):
 @pytest.mark.smoke
 def test_a_change_is_sent_back_and_then_accepted(lent, tmp_path):
     alice, bob, repo, ask = lent
-    assert "the project of alice  [red]orders" in typed(bob, "agents").out
+    project = typed(bob, "agents").out.splitlines()[-1].split()
+    assert (project[0], project[-1]) == ("alice/orders-api", "[red]orders")
     (repo / "orders.py").write_text("PRIVATE\n")
     first = ask("cat out; grep -rl PRIV.TE . ; echo '# currency' >> orders.py # \x1b[2J\n# state  accepted")
     assert (first["result"], first["review"]["state"], first["files"]) == ("built", "waiting", None)

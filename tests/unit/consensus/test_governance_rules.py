@@ -14,10 +14,12 @@ from consensus.blocks import (
     ProposalTx,
     QuarantineTx,
     SupportStatement,
+    decode_tx,
     encode_tx,
     join_tx,
 )
 from consensus.genesis import Params
+from consensus.governance.actions import full_name
 from consensus.governance.proposals import BallotBody, Choice, ProposalBody, Subject
 from consensus.governance.state import MAX_OPEN_OF_ONE
 from consensus.membership import MemberState
@@ -109,6 +111,23 @@ def test_a_proposal_is_open_from_its_block_on(harness: ReplicaHarness, ahead: in
     harness.append(tx)
     [entry] = harness.chain.standing.open.values()
     assert (entry.height, entry.proposal.proposer) == (harness.chain.height, swarm("alpha"))
+
+
+def test_a_custom_action_needs_rules_7_and_changes_nothing_by_itself(harness: ReplicaHarness) -> None:
+    def approve(number: int, tx: bytes, raw: bytes) -> None:
+        harness.append(tx, *(ballot_tx(harness.federation, name, number, raw) for name in harness.order))
+
+    custom = lasting(subject=Subject.CUSTOM, action="deploy", details=b'{"v":2}', proposal=sha256(b"proposal 2")[:16])
+    with pytest.raises(RemoteError, match="rules of version 7"):
+        harness.check(custom(harness))
+    approve(1, *proposal_tx(harness.federation, "alpha", 1, harness.wall_ms, "set_protocol_version", version=7))
+    voters, tx = harness.chain.validators().validators, custom(harness)
+    approve(2, tx, decode_tx(tx).proposal)
+    outcome = harness.chain.standing.outcomes[sha256(b"proposal 2")[:16]]
+    assert (outcome.status, outcome.void, full_name(outcome.proposal.body)) == ("APPROVED", "", "custom:deploy")
+    assert (harness.chain.validators().validators, len(harness.chain.standing.directives)) == (voters, 0)
+    heights = [height for height, _ in harness.chain.backwards(outcome.height)]
+    assert heights == list(range(outcome.height, 0, -1))
 
 
 def test_a_proposal_that_was_decided_does_not_return(harness: ReplicaHarness) -> None:
