@@ -14,6 +14,7 @@ from mesh.protocol.agent_io import AnswerCall, RunCall, RunTask
 from mesh.protocol.call_io import CallExecuted, ExecuteCall, ForTask
 from mesh.protocol.commands import SERVICE_OPERATIONS, Failure, FailureKind, Outcome
 from wire.time import SECOND
+from zenmesh.codes import plain
 
 QUESTION = "<question "  # each question begins with this, and is unique
 PATIENCE = 20 * SECOND  # after this, the agent goes on without an answer
@@ -64,7 +65,14 @@ class Caller:
 
     def _send(self, operation: str, **fields: object) -> None:
         self.call += 1
-        self.tell(RunCall(run=self.order.run, call=self.call, operation=operation, body=msgspec.json.encode(fields)))
+        self.tell(
+            RunCall(
+                run=self.order.run,
+                call=self.call,
+                operation=operation,
+                body=msgspec.json.encode(fields, enc_hook=plain),
+            )
+        )
 
 
 def parsed(call: ExecuteCall) -> ForTask | Failure:
@@ -80,4 +88,4 @@ def parsed(call: ExecuteCall) -> ForTask | Failure:
 def executed(call: ExecuteCall, outcome: Outcome) -> CallExecuted:
     if isinstance(outcome, Failure):
         return CallExecuted(call=call, failure=outcome)
-    return CallExecuted(call=call, result=msgspec.json.encode(dict(outcome.result)))
+    return CallExecuted(call=call, result=msgspec.json.encode(dict(outcome.result), enc_hook=plain))

@@ -14,9 +14,11 @@ from typing import NamedTuple
 
 import msgspec
 
+from zenmesh.codes import plain
+
 RING = 4096  # the number of latest records that are kept without `keep`
 _BLOCK, _TOGETHER = 1 << 16, 1 << 10  # bytes, and records, that are hashed together
-_ENCODER = msgspec.json.Encoder()
+_ENCODER = msgspec.json.Encoder(enc_hook=plain)
 
 Value = str | int | bool | None
 

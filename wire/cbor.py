@@ -22,6 +22,7 @@ from msgspec import inspect
 from wire.errors import DecodeError, Offence
 from wire.memo import SMALL
 from wire.scan import scan
+from zenmesh.codes import plain
 
 MAX_DEPTH = 16
 MAX_ITEMS = 1024  # the default limit for an untyped value
@@ -73,7 +74,7 @@ def head(major: int, value: int) -> bytes:
 
 def encode_struct(message: msgspec.Struct) -> bytes:
     """Encode a typed message as a positional CBOR array."""
-    return encode(msgspec.to_builtins(message, builtin_types=(bytes,)))
+    return encode(msgspec.to_builtins(message, builtin_types=(bytes,), enc_hook=plain))
 
 
 def decode(data: bytes, limit: int = DEFAULT_LIMIT, items: int = MAX_ITEMS) -> object:

@@ -182,6 +182,13 @@ def code_in(text: object) -> str:
     return text.code if isinstance(text, Coded) else ""
 
 
+def plain(value: object) -> str:
+    """The `enc_hook` for msgspec, which refuses subclasses of `str`. A `Coded` is encoded as its text."""
+    if isinstance(value, Coded):
+        return str(value)
+    raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
+
+
 def prefixed(prefix: str, text: str) -> str:
     """Put words before a sentence, and keep its code."""
     return Coded(text.code, prefix + text) if isinstance(text, Coded) else prefix + text

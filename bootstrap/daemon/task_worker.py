@@ -22,6 +22,7 @@ from mesh.runtime.loop import Worker
 from mesh.runtime.reporting import LOGGER
 from mesh.storage.task_archive import SqliteArchive
 from wire.errors import ZenmeshError
+from zenmesh.codes import plain
 from zenmesh.common.manifest import shown
 from zenmesh.files import Chunks
 
@@ -90,7 +91,9 @@ class TaskWorker:
         try:
             outcome = await self._execute(ForTask(run=call.run, operation=parse(call.operation, call.body)))
             if not isinstance(outcome, Failure):
-                self._report(CallExecuted(call=call, result=msgspec.json.encode(dict(outcome.result))))
+                self._report(
+                    CallExecuted(call=call, result=msgspec.json.encode(dict(outcome.result), enc_hook=plain))
+                )
                 return
         except BadRequest as error:
             outcome = Failure(kind=FailureKind.USAGE, message=error.coded_message)

@@ -31,6 +31,7 @@ from mesh.protocol.features import FEATURES
 from mesh.protocol.work.borrower.conversations.listing import ShowConversation
 from mesh.storage.chunks import ChunkStore
 from wire.errors import ConfigError, ZenmeshError, no_listening
+from zenmesh.codes import plain
 from zenmesh.common.version import VERSION
 
 READY = "OPERATIONAL"
@@ -294,7 +295,7 @@ def _wrong_method(method: str, what: str, methods: Sequence[str]) -> Answer:
 def _encoded(status: int, body: dict[str, object]) -> Answer:
     """Encode `body` as JSON. Stored values may hold what msgspec rejects: a lone surrogate, a huge number."""
     try:
-        text = msgspec.json.encode(body)
+        text = msgspec.json.encode(body, enc_hook=plain)
     except (ValueError, OverflowError):
         text = json.dumps(body).encode()
     return Answer(status, text + b"\n")

@@ -16,6 +16,8 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import Meta
 
+from zenmesh.codes import plain
+
 MAX_EVENT = 8192  # characters of a line, or of JSON
 MAX_TODOS = 50
 MAX_FIELDS = 8  # of a question
@@ -232,8 +234,8 @@ def escaped(text: str) -> str:
 
 def encode(event: Event) -> Pair:
     """Return the kind and the JSON of an event. Its texts are escaped, and shortened until it fits."""
-    fields, most = msgspec.to_builtins(event), MAX_EVENT
-    while len(text := msgspec.json.encode(_fitted(fields, most)).decode()) > MAX_EVENT:
+    fields, most = msgspec.to_builtins(event, enc_hook=plain), MAX_EVENT
+    while len(text := msgspec.json.encode(_fitted(fields, most), enc_hook=plain).decode()) > MAX_EVENT:
         most = most * 3 // 4
     return _NAMES[type(event)], text
 

@@ -9,6 +9,7 @@ import re
 from pathlib import Path
 from types import SimpleNamespace
 
+import cbor2
 import msgspec
 import pytest
 
@@ -19,8 +20,12 @@ from frontends.cli.work.task_branches import make_branch
 from frontends.text.complaints import complaint_of
 from mesh.api import routes
 from mesh.protocol.commands import Failure, FailureKind
+from mesh.protocol.core.sendable import for_earlier_versions, sendable
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.commands import TaskState
+from mesh.protocol.work.messages import LeaseRefusal
+from wire import cbor
+from wire.types import MessageType
 from zenmesh.codes import Code, Coded, Serious
 from zenmesh.common.coded_rows import field_code, warning_fields, warnings_in
 from zenmesh.common.old_sentences import SENTENCES, frozen, gaps_in, recognise
@@ -187,3 +192,10 @@ def test_the_manual_lists_no_code_that_nothing_gives():
 def test_a_copy_of_a_serious_warning_has_one_label():
     warning = copy.deepcopy(Serious(Code.UNCHECKED, "it failed"))
     assert (warning, warning.sentence, warning.code) == ("warning: it failed", "it failed", "unchecked")
+
+
+def test_a_message_with_a_coded_sentence_is_sent_as_its_text():
+    refusal = LeaseRefusal(bytes(16), True, Coded(Code.NO_LENDER, "all agents are busy"))
+    payload = sendable(MessageType.LEASE_REFUSAL, refusal)[1]
+    for encoded in (payload, cbor.encode_struct(refusal), for_earlier_versions(refusal)):
+        assert cbor2.loads(encoded)[2] == "all agents are busy"

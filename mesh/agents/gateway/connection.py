@@ -10,6 +10,8 @@ import h11
 import msgspec
 import trio
 
+from zenmesh.codes import plain
+
 MAX_BODY = 32 * 1024 * 1024  # the largest request that the vendors take
 STALL_S = 60.0  # an agent that neither sends nor reads for so long has gone
 LINGER_S = 2.0
@@ -106,7 +108,7 @@ class Connection:
         error = {"type": kind, "code": refused.status, "message": f"zenmesh: {refused}"}
         await self.begin(refused.status, [(b"content-type", b"application/json")])
         with suppress(h11.LocalProtocolError):  # the answer to HEAD has no body
-            await self.write(msgspec.json.encode({"type": "error", "error": error}))
+            await self.write(msgspec.json.encode({"type": "error", "error": error}, enc_hook=plain))
             await self.end()
         with trio.move_on_after(LINGER_S), suppress(trio.BrokenResourceError):
             if isinstance(self.stream, trio.abc.HalfCloseableStream):  # TLS is not

@@ -47,6 +47,7 @@ from mesh.agents.gateway.own_settings import has_proxy
 from mesh.agents.gateway.private.tokens import BUNDLE, JAVA_BUNDLE, JAVA_PASSWORD
 from mesh.protocol.spending import Limits, Quota, Usage
 from wire.errors import ZenmeshError
+from zenmesh.codes import plain
 
 if TYPE_CHECKING:
     from mesh.agents.gateway.private.relay import Relay
@@ -133,7 +134,7 @@ async def serve() -> None:
 
 def _report(report: Report) -> None:
     with suppress(BrokenPipeError):  # the node has exited, and this process will exit too
-        os.write(sys.stdout.fileno(), msgspec.json.encode(report) + b"\n")
+        os.write(sys.stdout.fileno(), msgspec.json.encode(report, enc_hook=plain) + b"\n")
 
 
 async def _serve_run(state: _Run, pace: OutputRate, key_header: KeyHeader) -> None:

@@ -12,6 +12,7 @@ import msgspec
 from mesh.agents.gateway.messages import Close, Failed
 from mesh.protocol import agent_io, agent_options
 from wire.errors import ZenmeshError
+from zenmesh.codes import plain
 
 MAX_FRAME = 64 << 20  # bytes
 READ_BYTES = 1 << 20
@@ -144,9 +145,12 @@ def encode(message: msgspec.Struct, number: int = 0) -> bytes:
     """Return the frame of a message. Requests and their answers have a number."""
     kind = type(message).__name__
     try:
-        body = msgspec.msgpack.encode((kind, number, message))
+        body = msgspec.msgpack.encode((kind, number, message), enc_hook=plain)
     except UnicodeEncodeError:  # an error may quote a file name that is not UTF-8
-        body = msgspec.msgpack.encode((kind, number, _valid(msgspec.to_builtins(message, builtin_types=[bytes]))))
+        body = msgspec.msgpack.encode(
+            (kind, number, _valid(msgspec.to_builtins(message, builtin_types=[bytes], enc_hook=plain))),
+            enc_hook=plain,
+        )
     return len(body).to_bytes(_HEAD) + body
 
 

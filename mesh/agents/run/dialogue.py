@@ -46,6 +46,7 @@ from mesh.agents.workspaces import recovery
 from mesh.protocol.agent_io import AgentReady, AnswerEffect, EffectAsked, EffectDone, RunEnded, RunProgress
 from mesh.protocol.task_events import LINES, OF_AGENTS, TALK, Answered, Said, as_line, decode, encode
 from wire.errors import ZenmeshError
+from zenmesh.codes import plain
 
 MAX_RESULT = 16 << 20  # bytes of a result that travels as a file; the node holds it in memory
 AROUND_RESULT = 4096  # bytes that a line may have beside its result
@@ -154,7 +155,7 @@ class Dialogue:
 
     def say(self, op: str, **members: object) -> None:
         """Write one line; never waits."""
-        self.process.write(msgspec.json.encode({"op": op, **members}) + b"\n")
+        self.process.write(msgspec.json.encode({"op": op, **members}, enc_hook=plain) + b"\n")
         if self.process.unsent > MAX_UNREAD:
             self._kill("it does not read its standard input")
 

@@ -12,6 +12,7 @@ import msgspec
 
 from mesh.agents.sandbox.program import AFTER_FILE
 from mesh.protocol.agent_io import After, Earlier
+from zenmesh.codes import plain
 
 MAX_NOTE = 40_000  # characters of all answers and diffs in a prompt
 
@@ -21,7 +22,7 @@ def write(after: After | None, sockets: Path) -> None:
     (sockets / AFTER_FILE).unlink(missing_ok=True)
     if after is not None:
         (sockets / AFTER_FILE).write_bytes(
-            msgspec.json.encode([msgspec.structs.asdict(one) for one in after.earlier])
+            msgspec.json.encode([msgspec.structs.asdict(one) for one in after.earlier], enc_hook=plain)
         )
 
 

@@ -18,6 +18,7 @@ import msgspec
 
 from mesh.agents.workspaces.kept_workspaces import EntryInfo, Key
 from mesh.protocol.agent_io import RunEnded, RunTask
+from zenmesh.codes import plain
 from zenmesh.common.structs import prepare
 from zenmesh.files import Baseline
 
@@ -52,7 +53,7 @@ def note(side: Path, fact: Running | RunEnded | KeptPaths) -> None:
     """Write a note that replaces earlier ones. If that fails, the borrower uses its last checkpoint. This blocks."""
     name, *others = _NOTES[type(fact)]
     with suppress(OSError, UnicodeError):
-        (side / "note").write_bytes(msgspec.msgpack.encode(fact))
+        (side / "note").write_bytes(msgspec.msgpack.encode(fact, enc_hook=plain))
         (side / "note").replace(side / name)
     for other in others:
         with suppress(OSError):

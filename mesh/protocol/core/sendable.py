@@ -14,6 +14,7 @@ from msgspec import inspect
 from wire import cbor
 from wire.errors import DecodeError
 from wire.types import REGISTRY, MessageType
+from zenmesh.codes import plain
 
 Body = TypeVar("Body", bound=msgspec.Struct)
 
@@ -45,7 +46,7 @@ def for_earlier_versions(body: msgspec.Struct) -> bytes:
             value = msgspec.structs.astuple(value)[: getattr(value, "EARLIER_FIELDS", None)]
         return list(map(fields_of, value)) if isinstance(value, tuple) else value
 
-    return cbor.encode(fields_of(body))
+    return cbor.encode(msgspec.to_builtins(fields_of(body), builtin_types=(bytes,), enc_hook=plain))
 
 
 def clipped(text: str, size: int, *, keep_end: bool = False) -> str:
@@ -56,7 +57,7 @@ def clipped(text: str, size: int, *, keep_end: bool = False) -> str:
 
 def _checked(kind: MessageType, body: msgspec.Struct) -> bytes:
     try:
-        fields = msgspec.to_builtins(body, builtin_types=(bytes,))
+        fields = msgspec.to_builtins(body, builtin_types=(bytes,), enc_hook=plain)
         cbor.convert(fields, type(body))
         payload = cbor.encode(fields)
     except (DecodeError, UnicodeError) as error:

@@ -8,6 +8,7 @@ from typing import Literal
 import msgspec
 
 from wire.text import clean
+from zenmesh.codes import plain
 
 Occasion = Literal["turn", "question", "approval", "plan", "review", "decision", "vote", "test"]
 PLACEHOLDERS = ("{title}", "{message}")
@@ -39,5 +40,5 @@ class NotifyConfigured(msgspec.Struct, frozen=True):
 def notification(event: Occasion, title: str, message: str, details: Mapping[str, object]) -> Notify:
     """Return the order for an event. `details` is the row of its task, plan or review."""
     title, message = clean(f"zenmesh: {title}"), clean(message)
-    document = msgspec.json.encode({**details, "event": event, "title": title, "message": message})
+    document = msgspec.json.encode({**details, "event": event, "title": title, "message": message}, enc_hook=plain)
     return Notify(title=title, message=message, document=document)

@@ -15,6 +15,7 @@ from mesh.protocol.work.borrower.task import SUMMARY, Line
 from mesh.protocol.work.messages import MAX_REMARKS, TaskOutput
 from wire.text import shortened
 from zenmesh import results
+from zenmesh.codes import plain
 
 MAX_CHARACTERS = 256_000  # of the newest lines
 LINE_COST = 32  # added to the length of each line, so that MAX_CHARACTERS also limits the number of lines
@@ -148,7 +149,7 @@ def event_rows(lines: Iterable[Line]) -> Iterator[results.TaskEvent]:
             yield {"seq": line.seq, "kind": line.kind, "text": line.text}
         elif (event := decode(line.kind, line.text)) is not None:
             row = results.TaskEvent(seq=line.seq, kind=line.kind, text="")
-            row.update(to_builtins(event))
+            row.update(to_builtins(event, enc_hook=plain))
             yield row
 
 

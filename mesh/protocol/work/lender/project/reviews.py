@@ -44,6 +44,7 @@ from wire.ids import PeerId
 from wire.time import MILLISECOND, SECOND, Instant, seconds
 from wire.types import MessageType
 from zenmesh import results
+from zenmesh.codes import plain
 
 MAX_WAITING = 20  # open reviews per borrower; further tasks of that borrower wait
 MAX_DECIDED = 100  # decided reviews that are kept per borrower
@@ -181,7 +182,13 @@ class Reviews(Service):
         self._drafts.reviewed(draft.key, True, "", now, out)
         self._save(new, out)
         self._expire(now, out)
-        out.add(Instruct(order=NotifyReview(type=draft.type, review=msgspec.json.encode(new.row(with_diff=False)))))
+        out.add(
+            Instruct(
+                order=NotifyReview(
+                    type=draft.type, review=msgspec.json.encode(new.row(with_diff=False), enc_hook=plain)
+                )
+            )
+        )
 
     def _new(self, draft: Draft, change: Change, files: bytes, result: TaskResult, now: Instant) -> Review:
         wall_ms, pool = self._context.wall_ms(now), self._roster.pools.get(draft.type)
@@ -192,7 +199,9 @@ class Reviews(Service):
         notes = tuple(clipped(note, 2048) for note in first_of(change.notes, MAX_NOTES))
         answer = answer_of(result.value)
         if len(result.value or b"") + len(result.output or b"") > MAX_KEPT or result.output_files:
-            result = replace(result, value=msgspec.json.encode(answer), output=None, output_files=None)
+            result = replace(
+                result, value=msgspec.json.encode(answer, enc_hook=plain), output=None, output_files=None
+            )
         return Review(
             id=self._context.rng.bytes(16),
             swarm=self._context.name_of_peer(draft.borrower),
