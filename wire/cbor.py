@@ -170,11 +170,11 @@ def _are_plain(items: Iterable[Any]) -> bool:
         if kind in _ATOMS or (kind is int and 0 <= item <= _INT_MAX):  # the usual items
             continue
         if isinstance(item, int):  # includes IntEnum members
-            plain = _INT_MIN <= item <= _INT_MAX
+            is_plain = _INT_MIN <= item <= _INT_MAX
         elif isinstance(item, _ARRAYS):
-            plain = not item or _are_plain(item)
+            is_plain = not item or _are_plain(item)
         else:
-            plain = isinstance(item, dict) and set(map(type, item)) <= {str} and _are_plain(item.values())
-        if not plain:
+            is_plain = isinstance(item, dict) and set(map(type, item)) <= {str} and _are_plain(item.values())
+        if not is_plain:
             return False
     return True
