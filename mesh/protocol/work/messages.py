@@ -156,6 +156,8 @@ class LeaseRequest(Struct, frozen=True, array_like=True):
     conversation: Conversation = ""  # the agent is for the next turn of this conversation
     context: Purpose = b""
 
+    EARLIER_FIELDS = 8
+
 
 class Lease(Struct, frozen=True, array_like=True):
     """A lease of one agent to one borrower. (epoch, counter) is a fencing token: lower values are refused."""
