@@ -53,7 +53,7 @@ def test_four_decide_and_what_they_decided_holds_for_anyone(tmp_path: Path) -> N
         files = {home: tmp_path / f"{home.name}.json" for home in (homes[1], homes[3])}
         for home, file in files.items():
             home.cli("decisions", "--id", decided["proposal"][:8], "--output", str(file))
-    assert files[homes[3]].read_text() == printed
+    assert {**json.loads(files[homes[3]].read_text()), "votes": decided["votes"]} == decided
     for file in files.values():  # each has the certificates that its node saw: any quorum is valid
         ran = zenmesh("verify", str(file), "--genesis", str(genesis), "--json", env={"ZENMESH_HOME": "/nowhere"})
         conforms(ran.json, "verify")

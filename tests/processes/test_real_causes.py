@@ -46,7 +46,7 @@ def test_a_reinstalled_machine_returns_with_its_root_key_and_without(tmp_path: P
         assert (back["swarm_id"], back["term"]) == (old_id, 2)
         ann.wait_until(all_vote, "all votes")
 
-        ann.cli(*advised(reinstall(cyd, ann), "expel"))
+        ann.cli(*advised(reinstall(cyd, ann), "federation expel"))
         ann.wait_until(lambda seen: len(seen["members"]) == 2, "the expulsion")
         assert cyd.run().wait_ready()["swarm_id"] != old_id
         agree([ann, bob, cyd])

@@ -200,7 +200,7 @@ def test_the_advice_after_wiped_disks_leads_to_three_voters() -> None:
         old = fleet.status("s3")["swarm"]
         fleet.wipe("s3")
         fleet.settle("s3")
-        fleet.until(lambda old=old: advised("expel") == [old])
+        fleet.until(lambda old=old: advised("federation expel") == [old])
         expel(old)
         new = fleet.status("s3")["swarm"]
         assert advised("federation admit") == [new]

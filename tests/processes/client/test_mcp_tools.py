@@ -122,7 +122,8 @@ def test_memory_is_shared(call: Call) -> None:
 def test_a_missing_extra_is_named_with_its_install_command(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delitem(sys.modules, "frontends.mcp.server", raising=False)
     monkeypatch.setitem(sys.modules, "mcp.server.mcpserver", None)
-    (requirement,) = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]["mcp"]
+    extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+    requirement = extras["mcp"][0]  # it brings the others
     ran = command("mcp")
     assert ran.code == 2
     assert re.search(rf"zenmesh\[mcp\].*pip install.*'{requirement}'", ran.err)
