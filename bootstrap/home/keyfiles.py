@@ -45,7 +45,7 @@ _NOTES = {
 }
 
 MAX_KEY_FILE = 1 << 16  # bytes; a real one has a few hundred
-_ROOT_KEY = re.compile(rb"zenmesh root key\r?\nnote: secret")
+_ROOT_KEY = re.compile(rb"zenmesh root key\r?\nnote: ")
 
 _REMEDIES = {
     Role.ROOT: "restore your offline copy",
