@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from zenmesh.conversation.pulls.description import (
@@ -68,6 +68,7 @@ def test_ordinary_words_stay_as_they_are(text):
 @given(
     st.lists(st.sampled_from([*ACTIVE, "```", "`", "\r", "\n", "\0", "\u2028", "@", "#", "1", END, " ", "x" * 99]))
 )
+@example(["x" * 99, END])  # a line is wrapped inside of the mark
 def test_no_text_leaves_its_block_or_stays_active(parts):
     text = "x" + "".join(parts)
     body = text_of(facts(agents=[text], check=PASSED | {"command": text}), "c" * 40, [text], (), [text])

@@ -34,7 +34,7 @@ _EMBEDS = re.compile(r"<(?=[A-Za-z/!?])|!(?=\[)")  # HTML and images
 _FENCE = re.compile(r"^ {0,3}(`{3,}(?!.*`)|~{3,})(.*)", re.MULTILINE)
 _MAX_REMARKS = 3_000
 _WIDTH = 100  # a forge does not wrap the lines of a code block
-_MARKUP = re.compile(r"`(?=``)|<(?=!-- zenmesh)")  # these could end the code block, or imitate END
+_MARKUP = re.compile(r"`(?=``)|<(?=!--\s+zenmesh)")  # these could end the code block, or imitate END
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
