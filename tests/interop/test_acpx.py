@@ -21,16 +21,22 @@ pytestmark = [pytest.mark.processes, pytest.mark.node]
 
 ACPX = "acpx@0.19.1"
 CART = "def total(prices):\n    return max(prices)\n"
+# The owner of acpx's queue keeps the agent. Killed with the namespace while it exits, it would leave a lock behind.
+STOP_OWNER = """
+owner=$(grep -ls '__queue-owne[r]' /proc/[0-9]*/cmdline | cut -d/ -f3)
+kill $owner
+while kill -0 $owner 2>/dev/null; do sleep 0.1; done
+"""
 
 
 def test_acpx_does_a_turn_a_permission_a_cancel_and_a_load(tmp_path: Path) -> None:
     shop = repository(tmp_path / "my shop", {"cart.py": CART})
     path = os.pathsep.join([str(Path(sys.executable).parent), npm.install("acpx", ACPX)])
-    acpx = 'acpx --agent "zenmesh acp" --format json --ttl 1'
+    acpx = 'acpx --agent "zenmesh acp" --format json --ttl 0'
 
     def start(script: str) -> subprocess.Popen[str]:
-        """Run `script`, then wait until acpx closes its agent, so that the next script must load the session."""
-        script += "; while ls ~/.acpx/queues/*.lock >/dev/null 2>&1; do sleep 0.1; done"
+        """Run `script`, then have acpx close its agent, so that the next script must load the session."""
+        script += STOP_OWNER
         environment = {"ZENMESH_HOME": str(bob.directory)}
         command = loopback_only(["sh", "-c", script], home=tmp_path / "user", path=path, environment=environment)
         return subprocess.Popen(command, cwd=shop, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
