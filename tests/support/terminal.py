@@ -79,7 +79,8 @@ class Terminal:
         os.write(self._master, keys.encode())
 
     def enter(self, line: str) -> None:
-        """Paste a text, and press Enter."""
+        """Paste a text, and press Enter, once the command reads keys: a terminal that reads lines changes Enter."""
+        self.wait_until(lambda: not termios.tcgetattr(self._master)[3] & termios.ICANON, "the command to read keys")
         self.press(f"\x1b[200~{line}\x1b[201~{ENTER}")
 
     def resize(self, columns: int, lines: int) -> None:
