@@ -12,16 +12,12 @@ each row has the ratio to it. That doubles the time. `ZENMESH_BENCH_RELEASE` nam
 from __future__ import annotations
 
 import os
-import re
-import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -30,6 +26,7 @@ import psutil
 from benchmarks import idle, lending, moves
 from benchmarks.coding import lacks_agents, wait_at_rest
 from benchmarks.federations import MAX_CPU, MAX_RSS, reads_and_writes
+from benchmarks.releases import chosen_release, figures_of, number_in
 from benchmarks.report import Figure, Target, milliseconds, percentile
 from tests.support import earlier, npm
 from tests.support.coding import KEY, lend
@@ -48,36 +45,15 @@ PATIENCE_S = 60
 
 def run() -> Iterator[Figure]:
     load = os.getloadavg()[0]
-    release = os.environ.get("ZENMESH_BENCH_RELEASE", earlier.SUPPORTED[-1])
-    if release and (lack := earlier.missing()):
-        print(f"\nThere are no ratios, because {lack}.")
-        release = ""
+    release = chosen_release(earlier.SUPPORTED[-1])
     print(f"\n{Target.HEAD}", flush=True)
     for size in os.environ.get("ZENMESH_BENCH_SWARMS", "5,10").split(","):
-        before = _of_release(release, size) if release else {}
+        before = figures_of(release, "targets", ZENMESH_BENCH_SWARMS=size) if release else {}
         with tempfile.TemporaryDirectory() as directory, Federation(Path(directory)) as federation:
             for target in {"5": _among_five, "10": _at_scale}[size](federation):
-                new, old = _number_in(target.value), before.get(target.name)
+                new, old = number_in(target.value), before.get(target.name)
                 yield replace(target, ratio=new / old if new and old else None)
     print(f"\nThe machine has {len(os.sched_getaffinity(0))} cores. Its load average was {load:.1f} at the start.\n")
-
-
-def _of_release(commit: str, size: str) -> dict[str, float]:
-    """Return the figures that a commit measures of itself, by their names. If it fails, later rows have no ratio."""
-    with tempfile.TemporaryDirectory() as directory:
-        source = earlier.unpack(Path(directory), commit)
-        settings = {"PYTHONPATH": str(source), "ZENMESH_BENCH_SWARMS": size, "ZENMESH_BENCH_RELEASE": ""}
-        python = partial(subprocess.run, cwd=source, env=os.environ | settings, stdout=subprocess.PIPE, text=True)
-        python([sys.executable, "-m", "compileall", "-q", "."])  # a node that compiles its modules takes more memory
-        table = python([sys.executable, "-m", "benchmarks", "targets"]).stdout
-    rows = (line.split("|") for line in table.splitlines() if line.startswith("| "))
-    return {name.strip(): _number_in(value) for _, name, _, value, *_ in rows}
-
-
-def _number_in(value: str) -> float:
-    """Return the number that a measured value begins with, or 0."""
-    found = re.match(r"[\d,]+(\.\d+)?", value.strip())
-    return float(found[0].replace(",", "")) if found else 0
 
 
 def _among_five(federation: Federation) -> Iterator[Target]:

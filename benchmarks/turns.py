@@ -6,6 +6,8 @@ A turn is one `zenmesh task submit --wait --apply`, for Claude Code at another s
 command until the model has the prompt, and its end from the model's answer until the command has exited. The model is
 scripted, and answers at once. In each turn the agent edits one file, and the person another. This needs what the
 benchmark `coding` needs.
+
+If `ZENMESH_BENCH_RELEASE` names a commit, that one is measured first, and the ratios to it follow the figures.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from statistics import median
 from typing import NamedTuple
 
 from benchmarks.coding import lacks_agents, memory_at_rest, wait_at_rest
+from benchmarks.releases import chosen_release, figures_of, number_in
 from benchmarks.report import Figure, left_out
 from benchmarks.repositories import make_repository
 from mesh.runtime.allocator import TRIM_PERIOD_S
@@ -85,8 +88,16 @@ class _Person:
 def run() -> Iterator[Figure]:
     if why := lacks_agents():
         yield left_out("the start of a turn", why)
-    else:
-        yield from turns_on(FILES)
+        return
+    release = chosen_release()
+    before = figures_of(release, "turns") if release else {}
+    ratios = []
+    for figure in turns_on(FILES):
+        yield figure
+        if old := before.get(figure.name):
+            ratio = number_in(figure.value) / old
+            ratios.append(Figure(name=figure.name, value=f"{release}: {old:g}", ratio=ratio))
+    yield from ratios
 
 
 def turns_on(count: int) -> Generator[Figure, None, float]:

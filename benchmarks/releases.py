@@ -1,0 +1,45 @@
+"""Has an earlier commit run its own version of a benchmark, for ratios that do not depend on the machine's speed.
+
+`ZENMESH_BENCH_RELEASE` names the commit, or none if it is empty.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from functools import partial
+from pathlib import Path
+
+from tests.support import earlier
+
+# The name and the value, as `Target` and `Figure` print them.
+_LINES = re.compile(r"\| (.+?) \| .*? \| (.*)"), re.compile(r"  (\S.*?)  +(.*)")
+
+
+def chosen_release(default: str = "") -> str:
+    """Return the commit to compare with, or "" if there is none."""
+    release = os.environ.get("ZENMESH_BENCH_RELEASE", default)
+    if release and (lack := earlier.missing()):
+        print(f"\nThere are no ratios to {release}, because {lack}.")
+        return ""
+    return release
+
+
+def figures_of(commit: str, benchmark: str, **variables: str) -> dict[str, float]:
+    """Return the figures that a commit measures of itself, by their names. If it fails, later ones are missing."""
+    with tempfile.TemporaryDirectory() as directory:
+        source = earlier.unpack(Path(directory), commit)
+        env = os.environ | variables | {"PYTHONPATH": str(source), "ZENMESH_BENCH_RELEASE": ""}
+        python = partial(subprocess.run, cwd=source, env=env, stdout=subprocess.PIPE, text=True)
+        python([sys.executable, "-m", "compileall", "-q", "."])  # a node that compiles its modules takes more memory
+        lines = python([sys.executable, "-m", "benchmarks", benchmark]).stdout.splitlines()
+    return {found[1]: number_in(found[2]) for line in lines for form in _LINES if (found := form.match(line))}
+
+
+def number_in(value: str) -> float:
+    """Return the number that a measured value begins with, or 0."""
+    found = re.match(r"[\d,]+(\.\d+)?", value.strip())
+    return float(found[0].replace(",", "")) if found else 0
