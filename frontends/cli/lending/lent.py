@@ -67,7 +67,7 @@ def stop(
 
 def _show_list(result: Result) -> None:
     if not result["runs"]:
-        say("nothing to list; the node records the tasks of agents that have a model or allowed hosts")
+        say("nothing to list; the node records the tasks of agents that have a model, allowed hosts or a project")
         return
     columns = ["task", "began", "borrower", "type", "state", "models", "est. cost", "hosts", "input"]
     table(columns, map(_row, result["runs"]))

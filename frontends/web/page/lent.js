@@ -8,7 +8,7 @@ import { badge, card, empty, facts, heading, muted, notice, table, withQuery } f
 
 export async function lent({ status, query: { before } }) {
     const { runs, next } = await call("lent/list", { before: before && Number(before) });
-    const nothing = empty("Nothing has run yet. Tasks appear here if their agent has a model or allowed hosts.");
+    const nothing = empty("Nothing has run yet. Agents with a model, allowed hosts or a project are recorded.");
     return [
         heading("Lent", `Work on the agents of ${status.swarm} in the last 90 days, newest first`),
         h("section.card", {}, runs.length ? runTable(runs.toReversed()) : nothing),

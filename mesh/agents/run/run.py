@@ -496,7 +496,8 @@ class Run:
                 await in_thread(self._project.name_hidden_changes, left_out.append)
             elif order.want_files:
                 ended = replace(ended, files=await in_thread(space.pack, space.out, left_out.append, self.caps))
-            if ended.files and self._context.shared.gateway is not None:  # the lender records such runs
+            is_recorded = self._context.shared.gateway is not None or self._context.pool.project
+            if ended.files and is_recorded:
                 ended = await in_thread(self._files.with_changed_paths, ended)
             if (order.conversation or order.saves) and space.has_state:
                 state = await in_thread(self._files.pack_state, left_out.append)

@@ -1,7 +1,7 @@
-"""The record of the runs that used the lender's API key: borrower, task, time, models, activity and cost.
+"""The record of the runs on the lender's API key and projects: borrower, task, time, models, activity and cost.
 
-Only runs with a gateway are recorded. Other agents spend nothing, and may run thousands of tasks a second. An entry
-is written whenever it changes, so a crash loses no cost that the ledger has.
+Only runs with a gateway or a project are recorded. Other agents spend nothing, and may run thousands of tasks a
+second. An entry is written whenever it changes, so a crash loses no cost that the ledger has.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ SUMMARY = 200  # characters of an input, and of an error
 @operation("lent/list")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LentList(ServiceOperation):
-    """List the runs on this node's agents, newest last: all current runs, and those with a gateway from 90 days."""
+    """List the runs on this node's agents, newest last: all current runs, and the recorded ones of 90 days."""
 
     swarm: Type | None = None
     type: Type | None = None
@@ -143,8 +143,8 @@ class History(Service):
         self._forget_old(now)
 
     def began(self, run: Run, now: Instant, out: Outbox) -> None:
-        """Open the entry of a run, if its pool has a gateway."""
-        if run.pool.model_api or run.pool.allow_hosts:
+        """Open the entry of a run, if its pool has a gateway or a project."""
+        if run.pool.model_api or run.pool.allow_hosts or run.pool.project:
             self._forget_old(now)
             run.entry = self._next
             self._write(entry := self._entry_of(run, now), out)
