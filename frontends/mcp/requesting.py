@@ -19,6 +19,12 @@ NO_YES = (
     "the request was not sent: the user has not said yes. If her client cannot ask her, she can name the project "
     "under `request_changes` in her zenmesh settings"
 )
+FOLLOW_UP = (
+    "No message will tell you of her decision. Before you go on with the work that depends on it, call wait_task "
+    "with the `task` below and `seconds` 0. Its `review` has the state, her comment and the branch, and task_diff "
+    "shows the change. If it has a `next_turn`, she has sent the change back: use that task instead. Give the user "
+    "the task's id, for a later session."
+)
 
 
 class Consent(BaseModel):
@@ -45,7 +51,7 @@ def request_change(call: Call, as_tool: AsTool) -> Callable[..., Awaitable[str]]
                 raise Rejected(NO_YES)
             return row
 
-        return ProjectTools(with_answer).request_change(project, request)
+        return ProjectTools(with_answer, FOLLOW_UP).request_change(project, request)
 
     async def tool(
         project: str, request: str, answer: Annotated[ElicitationResult[Consent], Resolve(ask_user)]

@@ -34,10 +34,14 @@ _NOT_SENT = (
 
 
 class ProjectTools:
-    """Each public method is one tool. `call` sends an operation to the node, and raises ZenmeshError."""
+    """Each public method is one tool. `call` sends an operation to the node, and raises ZenmeshError.
 
-    def __init__(self, call: Callable[[str, Json], Mapping[str, Any]]) -> None:
+    `follow_up` tells an agent how to learn of an owner's decision, if its next turn does not bring it.
+    """
+
+    def __init__(self, call: Callable[[str, Json], Mapping[str, Any]], follow_up: str = "") -> None:
         self._call = call
+        self._await = f"{_AWAIT} {follow_up}".strip()
 
     def projects(self) -> str:
         """List the projects of other teams that you can ask: name, owner, description and commit.
@@ -80,7 +84,7 @@ class ProjectTools:
         row = self._poll("project/request", {"project": project, "text": request})
         if row["state"] == "unapproved":
             return "The user has not answered yet. Call request_change again with exactly the same words."
-        advice = _AWAIT if row["state"] in ("queued", "running", "waiting") else "The request has ended."
+        advice = self._await if row["state"] in ("queued", "running", "waiting") else "The request has ended."
         if row["request"] != escaped(request.strip()):
             advice = _NOT_SENT
         return f"{advice}\n{quoted({name: value for name, value in row.items() if value})}"

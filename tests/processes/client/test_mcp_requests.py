@@ -36,6 +36,10 @@ def test_a_request_needs_her_yes_and_a_later_session_learns_the_decision(tmp_pat
             result = await client.call_tool("request_change", {"project": "api", "request": WORDS})
             return result.is_error, result.content[0].text
 
+    async def look_up(task: str) -> str:
+        async with Client(make_server(str(home.directory), None, tmp_path)) as client:
+            return str((await client.call_tool("wait_task", {"task": task, "seconds": 0})).content[0].text)
+
     with Federation(tmp_path / "homes") as federation:
         home = federation.home("alice").init()
         home.create_federation()
@@ -47,12 +51,15 @@ def test_a_request_needs_her_yes_and_a_later_session_learns_the_decision(tmp_pat
             assert failed
             assert "has not said yes" in text
         assert not list(node.tasks())
-        assert "Do not wait" in anyio.run(request, ElicitResult(action="accept", content={"send": True}))[1]
+        _, told = anyio.run(request, ElicitResult(action="accept", content={"send": True}))
         assert [question.endswith(f"\n> {WORDS}") for question in asked] == [True] * 3
         (task,) = node.tasks()
+        assert all(part in told for part in ("Do not wait", "call wait_task", f'"task": "{task["id"]}"'))
         review = node.task(task["id"]).wait(60)["review"]
         typed(home, "review", "accept", review["id"], "--branch", "currency")
         node.task(task["id"]).review(60)
+        assert all(part in anyio.run(look_up, task["id"]) for part in ('"accepted"', '"branch": "currency"'))
+        assert node.call("lent/show", {"task": task["id"]})["runs"][0]["files"] == ["fields"]
         failed, text = anyio.run(request, None)
         assert not failed
         assert all(part in text for part in ('"accepted"', '"branch": "currency"', "+currency"))
