@@ -12,8 +12,8 @@ from itertools import accumulate
 from pathlib import Path
 from typing import Any, Literal
 
-from mesh.protocol.task_events import CONSENT
 from zenmesh import Client, Task, UsageError, WaitTimeout
+from zenmesh.common.consent import CONSENT
 from zenmesh.common.quoting import MAX_BYTES, quoted
 from zenmesh.conversation.conversation import next_turn
 from zenmesh.files.borrower import origins

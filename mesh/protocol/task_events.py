@@ -17,12 +17,12 @@ import msgspec
 from msgspec import Meta
 
 from zenmesh.codes import plain
+from zenmesh.common.consent import CONSENT
 
 MAX_EVENT = 8192  # characters of a line, or of JSON
 MAX_TODOS = 50
 MAX_FIELDS = 8  # of a question
 MAX_OPTIONS = 12  # of a field
-CONSENT = "allow-"  # begins the id of a question that the borrower's own node puts to its user
 
 Count = Annotated[int, Meta(ge=0, le=1 << 53)]
 Call = Annotated[str, Meta(min_length=1, max_length=64)]  # names a tool call within one attempt

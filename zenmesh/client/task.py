@@ -16,6 +16,7 @@ from zenmesh.client.submission import Paths, Patterns, attachments, is_rewind, n
 from zenmesh.client.target import StrPath
 from zenmesh.codes import OF_FILES, Code, Coded, Serious, prefixed
 from zenmesh.common.coded_rows import field_code, warnings_in
+from zenmesh.common.consent import CONSENT
 from zenmesh.common.old_sentences import note_in
 from zenmesh.common.version import node_too_old
 from zenmesh.common.waiting import Deadline
@@ -183,9 +184,10 @@ class Task:
         """Answer the question `id`, or the open one: by field in `answers`, or with any `text`.
 
         A plan takes `approve`, and `text` as a comment. Returns the turn that has the answer: a new one if the last
-        turn has ended with a plan.
+        turn has ended with a plan. Your node's own questions, such as whether the agent may request a change, take a
+        yes only with their `id`.
         """
-        if id is None and (question := self.refresh().get("question")):
+        if id is None and (question := self.refresh().get("question")) and not question["id"].startswith(CONSENT):
             id = question["id"]  # a repeated request must not answer the next question
         by_field = answers and {name: several(value) for name, value in answers.items()}
         return self._steer("task/answer", given(id=id, answers=by_field, text=text, approve=approve, key=new_key()))

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 from frontends.cli.asking import Result, warn
 from frontends.text.controls import harmless
-from mesh.protocol.task_events import CONSENT
 from zenmesh import Rejected, Task
+from zenmesh.common.consent import CONSENT
 
 if TYPE_CHECKING:
     from zenmesh.results import QuestionField, TaskEvent

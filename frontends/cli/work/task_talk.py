@@ -14,8 +14,8 @@ from frontends.cli.work import task_options as shared
 from frontends.cli.work.task_questions import ask, chosen, has_keyboard, how_to_answer
 from frontends.cli.work.tasks import deliver_turns
 from frontends.text.turns import question_lines
-from mesh.protocol.task_events import CONSENT
 from zenmesh import Client, Rejected, Task, UsageError
+from zenmesh.common.consent import CONSENT
 
 if TYPE_CHECKING:
     from zenmesh.results import TaskEvent

@@ -251,7 +251,7 @@ class TaskSay(ServiceOperation):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskAnswer(ServiceOperation):
     """Answer the open question of a conversation, or approve or reject its plan. If the last turn has ended with a
-    plan, the decision starts a new turn, which is returned."""
+    plan, the decision starts a new turn, which is returned. A yes to a question of the node itself needs `id`."""
 
     task: Id
     id: Type | None = None  # of the question or plan; None: the one that is open

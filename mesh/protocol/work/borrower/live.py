@@ -16,6 +16,7 @@ from mesh.protocol.work.messages import MAX_REMARKS, TaskOutput
 from wire.text import shortened
 from zenmesh import results
 from zenmesh.codes import plain
+from zenmesh.common.consent import CONSENT
 
 MAX_CHARACTERS = 256_000  # of the newest lines
 LINE_COST = 32  # added to the length of each line, so that MAX_CHARACTERS also limits the number of lines
@@ -101,7 +102,7 @@ class Live:
             case task_events.Question() | task_events.Plan() as asked:
                 self.question, self.question_seq = asked, line.seq
                 self.in_plan_mode = line.kind == "plan" or self.in_plan_mode
-                of_agent = not asked.id.startswith(task_events.CONSENT)
+                of_agent = not asked.id.startswith(CONSENT)
                 if isinstance(asked, task_events.Question) and of_agent and len(self.asked) < MAX_ASKED:
                     self.asked[asked.id] = _brief(asked)
             case task_events.Answered(id=id_, approved=approved):

@@ -3,7 +3,8 @@
 The question is an event of the turn, so every client shows and answers it like a question of the agent. But this node
 writes it, and keeps the answer. No lender can send an event with its id (`mesh.protocol.task_events.checked`).
 
-A yes holds for the conversation, and a no for the turn.
+A yes holds for the conversation, and a no for the turn. A yes must name its question, because the lender decides
+which one is open when it arrives.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.timers import Call
 from mesh.protocol.outbox import Outbox
-from mesh.protocol.task_events import CONSENT, Answered, Field, Option, Question
+from mesh.protocol.task_events import Answered, Field, Option, Question
 from mesh.protocol.work.borrower.answers import Refused
 from mesh.protocol.work.borrower.notices import Consented, TaskAsks
 from mesh.protocol.work.borrower.store import TaskStore
@@ -21,6 +22,7 @@ from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import TaskAnswer
 from wire.ids import sha256
 from wire.time import Instant
+from zenmesh.common.consent import CONSENT
 
 MAX_CONSENTS = 100  # the newest answers that a conversation keeps
 
@@ -81,6 +83,8 @@ class Consents:
     def answer(self, task: Task, operation: TaskAnswer, now: Instant, out: Outbox) -> None:
         """Store the answer to a question of this node. Raises Refused."""
         asked, id_, yes = self._store.question(task), self._id_in(task, operation), _is_yes(operation)
+        if yes and not operation.id:
+            raise Refused(FailureKind.USAGE, "a yes to a question of your node must name that question by its `id`")
         if asked is not None and asked.id == id_:
             task.consents = (*task.consents, (id_, yes))[-MAX_CONSENTS:]
             self._show(task, Answered(id=id_, text="Yes" if yes else "No"), now, out)

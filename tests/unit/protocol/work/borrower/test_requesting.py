@@ -14,7 +14,9 @@ from mesh.protocol.call_io import ForTask
 from mesh.protocol.spending import Usage
 from mesh.protocol.work.borrower.conversations.listing import ShowConversation
 from mesh.protocol.work.commands import TaskAnswer, TaskEvents, TaskList, TaskStop
+from mesh.protocol.work.directory.asking import AskProject
 from mesh.protocol.work.directory.requesting import RequestChange
+from mesh.protocol.work.lender.audit.history import LentList
 from mesh.protocol.work.messages import TaskProgress
 from mesh.protocol.work.notify_io import Notify, NotifyConfigured
 from mesh.protocol.work.review_commands import AcceptReview, ListReviews, SendReviewBack
@@ -47,7 +49,8 @@ class Turn:
         return refused(self.sim, "alpha", self.call(*arguments)).message
 
     def answer(self, word):
-        ask(self.sim, "alpha", TaskAnswer(task=self.task["id"], text=word))
+        question = show(self.sim, self.task)["question"]
+        ask(self.sim, "alpha", TaskAnswer(task=self.task["id"], id=question["id"], text=word))
 
     def requests(self):
         return ask(self.sim, "alpha", TaskList(type=API.type))["tasks"]
@@ -82,6 +85,9 @@ def test_neither_a_model_nor_a_yes_that_was_meant_for_another_question_sends_a_r
     with serving_sim(turn.sim, tmp_path, "alpha") as (alpha,):
         with pytest.raises(UsageError, match="only your user"):
             Tools(Client(alpha.home.path), tmp_path).answer_task(id_, text="yes")
+        for fields in {"text": "yes"}, {"approve": True}, {"answers": {"allow": "Yes"}}:
+            with pytest.raises(UsageError, match="must name that question"):
+                Client(alpha.home.path).task(id_).answer(**fields)
         for blind in "yes", "--approve":
             refusal = alpha("task", "answer", id_, blind).err
             assert (WORDS in refusal, question in refusal) == (True, True)
@@ -89,6 +95,26 @@ def test_neither_a_model_nor_a_yes_that_was_meant_for_another_question_sends_a_r
         assert not turn.requests()
         assert alpha("task", "answer", id_, "yes", "--question", question).code == 0
     assert len(turn.requests()) == 1
+
+
+def test_a_no_needs_no_id():
+    turn = Turn(attached=True, ask=("api",))
+    turn.request()
+    ask(turn.sim, "alpha", TaskAnswer(task=turn.task["id"], text="Decide yourself."))
+    assert "has said no" in turn.denied()
+
+
+def test_the_owner_sees_who_asked_what_also_at_a_pool_without_a_model():
+    turn = Turn(ask=("docs",), request_changes=("api",))
+    ask(turn.sim, "alpha", ForTask(run=turn.run, operation=AskProject(project="docs", text="Why?", wait_s=5)))
+    turn.request()
+    turn.sim.world.run(5 * SECOND)
+    restart(turn.sim, "gamma")
+    runs = ask(turn.sim, "gamma", LentList())["runs"]
+    assert [(run["borrower"], run["summary"], run["read_only"], run["state"]) for run in runs] == [
+        ("alpha", "Why?", True, "done"),
+        ("alpha", WORDS, False, "done"),
+    ]
 
 
 def test_invisible_letters_are_spelled_out_for_the_user_and_the_owner():
