@@ -53,6 +53,7 @@ class Dialect:
     saves_each_turn: bool = False  # its history is on disk when a turn ends, so its process can stay
     rewinds: bool = False  # `session/cancel` drops the whole turn from its history, so it is killed instead
     resumes_anywhere: bool = False  # it finds a session from any directory, so one may begin in a subdirectory
+    sign_in: str = ""  # a method of `authenticate` that it offers to a client with this key in the `_meta` of `auth`
     session_meta: Json = field(default_factory=dict)  # the `_meta` of `session/new`
     tool_meta: Json = field(default_factory=dict)  # the `_meta` of each tool of the adapter's MCP server
     prompt_last: bool = False  # the prompt's text goes after the attachments

@@ -179,7 +179,7 @@ class Session:
         self.connection = await self._stack.enter_async_context(process)
         work = _below(work, record.start_in) if self.agent.dialect.resumes_anywhere else work
         async with asyncio.timeout(START_S):
-            self._hello = await self.connection.initialize(acp.PROTOCOL_VERSION, client_capabilities=_CLIENT)
+            await self._initialize()
             servers = [self._serve_tools(record)] if record.has_tools and self.takes_tools else []
             opened = await self._load(record, work, servers) if record.session else None
             if opened is None:
@@ -187,6 +187,15 @@ class Session:
                 record.session, record.heard, self.is_new = opened.session_id, {}, True
         self.id = record.session
         self.options = Options(self.connection, self.id, opened, self.agent.mode, self.agent.dialect)
+
+    async def _initialize(self) -> None:
+        method, client = self.agent.dialect.sign_in, _CLIENT
+        if method:
+            client = _CLIENT.model_copy(update={"auth": schema.AuthCapabilities(field_meta={method: True})})
+        self._hello = await self.connection.initialize(acp.PROTOCOL_VERSION, client_capabilities=client)
+        if any(offered.id == method for offered in self._hello.auth_methods or ()):
+            with suppress(acp.RequestError):  # it works without
+                await self.connection.authenticate(method_id=method)
 
     def _serve_tools(self, record: Record) -> McpServer:
         """Serve the tools of zenmesh until the session closes. Turns without tools do not load these modules."""

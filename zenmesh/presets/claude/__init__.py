@@ -83,6 +83,9 @@ PRESET = Preset(
     dialect=Dialect(
         saves_each_turn=True,
         resumes_anywhere=True,
+        # Without a payload, this changes no setting. It only stops the ACP server from starting a second Claude Code,
+        # for `auth status`, with each session and each prompt.
+        sign_in="gateway",
         session_meta={"claudeCode": {"options": {"title": SESSION_TITLE}}},
         tool_meta={"anthropic/alwaysLoad": True},  # else its model must search for the tool first
         prompt_last=True,  # it looks for a command and for @files only in the last block
