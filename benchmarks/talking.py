@@ -38,17 +38,17 @@ MAX_MORE_S, MAX_EVENT_S = 0.5, 0.1
 ANSWER = "The turn is done."
 
 
-class _Turn:
+class Turn:
     """The times of one turn. `prompt` makes the model edit a file, and then answer."""
 
-    def __init__(self, model: ScriptedModel, repo: Path) -> None:
+    def __init__(self, model: ScriptedModel, repo: Path, pause_s: float = PAUSE_S) -> None:
         with (repo / "README").open("a") as readme:
             readme.write("an edit of the person\n")
         self._asked: list[float] = []
         steps = map(self._timed, (Shell("echo turn >> part1/turns"), Say(f"{ANSWER}\n")))
         self.prompt = model.prompt("Work.", *steps)
         self._shown: dict[str, float] = {}
-        time.sleep(PAUSE_S)
+        time.sleep(pause_s)
         self._began = time.perf_counter()
 
     def _timed(self, answer: Answer) -> Step:
@@ -63,13 +63,19 @@ class _Turn:
         self._shown.setdefault(what, time.perf_counter())
 
     @property
+    def to_model_s(self) -> float:
+        return self._asked[0] - self._began
+
+    @property
     def delays(self) -> tuple[float, float, float]:
         """From the prompt to the model; and from the model to the screen, for its tool call and for its answer."""
         first, second = self._asked
-        return first - self._began, self._shown["tool"] - first, self._shown["answer"] - second
+        return self.to_model_s, self._shown["tool"] - first, self._shown["answer"] - second
 
 
-class _Editor:
+class Editor:
+    """Drives the agent at home."""
+
     def __init__(self, agent: subprocess.Popen[str], repo: Path) -> None:
         self._agent = agent
         self._call("initialize", protocolVersion=1)
@@ -77,12 +83,12 @@ class _Editor:
         self._session = self._call("session/new", cwd=str(repo), mcpServers=[], _meta=titled)["sessionId"]
         self._call("session/set_mode", sessionId=self._session, modeId=PRESETS["claude"].mode)
 
-    def take(self, turn: _Turn) -> _Turn:
+    def take(self, turn: Turn) -> Turn:
         """Run a turn to its end."""
         self._call("session/prompt", turn, sessionId=self._session, prompt=[{"type": "text", "text": turn.prompt}])
         return turn
 
-    def _call(self, method: str, turn: _Turn | None = None, **params: object) -> Any:
+    def _call(self, method: str, turn: Turn | None = None, **params: object) -> Any:
         self._send(id="call", method=method, params=params)
         for message in map(json.loads, self._agent.stdout):
             if "method" not in message:
@@ -113,17 +119,17 @@ def run() -> Iterator[Figure]:
         with (
             mock.patch.dict(os.environ, XDG_STATE_HOME=name),
             zenmesh.connect(bob.directory) as node,
-            _at_home(model, repo, Path(name, "home")) as editor,
+            at_home(model, repo, Path(name, "home")) as editor,
         ):
             yield from _compare(model, repo, node, editor)
 
 
-def _compare(model: ScriptedModel, repo: Path, node: zenmesh.Client, editor: _Editor) -> Iterator[Figure]:
+def _compare(model: ScriptedModel, repo: Path, node: zenmesh.Client, editor: Editor) -> Iterator[Figure]:
     last: zenmesh.Task | None = None
 
-    def lent(*, applies: bool) -> _Turn:
+    def lent(*, applies: bool) -> Turn:
         nonlocal last
-        turn = _Turn(model, repo)
+        turn = Turn(model, repo)
         last = node.submit("coder", text=turn.prompt, repo=repo, continues=last and last.id)
         for event in last.typed_events():
             if "echo turn" in str(event):
@@ -135,12 +141,12 @@ def _compare(model: ScriptedModel, repo: Path, node: zenmesh.Client, editor: _Ed
             last.apply()
         return turn
 
-    def medians(turns: tuple[_Turn, ...]) -> list[float]:
+    def medians(turns: tuple[Turn, ...]) -> list[float]:
         return [median(delays) for delays in zip(*(turn.delays for turn in turns), strict=True)]
 
-    editor.take(_Turn(model, repo))
+    editor.take(Turn(model, repo))
     first = lent(applies=True).delays[0]
-    rounds = [(editor.take(_Turn(model, repo)), lent(applies=False), lent(applies=True)) for _ in range(TURNS)]
+    rounds = [(editor.take(Turn(model, repo)), lent(applies=False), lent(applies=True)) for _ in range(TURNS)]
     home, after_apply, unapplied = map(medians, zip(*rounds, strict=True))
     yield Figure(name="at home, the model gets the next prompt", value=f"{home[0]:.2f} s")
     yield Figure(name=f"lent, the first prompt, {FILES:,} files", value=f"{first:.2f} s")
@@ -163,7 +169,7 @@ def _compare(model: ScriptedModel, repo: Path, node: zenmesh.Client, editor: _Ed
 
 
 @contextmanager
-def _at_home(model: ScriptedModel, repo: Path, home: Path) -> Iterator[_Editor]:
+def at_home(model: ScriptedModel, repo: Path, home: Path) -> Iterator[Editor]:
     """The agent works in a clone, so that its edits do not reach the lent conversation."""
     subprocess.run(["git", "clone", "-q", repo, clone := repo.with_name("clone")], check=True)
     preset = PRESETS["claude"]
@@ -174,6 +180,6 @@ def _at_home(model: ScriptedModel, repo: Path, home: Path) -> Iterator[_Editor]:
         command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
     ) as agent:
         try:
-            yield _Editor(agent, clone)
+            yield Editor(agent, clone)
         finally:
             agent.kill()

@@ -55,6 +55,7 @@ from mesh.protocol.agent_io import (
     RunTask,
     RunUsage,
     Start,
+    StartStandby,
     StopRun,
     TellRun,
     ThawRun,
@@ -266,7 +267,7 @@ class Workers:
                 site.tell(BasesCompared(request=request))  # a simulated base never moves
             case DeleteKept():
                 site.later(_DISK, partial(site.tell, KeptDeleted()))
-            case AllowWarm() | ExpectRun():
+            case AllowWarm() | ExpectRun() | StartStandby():
                 pass  # a simulated agent starts anew for each turn
             case CheckDependencies(check=check, type=type_, dependencies=needed):
                 here = [f"variable:{name}" for pool in self._pools if pool.type == type_ for name in pool.environment]

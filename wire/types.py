@@ -91,6 +91,7 @@ class MessageType(IntEnum):
     BOOKING_ANSWER = 92
     BOOKINGS = 93
     BOOKING_RELEASE = 94
+    STANDBY_REQUEST = 95
     CHUNK_REQUEST = 96
     CHUNK = 97
     DELTA = 98
@@ -225,6 +226,7 @@ REGISTRY: dict[MessageType, Spec] = {
     MessageType.BOOKING_ANSWER: Spec((Channel.MESH,), 4 * KIB, _LINK),
     MessageType.BOOKINGS: Spec((Channel.MESH,), 36 * KIB, _LINK),
     MessageType.BOOKING_RELEASE: Spec((Channel.MESH,), 1 * KIB, _LINK),
+    MessageType.STANDBY_REQUEST: Spec((Channel.MESH,), 1 * KIB, _LINK),
     MessageType.CHUNK_REQUEST: Spec((Channel.MESH,), 4 * KIB, _LINK),
     MessageType.CHUNK: Spec((Channel.BULK,), 1 * MIB + 128, "its hash"),
     MessageType.DELTA: Spec((Channel.BULK,), 1 * MIB + 64 * KIB, "the hash of each chunk"),

@@ -445,6 +445,12 @@ class LenderCopies(TypedDict):
     ]
 
 
+class StandbyAsked(TypedDict):
+    """The lender that was asked to start an agent."""
+
+    swarm: Annotated[str | None, _doc("null: no lender with a free agent knows the request")]
+
+
 class Removed(TypedDict):
     """Ended tasks that were deleted."""
 
@@ -1679,6 +1685,7 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "task/output": (TaskOutput,),
     "task/submit-many": (TaskList,),
     "task/wait-many": (TaskList,),
+    "task/standby": (StandbyAsked,),
     "task/rm": (Removed,),
     "task/review": (TaskReview,),
     "review/list": (Reviews,),

@@ -28,6 +28,7 @@ from zenmesh.conversation.mentions import offer_instructions
 from zenmesh.conversation.opening import Wishes
 from zenmesh.conversation.requested import RequestWatch
 from zenmesh.conversation.settings import user_settings
+from zenmesh.conversation.standby import request_standby
 from zenmesh.conversation.words import Words
 from zenmesh.files.git import git
 from zenmesh.personal.settings_file import UserSettings
@@ -70,12 +71,14 @@ class Session:
         with suppress(ZenmeshError):
             await in_thread(self._read_settings)
             await in_thread(lambda: self.options.look(self._client))
+            self._request_standby()
         await self.editor.flush()
         return self._list_options()
 
     def choose(self, name: str, value: object) -> list[Any]:
         """Set an option, and return all options."""
         self.options.choose(name, value)
+        self._request_standby()
         return self._list_options()
 
     def tell_options(self) -> None:
@@ -142,6 +145,13 @@ class Session:
             self.editor.note("This turn still runs. `/follow` shows the rest, and any other message steers it.")
         elif found.get("applied") is False:
             self.editor.note("The agent's changes are not applied: `/diff`, `/apply` or `/branch`.")
+
+    def _request_standby(self) -> None:
+        """Have the lender of the next turn start its agent."""
+        if (type_ := self.options.type) and self.options.matching() and not self.is_busy:
+            last, lenders = self._conversation.task, {"to": self.options.defaults.get("to")}
+            options = cast(TaskOptions, ({} if last else lenders) | self.options.for_turn())
+            request_standby(self._client._session, type_, options, last.info if last else None)
 
     def _read_settings(self) -> UserSettings | None:
         settings = user_settings(partial(self.editor.from_thread, self._warn), ignored=self._no_settings)

@@ -61,6 +61,7 @@ SCOPES: Mapping[str, Scope] = {
     "shared/list": Scope.READ,
     "task/submit": Scope.TASKS,
     "task/submit-many": Scope.TASKS,
+    "task/standby": Scope.TASKS,
     "task/say": Scope.TASKS,
     "task/check": Scope.TASKS,
     "task/answer": Scope.TASKS,

@@ -77,6 +77,7 @@ from mesh.protocol.agent_io import (
     RunCopied,
     RunEnded,
     RunTask,
+    StartStandby,
     StopRun,
     TellRun,
     ThawRun,
@@ -155,6 +156,7 @@ class Agents:
             ReportAgents: self._report_agents,
             CheckDependencies: self._check_dependencies,
             ExpectRun: self._expect_run,
+            StartStandby: self._start_standby,
             RunTask: self._run_task,
             DeleteKept: self._delete.send_nowait,
             AllowWarm: lambda order: self._host.warm.allow(order.allowed),
@@ -476,6 +478,14 @@ class Agents:
             agent.expect(order)
             if not keeps_process(agent.context.pool):
                 agent.context.shared.trees.expect(order, self._host.chunks)
+
+    def _start_standby(self, order: StartStandby) -> None:
+        generation = self._current.get(order.type)
+        if generation is None or generation.standbys is None or generation.cluster is not None or self._refusal():
+            return
+        generation.standbys.ask_early()
+        if generation.shared.gateway is not None:
+            generation.shared.gateway.linger()
 
     def _run_task(self, order: RunTask) -> None:
         agent = self._agents.get(order.agent)

@@ -403,6 +403,12 @@ class ExpectRun(msgspec.Struct, frozen=True, kw_only=True):
     owner: str = ""  # likewise
 
 
+class StartStandby(msgspec.Struct, frozen=True, kw_only=True):
+    """A task for this pool may come soon: keep one process ready for `warm_s`. This has no answer."""
+
+    type: str
+
+
 class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     """Have the free agent `agent` work on a task. Ends with `RunEnded`, whatever happens."""
 

@@ -67,6 +67,7 @@ class Feature(StrEnum):
     REVOCATIONS = "revocations", "0.7", "revoked tickets"
     PROJECTS = "projects", "0.7", "questions to a project, `--read-only`"
     SAVED_PROGRESS = "saved-progress", "0.7", "saved progress that outlives its lender"
+    STANDBY = "standby", "0.7", "an agent that starts while you type"
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # of this node
@@ -80,6 +81,7 @@ NEEDS = {  # messages that a node sends unasked, and the feature that their rece
     MessageType.BOOKING_REQUEST: Feature.BOOKINGS,
     MessageType.BOOKINGS: Feature.BOOKINGS,
     MessageType.BOOKING_RELEASE: Feature.BOOKINGS,
+    MessageType.STANDBY_REQUEST: Feature.STANDBY,
     MessageType.TASK_MOVED: Feature.PERMITS,
     MessageType.MOVE_OFFERS: Feature.PERMITS,
 }

@@ -84,6 +84,7 @@ BODIES: dict[int, type[msgspec.Struct]] = {
     MessageType.LEASE_REFUSAL: work_messages.LeaseRefusal,
     MessageType.LEASE_RENEW: work_messages.LeaseRenew,
     MessageType.LEASE_STATE: work_messages.LeaseState,
+    MessageType.STANDBY_REQUEST: work_messages.StandbyRequest,
     MessageType.LEASE_RELEASE: work_messages.LeaseRelease,
     MessageType.BOOKING_REQUEST: work_messages.BookingRequest,
     MessageType.BOOKING_ANSWER: work_messages.BookingAnswer,

@@ -10,7 +10,7 @@ import pytest
 from tests.support import npm
 from tests.support.agent_scripts import SCRIPTS
 from tests.support.cases import in_soak
-from tests.support.coding import KEY, last_task, lend, repository, wait_for_file
+from tests.support.coding import KEY, await_adapters, await_rest, last_task, lend, repository, wait_for_file
 from tests.support.processes import Federation
 from tests.support.scripted_model import Say, ScriptedModel, Shell
 from tests.support.terminal import CTRL_D, DOWN, ENTER, ESC, PATIENCE_S, Terminal
@@ -24,7 +24,7 @@ def test_a_chat_is_steered_interrupted_asked_and_shown_plans(tmp_path, preset):
     with ScriptedModel(KEY) as model, Federation(tmp_path) as federation:
         alice, bob = federation.form("alice", "bob")
         lend(alice, model, "coder", "--preset", preset, "--to", "bob", path=npm.coding_agents())
-        bob.wait_until(lambda _: bob.call("agents")["offers"], "the offer")
+        await_rest(alice, bob)
         with Terminal(bob, shop, "chat") as chat:
             # Codex asks its model again if a command has run for 10 seconds. The model then waits for the test.
             steered, interrupted = threading.Event(), threading.Event()
@@ -38,6 +38,7 @@ def test_a_chat_is_steered_interrupted_asked_and_shown_plans(tmp_path, preset):
                 return Say("ok")
 
             chat.shows("coder at alice")
+            await_adapters(alice, running=True)  # the first turn takes this standby
             chat.enter("/frobnicate the cart")
             chat.shows("This agent has no command /frobnicate")
             chat.is_idle()

@@ -5,8 +5,11 @@ from __future__ import annotations
 import os
 import subprocess
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
+
+import psutil
 
 from tests.support.processes import Home, Ran, patiently, zenmesh
 from tests.support.scripted_model import ScriptedModel
@@ -71,6 +74,26 @@ def submit(home: Home, prompt: str, *options: object) -> dict[str, Any]:
     task: dict[str, Any] = typed(home, "task", "submit", "--text", prompt, *options, "--json", check=False).json
     assert "id" in task, task
     return task
+
+
+def await_adapters(home: Home, *, running: bool) -> set[psutil.Process]:
+    """Wait until coding agents of this lender have processes, and return these. Or wait until they have none."""
+    assert home.process is not None
+    for _ in patiently(TURN_S):
+        found = set()
+        for process in psutil.Process(home.process.pid).children(recursive=True):
+            with suppress(psutil.Error):
+                if "acp.adapter" in " ".join(process.cmdline()[:5]):
+                    found.add(process)
+        if bool(found) == running:
+            return found
+    raise AssertionError(home.log())
+
+
+def await_rest(lender: Home, borrower: Home) -> None:
+    """Wait until the borrower is offered a free agent, and the lender's coding agents have no process."""
+    borrower.wait_until(lambda _: any(one["free"] for one in borrower.call("agents")["offers"]), "an offer", TURN_S)
+    await_adapters(lender, running=False)
 
 
 def last_task(home: Home) -> dict[str, Any]:

@@ -94,6 +94,7 @@ _LAYOUTS: dict[str, dict[MessageType, str]] = {  # grouped by the page that desc
         MessageType.LEASE_RENEW: "LeaseRenew",
         MessageType.LEASE_STATE: "LeaseState",
         MessageType.LEASE_RELEASE: "LeaseRelease",
+        MessageType.STANDBY_REQUEST: "StandbyRequest",
         MessageType.BOOKING_REQUEST: "BookingRequest",
         MessageType.BOOKING_ANSWER: "BookingAnswer",
         MessageType.BOOKINGS: "Bookings",

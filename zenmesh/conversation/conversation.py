@@ -17,6 +17,7 @@ from zenmesh.client.task import ENDED, Task, optional_path, printable
 from zenmesh.codes import Code, Coded
 from zenmesh.conversation import notes
 from zenmesh.conversation.listing import LAST, last_of_branch, show, turn_to_continue
+from zenmesh.conversation.standby import request_standby
 from zenmesh.errors import NotRunning, UsageError, ZenmeshError
 
 if TYPE_CHECKING:
@@ -123,11 +124,14 @@ class Conversation:
         return [] if self.id is None else self._client.conversation(self.id)["turns"]
 
     def prepare(self) -> None:
-        """Begin to pack the repository into your own node, so that the next `send` is quick. Returns at once.
+        """Make the next `send` quick: pack the repository into your own node, and have a lender start the agent.
 
-        Nothing leaves this machine, and no error is raised. `send` still takes the files as they are then.
+        It returns at once, and raises no error. The lender learns only the type of the agent. `send` still takes the
+        files and the options as they are then.
         """
         last = self.task
+        if self.type is not None:
+            request_standby(self._client._session, self.type, self.options.copy(), last.info if last else None)
 
         def last_turn() -> TaskInfo | None:
             if last is None:

@@ -141,6 +141,11 @@ class Gateway:
         (self._expected.add if comes and uses_gateway(self._pool) else self._expected.discard)(run)
         self._need_changed.set()
 
+    def linger(self) -> None:
+        """Have the process ready for the pool's `warm_s` from now."""
+        self._needed_until = max(self._needed_until, trio.current_time() + max(self._pool.warm_s, LINGER_S))
+        self._need_changed.set()
+
     async def open(
         self,
         run: str,
@@ -221,7 +226,7 @@ class Gateway:
 
     def _forget(self, run: str) -> None:
         self._runs.pop(run, None)
-        self._needed_until = max(self._needed_until, trio.current_time() + max(self._pool.warm_s, LINGER_S))
+        self.linger()
         self.expect(run, comes=False)
 
     def _access(self, pool: Pool, chosen: str) -> Access:

@@ -6,6 +6,7 @@ its type. It waits in directories of its own. The agent's files move into those,
 A pool of coding agents keeps a standby from the time that an agent stays warm until it is taken, or for `warm_s`.
 That standby is on the image of the agent's turn, and serves only a run on the same image. An image can run code of
 its own in any process, so such a standby waits paused, and is not started again if it ends.
+An opening chat asks for a standby too. That one has nothing of a borrower, so any run without an image may take it.
 """
 
 from __future__ import annotations
@@ -65,6 +66,11 @@ class Standbys:
         self._asked_until = trio.current_time() + self._shared.setup.pool.warm_s
         self._drop_others(image)
         self._changes.notify()
+
+    def ask_early(self) -> None:
+        """As `ask`, for a task that may never come. It does not displace a standby on an image."""
+        if self._image is None or trio.current_time() >= self._asked_until:
+            self.ask()
 
     async def take(self, workspace: Workspace, image: Root | None = None, *, loaded: bool = False) -> Standby | None:
         """Return a standby with the files of `workspace`: a loaded one, else one that is loading, else None.

@@ -4,6 +4,7 @@
       │ ◄──────────────────────── AGENT_OFFERS │  which agents are free, at what cost; when that changes
       │ BOOKING_REQUEST, BOOKING_RELEASE ────► │  for agents at a later time
       │ ◄──────────── BOOKING_ANSWER, BOOKINGS │
+      │ STANDBY_REQUEST ─────────────────────► │  a chat has opened
       │ LEASE_REQUEST ───────────────────────► │
       │ ◄──────── LEASE_GRANT or LEASE_REFUSAL │
       │ TASK ────────────────────────────────► │  on a lease; again after each new link, until there is an answer
@@ -226,6 +227,12 @@ class LeaseRelease(Struct, frozen=True, array_like=True):
     """Gives a lease back."""
 
     lease: Bytes16
+
+
+class StandbyRequest(Struct, frozen=True, array_like=True):
+    """Asks a lender to start a coding agent's process for a task that may come soon."""
+
+    type: Name
 
 
 class BookingRequest(Struct, frozen=True, array_like=True):

@@ -50,6 +50,7 @@ SENDERS: Mapping[MessageType, Sender] = {
     MessageType.BOOKING_ANSWER: Sender.ASKED,
     MessageType.BOOKINGS: Sender.MEMBER,
     MessageType.BOOKING_RELEASE: Sender.MEMBER,
+    MessageType.STANDBY_REQUEST: Sender.BORROWER,
     MessageType.TASK: Sender.LEASE_BORROWER,
     MessageType.TASK_PROGRESS: Sender.RUN_LENDER,
     MessageType.TASK_RESULT: Sender.RUN_LENDER,

@@ -34,6 +34,7 @@ from mesh.protocol.work.borrower.requests import (
 )
 from mesh.protocol.work.borrower.reservations import Reservations
 from mesh.protocol.work.borrower.reviews import AskedReviews
+from mesh.protocol.work.borrower.standby import StandbyRequests
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.submission import Submission
 from mesh.protocol.work.borrower.task_socket.calls import Calls, OnCall
@@ -51,6 +52,7 @@ from mesh.protocol.work.directory.requesting import RequestChange, Requesting
 from mesh.protocol.work.files import Files
 from mesh.protocol.work.lender.lending import Lending
 from mesh.protocol.work.lender.runs import Runs
+from mesh.protocol.work.lender.standby import Standby
 from mesh.protocol.work.lender.state import LenderState
 from mesh.protocol.work.migration.departures import Departures
 from mesh.protocol.work.migration.draining import Draining
@@ -99,6 +101,7 @@ def work_services(
         runs,
         lending,
         lending.bookings,
+        Standby(context, direct, parts),
         OwnAgents(context, parts),
     )
     reviews = parts.drafts, parts.reviews
@@ -173,6 +176,7 @@ def borrower_services(
         borrowing,
         *of_agents,
         *of_tasks,
+        StandbyRequests(context, direct, offers, borrowing, answers),
         calls,
         asking,
         requesting,

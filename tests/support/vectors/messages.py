@@ -82,6 +82,7 @@ from mesh.protocol.work.messages import (
     ReviewAck,
     ReviewDecision,
     ReviewState,
+    StandbyRequest,
     TaskAck,
     TaskCall,
     TaskCancel,
@@ -325,6 +326,7 @@ def _agent_bodies() -> dict[MessageType, list[Struct]]:
         MessageType.LEASE_RENEW: [LeaseRenew(lease, run)],
         MessageType.LEASE_STATE: [LeaseState(lease, True), LeaseState(lease, False, "its time is over")],
         MessageType.LEASE_RELEASE: [LeaseRelease(lease)],
+        MessageType.STANDBY_REQUEST: [StandbyRequest("coder")],
         MessageType.BOOKING_REQUEST: [BookingRequest(_OTHER, "indexer", 1, 7200, 0, 3_600_000, 500, binding=True)],
         MessageType.BOOKING_ANSWER: [
             BookingAnswer(_OTHER, Window(600_000, 7_200_000, 1, 400), booked=True),

@@ -10,7 +10,7 @@ import pytest
 
 from mesh.agents.gateway import control
 from mesh.agents.run import lines
-from mesh.protocol.agent_io import AgentGone, AgentReady, ExpectRun
+from mesh.protocol.agent_io import AgentGone, AgentReady, ExpectRun, StartStandby
 from tests.support.agents import eventually
 from tests.unit.agents.test_saved_work import POOL
 from tests.unit.agents.test_warm import BEGIN, talking
@@ -47,6 +47,30 @@ async def test_an_agent_wakes_for_an_expected_run_and_rests_afterwards(tmp_path)
         await eventually(lambda: not running(before))  # also the spare process
         assert await talk.turn() == "1 a agent lib mine"
         assert not [one for one in talk.driver.history if isinstance(one, AgentGone)]
+
+
+@pytest.mark.long
+async def test_a_standby_for_an_opening_chat_ends_by_itself(tmp_path):
+    before = psutil.Process().children(recursive=True)
+    async with talking(tmp_path, warm_s=3, allow_hosts=("localhost:1",)) as talk:
+        await talk.driver.heard(AgentReady)
+        await eventually(lambda: not running(before))
+
+        def has_both():
+            talk.driver.order(StartStandby(type="test"))
+            return len(running(before)) == 2
+
+        await eventually(has_both)
+        await eventually(lambda: not running(before))
+
+
+@pytest.mark.long
+async def test_standbys_leave_a_warm_conversation_alone(tmp_path):
+    async with talking(tmp_path) as talk:
+        assert await talk.turn(BEGIN) == "1 a agent lib mine"
+        for type_ in ("test", "test", "no such pool"):
+            talk.driver.order(StartStandby(type=type_))
+        assert await talk.turn() == "2 a agent lib mine"
 
 
 @pytest.mark.long

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from mesh.protocol.agent_io import WARM_S
 from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
@@ -89,6 +90,7 @@ class ReceivedOffers:
         self._away: dict[PeerId, dict[str, Offer]] = {}  # what lenders offered until their links broke
         self._denied: dict[tuple[PeerId, str], str] = {}  # why a lender with free agents gives us none of this type
         self._records: dict[tuple[PeerId, str], _Record] = {}
+        self._standbys: dict[str, PeerId] = {}  # by type: the lender that was last asked to start an agent
 
     # offers and outcomes
 
@@ -293,12 +295,23 @@ class ReceivedOffers:
             return found
         return {peer: offer for peer, offer in found.items() if peer not in records or not records[peer].suspect}
 
+    def prefer(self, peer: PeerId, type_: str, now: Instant) -> None:
+        """Choose this lender for a while, since it has started an agent for the next task."""
+
+        def forget(then: Instant, out: Outbox) -> None:
+            del self._standbys[type_]
+
+        self._standbys[type_] = peer
+        self._context.timers.set(("standby", type_), now + seconds(WARM_S), forget)
+
     def choose(self, want: Requirements, without: PeerId | None = None) -> PeerId | None:
-        """Choose a lender with a free agent: this node if possible, else the better of two random lenders."""
+        """Choose a lender with a free agent: this node, one with a standby, or the better of two random ones."""
         found = [peer for peer, offer in self.candidates(want).items() if offer.free and peer != without]
         found = [peer for peer in found if peer != want.avoid] or found
         if self._context.me.peer in found or not found:
             return self._context.me.peer if found else None
+        if (ready := self._standbys.get(want.type)) in found:
+            return ready
         two = self._context.rng.sample(found, min(2, len(found)))
         return min(two, key=lambda peer: self.terms(peer, want.type))
 

@@ -1,0 +1,82 @@
+"""Asks the lender of a coming turn to start its agent, while the user types. The lender learns only the type."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Annotated
+
+from msgspec import Meta
+
+from mesh.protocol.commands import ServiceOperation, Success, operation
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct
+from mesh.protocol.core.names import swarm_named
+from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.effects import Reply
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.borrower.answers import Answers, refusable
+from mesh.protocol.work.borrower.borrowing import Borrowing
+from mesh.protocol.work.borrower.offers import ReceivedOffers, Requirements, milli
+from mesh.protocol.work.commands import MAX_SWARMS, Cost, Id, Type
+from mesh.protocol.work.messages import Choice, Choices, StandbyRequest
+from wire.time import Instant
+from wire.types import MessageType
+from zenmesh import results
+
+Swarms = Annotated[tuple[Type, ...], Meta(max_length=MAX_SWARMS)]
+
+
+@operation("task/standby")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskStandby(ServiceOperation):
+    """Ask the lender that such a task would go to, to start a coding agent's process now. This reserves nothing, and
+    the lender learns only `type`. The fields are those of `task/submit`."""
+
+    type: Type
+    swarms: Swarms = ()
+    despite_block: tuple[str, ...] = ()
+    budget: Cost | None = None
+    model: Choice | None = None
+    effort: Choice | None = None
+    continues: Id | None = None
+
+
+class StandbyRequests(Service):
+    """Answers `task/standby`."""
+
+    def __init__(
+        self, context: Context, direct: Direct, offers: ReceivedOffers, borrowing: Borrowing, answers: Answers
+    ) -> None:
+        self._context = context
+        self._direct = direct
+        self._offers = offers
+        self._borrowing = borrowing
+        self._answers = answers
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {TaskStandby: refusable(self._request)}
+
+    def _request(self, request_id: int, operation: TaskStandby, now: Instant, out: Outbox) -> None:
+        want, asked = self._requirements(operation), None
+        lender = next(iter(self._borrowing.unused_bookings(want, now)), None) or self._offers.choose(want)
+        if lender and self._direct.send(lender, MessageType.STANDBY_REQUEST, StandbyRequest(want.type), now, out):
+            self._offers.prefer(lender, want.type, now)
+            asked = self._context.name_of_peer(lender)
+        out.add(Reply(request_id=request_id, outcome=Success(result=results.StandbyAsked(swarm=asked))))
+
+    def _requirements(self, operation: TaskStandby) -> Requirements:
+        """Return what is known of the coming task. Raises Refused."""
+        chain = self._context.chain
+        named = tuple(swarm_named(chain, name) for name in operation.swarms)
+        passed = {swarm_named(chain, name) for name in operation.despite_block}
+        last = None if operation.continues is None else self._answers.find(operation.continues)
+        return Requirements(
+            "",
+            operation.type,
+            budget_milli=milli(operation.budget),
+            swarms=named or (last.swarms if last else ()),
+            despite_block=tuple(swarm for swarm in named if swarm in passed),
+            choices=Choices(model=operation.model or "", effort=operation.effort or ""),
+            keeper=last.keeper if last else "",
+        )

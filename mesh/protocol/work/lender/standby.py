@@ -1,0 +1,49 @@
+"""Starts a coding agent's process for a borrower who is typing her prompt.
+
+The process is the pool's one standby (`mesh/agents/run/standby.py`). It is no lease: it belongs to no borrower and no
+agent, and the next task of anybody takes it. So any number of requests costs one waiting process for each pool.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from mesh.protocol.agent_io import StartStandby
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.direct import Direct, Heard
+from mesh.protocol.core.service import Inbound, Service
+from mesh.protocol.effects import Instruct
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.lender.state import LenderState
+from mesh.protocol.work.messages import StandbyRequest
+from mesh.protocol.work.senders import guarded
+from wire.ids import PeerId
+from wire.time import Instant
+from wire.types import MessageType
+
+
+class Standby(Service):
+    """Takes STANDBY_REQUEST from a borrower who could have a lease now. It sends no answer."""
+
+    def __init__(self, context: Context, direct: Direct, parts: LenderState) -> None:
+        self._context = context
+        self._direct = direct
+        self._lender = parts
+
+    def messages(self) -> Mapping[MessageType, Inbound]:
+        heard = {MessageType.STANDBY_REQUEST: Heard(StandbyRequest, self._on_request)}
+        return self._direct.table(guarded(self._context, heard, {}))
+
+    def _on_request(self, peer: PeerId, request: StandbyRequest, now: Instant, out: Outbox) -> None:
+        if self._would_lend(peer, request.type, now):
+            out.add(Instruct(order=StartStandby(type=request.type)))
+
+    def _would_lend(self, peer: PeerId, type_: str, now: Instant) -> bool:
+        lender = self._lender
+        if lender.entitlement.refusal(peer, type_, None) or lender.availability.draining:
+            return False
+        pool = lender.roster.pools[type_]
+        if not pool.coding_agent or lender.availability.pause(peer, pool, now) is not None:
+            return False
+        is_free = lender.entitlement.room(peer) > 0 and any(agent.free for agent in lender.roster.of_type(type_))
+        return is_free or bool(lender.calendar.claimable(peer, type_))
