@@ -281,11 +281,14 @@ class Reports(Service):
 
     def _take(self, task: Task, attempt: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
         self._store.live(task).fetching = []
+        lease, acknowledge = task.on, partial(self._acknowledge, PeerId(attempt.lender), result)
         self._tasks.finish(task, attempt, result, now, out)
         self._check_lease(task, "its lease has ended", now, out)
         self._limit_tokens(task, now, out)
-        # Many results share one sync, and the acknowledgement shares a frame with the next task.
-        self._store.commit_soon(now, partial(self._acknowledge, PeerId(attempt.lender), result))
+        if self._tasks.borrowing.find(lease) is None and not self._tasks.queue:
+            acknowledge(now, out)  # no task follows, so it shares a frame with LEASE_RELEASE
+        else:
+            self._store.commit_soon(now, acknowledge)  # many results share one sync, and a frame with the next task
 
     def _check_lease(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
         """Give up the attempt if its lease has ended, because `Tasks` ignores a lost lease during a fetch."""
