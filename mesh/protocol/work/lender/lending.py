@@ -247,7 +247,7 @@ class Lending(Service):
         if len(self._answers) > MAX_ANSWERS:
             del self._answers[next(iter(self._answers))]
         self._direct.send(peer, MessageType.LEASE_GRANT, answer, now, out)
-        self._publish(now, out)
+        self._lease_changed(peer, now, out)
 
     def _answer(self, peer: PeerId, request: LeaseRequest, now: Instant, out: Outbox) -> LeaseGrant | LeaseRefusal:
         if (absent := self._without_conversation(peer, request)) is not None:
@@ -335,6 +335,10 @@ class Lending(Service):
         self._calendar.set_aside(now)
         self._offers.publish(now, out)
 
+    def _lease_changed(self, borrower: PeerId, now: Instant, out: Outbox) -> None:
+        self._calendar.set_aside(now)
+        self._offers.lease_changed(borrower, now, out)
+
     # renewing and ending a lease
 
     def _watch(self, lent: LentLease, now: Instant) -> None:
@@ -393,7 +397,7 @@ class Lending(Service):
     def end(self, loan: LentLease, why: str, now: Instant, out: Outbox) -> None:
         """End a lease, and tell the borrower `why` unless that is empty. The agent is free once it has stopped."""
         self._close(loan, why, now, out)
-        self._publish(now, out)
+        self._lease_changed(loan.borrower, now, out)
 
     def _close(self, loan: LentLease, why: str, now: Instant, out: Outbox) -> None:
         run = loan.run

@@ -24,7 +24,7 @@ from mesh.protocol.work.lender.entitlement import Entitlement
 from mesh.protocol.work.lender.roster import Roster
 from mesh.protocol.work.messages import MAX_ABOUT, MAX_ATTACHED, AgentOffers, LeaseRequest, Offer, TaskOrder
 from wire.ids import PeerId
-from wire.time import MILLISECOND, Instant, seconds
+from wire.time import MILLISECOND, SECOND, Instant, seconds
 from wire.types import MessageType
 from zenmesh.images.names import lack_of
 
@@ -52,6 +52,7 @@ class OwnOffers:
         # by type: the waiting peers that were told since the last grant
         self._invited: dict[str, dict[PeerId, None]] = {}
         self._passed_over: Counter[tuple[PeerId, str]] = Counter()
+        self._next_counts: Instant = 0  # the earliest time to tell all members of changed counts again
         self._described: dict[str, Pool] = {}
         self._descriptions: dict[str, Offer] = {}  # of those pools
 
@@ -92,6 +93,21 @@ class OwnOffers:
                 self._context.timers.set(("offers", peer), now + behind * HEAD_START, partial(self._tell, peer))
             else:
                 self._tell(peer, now, out)
+
+    def lease_changed(self, borrower: PeerId, now: Instant, out: Outbox) -> None:
+        """Publish after a lease began or ended. For other members only a count changes, so they hear it together."""
+        if self._waiting or now >= self._next_counts:
+            self._publish_counts(now, out)
+            return
+        for peer in dict.fromkeys((self._context.me.peer, self._context.heir_of(borrower))):
+            if self._direct.reaches(peer):
+                self._tell(peer, now, out)  # its run may have used up a quota
+        self._context.timers.set("offered counts", self._next_counts, self._publish_counts)
+
+    def _publish_counts(self, now: Instant, out: Outbox) -> None:
+        self._context.timers.cancel("offered counts")
+        self._next_counts = _whole_second(now + OFFERS_PAUSE)
+        self.publish(now, out)
 
     def _offer(self, peer: PeerId, pool: Pool, now: Instant) -> Offer:
         agents = [] if self._availability.draining else self._roster.of_type(pool.type)
@@ -134,7 +150,7 @@ class OwnOffers:
         if offers == last and not awaited:
             return
         urgent = awaited or peer == self._context.me.peer or _terms(offers) != _terms(last)
-        due = at + (DRIFT_PAUSE if all(map(_is_near, offers.offers, last.offers)) else OFFERS_PAUSE)
+        due = _whole_second(at + (DRIFT_PAUSE if all(map(_is_near, offers.offers, last.offers)) else OFFERS_PAUSE))
         if not urgent and now < due:
             self._context.timers.set(("offers", peer), due, again)
         elif self._direct.send(peer, MessageType.AGENT_OFFERS, offers, now, out):
@@ -182,6 +198,11 @@ def _listing(names: Sequence[str], room: int) -> tuple[str, ...]:
         if room < 0 or len(name) > 512:
             return (*names[:number], "...")
     return tuple(names)
+
+
+def _whole_second(at: Instant) -> Instant:
+    """Round down to a moment at which the node wakes anyway."""
+    return at // SECOND * SECOND
 
 
 def _terms(offers: AgentOffers) -> list[Offer]:
