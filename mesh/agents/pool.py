@@ -379,7 +379,7 @@ class Agents:
         free = 0
         while True:
             await self._changes.until(lambda: self._kept)
-            await trio.sleep(_until_next_second() if free > AMPLE_DISK else DISK_S)
+            await trio.sleep(_until_next_check(free, self.sandbox.hidden))
             free = _free_disk(self._host.directory) if self._host.directory.exists() else SPARE_DISK
             self._heed_disk(free)
             if own_files.have_changed():
@@ -556,8 +556,13 @@ def _has_files(agent: OnceAgent | LinesAgent | RayAgent, order: DeleteKept) -> b
     return bool(context.pool.coding_agent) if owner is None else order.covers(owner)
 
 
-def _until_next_second() -> float:
-    """The node's loop wakes at each whole second of this clock, so a check at that moment costs no wake-up."""
+def _until_next_check(free: int, hidden: Sequence[Path]) -> float:
+    """Return the seconds until the next check of the machine. Agents can read a replaced key file until then.
+
+    Without such a file, and with an ample disk, it is the next whole second, at which the node's loop wakes anyway.
+    """
+    if free <= AMPLE_DISK or not all(map(os.path.isdir, hidden)):
+        return DISK_S
     return 1 - time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)) % 1
 
 
