@@ -14,7 +14,10 @@ every other library gets the real package, whatever its next release imports.
 Where libp2p comes upon one of them later it meets `StubUsed`. That is reachable by strangers: a handshake with an RSA
 or secp256k1 key ends there, as a failed handshake, and a gossip message signed with an RSA key ends there as an
 exception in the validator, which is why gossip must be validated by code that cannot raise. Host names are not
-resolved by libp2p either. With ZENMESH_NO_STUBS=1 nothing is replaced.
+resolved by libp2p either.
+
+The libraries below libp2p are not pinned, so they get no hollow module. Those in `DEFERRED` are imported when a name
+in them is first used. With ZENMESH_NO_STUBS=1 nothing is replaced.
 """
 
 from __future__ import annotations
@@ -36,12 +39,14 @@ OFF_SWITCH = "ZENMESH_NO_STUBS"
 STUBBED: Mapping[str, str] = {
     "Crypto": "RSA keys, and the ciphers of secio and of private networks",
     "aioquic": "QUIC and WebTransport; brings pyOpenSSL and service_identity",
+    "anyio": "services on other event loops than trio",
     "coincurve": "secp256k1 keys",
     "cryptography.x509": "certificates from ACME servers",
     "dns": "names in addresses: resolved before libp2p sees them",
     "fastecdsa": "ECDSA keys, key exchange of secio",
     "httpx": "certificates from ACME servers",
     "importlib.metadata": "the version of libp2p, for Identify; brings email and zipfile",
+    "libp2p.crypto.keystore": "keys in files",
     "libp2p.discovery": "mDNS, UPnP and bootstrap lists of libp2p; brings zeroconf and miniupnpc",
     "libp2p.kad_dht": "the distributed hash table; brings Bitswap and IPNS",
     "libp2p.peer.persistent": "persistent peer stores",
@@ -59,6 +64,13 @@ STUBBED: Mapping[str, str] = {
 
 # Stubs that may be instantiated: libp2p creates them on import or for every host, but never uses them.
 INERT = frozenset({"dns.asyncresolver.Resolver", "dns.resolver.Resolver", "importlib.metadata.version"})
+
+DEFERRED: Mapping[str, str] = {
+    "google.protobuf.text_format": "messages as text",
+    "idna": "host names that are not ASCII, in trio",
+    "pickle": "an error of protobuf's containers",
+    "ssl": "TLS, in trio and libp2p",
+}
 
 _PINNED = ("libp2p", "multiaddr")  # only their modules get stubs
 _LOGGER = logging.getLogger("zenmesh.network")
@@ -104,11 +116,25 @@ class _HollowModule(ModuleType):
         return hollow
 
 
+class _DeferredModule(ModuleType):
+    def __getattr__(self, name: str) -> Any:
+        return getattr(importlib.import_module(self.__name__), name)
+
+
 _hollow_module = cache(_HollowModule)
 
 
 def _is_pinned(module: str) -> bool:
     return module.partition(".")[0] in _PINNED
+
+
+def _deferred(name: str, fromlist: Sequence[str]) -> object:
+    """Answer `import a` or `from a import b` if it names a module in `DEFERRED`. Else return None."""
+    if not fromlist and name in DEFERRED and "." not in name:
+        return _DeferredModule(name)
+    if len(fromlist) == 1 and (child := f"{name}.{fromlist[0]}") in DEFERRED:
+        return SimpleNamespace(**{fromlist[0]: _DeferredModule(child)})
+    return None
 
 
 @contextmanager
@@ -119,6 +145,8 @@ def third_party_stubs() -> Iterator[None]:
     def lean(
         name: str, globals: Any = None, locals: Any = None, fromlist: Sequence[str] | None = (), level: int = 0
     ) -> Any:
+        if globals and not level and (deferred := _deferred(name, fromlist or ())):
+            return deferred
         if not globals or not _is_pinned(globals.get("__name__", "")):
             return real(name, globals, locals, fromlist, level)
         module = resolve_name("." * level + name, globals["__package__"])

@@ -25,7 +25,7 @@ from libp2p.crypto.secp256k1 import Secp256k1PrivateKey, Secp256k1PublicKey
 from libp2p.host.ping import PingService
 from libp2p.network.exceptions import SwarmDialAllFailedError
 
-from mesh.runtime.stubs import OFF_SWITCH, STUBBED, import_libp2p_lean
+from mesh.runtime.stubs import DEFERRED, OFF_SWITCH, STUBBED, import_libp2p_lean
 from tests.support.bare_libp2p import BareHost, bare_host, ed25519_keys, within
 
 ROOT = Path(__file__).parents[2]
@@ -120,6 +120,20 @@ print(json.dumps([hollow, rows, question, count]))
     assert run(script) == [[], [[42]], "example.org.", 0.0]
 
 
+@pytest.mark.long
+def test_a_node_loads_a_deferred_module_only_when_it_is_used() -> None:
+    script = f"""
+import_libp2p_lean()
+import bootstrap.daemon.daemon, mesh.runtime.network, trio
+from libp2p.crypto.pb.crypto_pb2 import PublicKey
+loaded = sorted(set({list(DEFERRED)}) & set(sys.modules))
+import ssl
+tls = trio.SSLStream(None, ssl.create_default_context(), server_hostname="example.org")
+print(json.dumps([loaded, tls.server_hostname, str(PublicKey(data=b"x")).strip()]))
+"""
+    assert run(script) == [[], "example.org", 'data: "x"']
+
+
 def beside_multihash(directory: Path, code: str) -> dict[str, str]:
     """Return an environment in which py-multihash, which libp2p imports, begins with `code`."""
     copy = shutil.copytree(Path(sys.modules["multihash"].__file__).parent, directory / "multihash")
@@ -157,7 +171,7 @@ logging.getLogger("zenmesh").addHandler(log := logging.handlers.BufferingHandler
 lean = import_libp2p_lean()
 import mesh.runtime.host
 values = [value for module in list(sys.modules.values()) for value in vars(module).values()]
-hollow = [repr(value) for value in values if type(value).__module__ == stubs.__name__]
+hollow = [repr(value) for value in values if type(value) in (stubs._HollowModule, stubs._HollowClass)]
 print(json.dumps([lean, hollow, [record.getMessage() for record in log.buffer]]))
 """
     lean, hollow, (warning,) = run(script)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import re
-import ssl
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -36,7 +35,9 @@ def has_own_authorities() -> bool:
 
 def bundle(more: bytes = b"") -> bytes:
     """Return all certificates as one file, also the usual ones: most variables replace a program's own list."""
-    import certifi  # a node imports this module, and never makes a bundle
+    import ssl  # a node imports this module, and never makes a bundle
+
+    import certifi
 
     own = [*values_of("certificates"), *os.environ.get("SSL_CERT_DIR", "").split(os.pathsep), *_ADDED]
     usual = [ssl.get_default_verify_paths().openssl_cafile, "/etc/ssl/certs/ca-certificates.crt", certifi.where()]

@@ -32,6 +32,10 @@ _SCRIPT = re.compile(r"[^-].*\.(py|pyz|js|mjs|cjs|ts|rb|pl|php|lua|R|sh|bash)", 
 _CODE = ("-c", "-m", "-e", "-r", "--eval")  # interpreter options after which no script file follows
 _PYTHON_OPTIONS = ("-I", "-S") if sys.platform == "linux" else ("-I",)  # elsewhere the fork server imports psutil
 _FORKS_IN_THREADS = "-Wignore::DeprecationWarning"  # its forks take no lock that another thread may hold
+_RUN_BYTE_CODE = (  # Python compiles a script at each start, and keeps 1.6 MB of that memory
+    "import sys; from importlib.machinery import SourceFileLoader; "
+    "exec(SourceFileLoader('__main__', sys.argv[1]).get_code('__main__'))"
+)
 END_S = 8.0  # the longest wait for a process that cannot be killed, such as one blocked on a lost disk
 
 
@@ -320,7 +324,7 @@ def _start_fork_server() -> _ForkServer:
     mine, its = socket.socketpair()
     with its:
         process = subprocess.Popen(
-            [sys.executable, *_PYTHON_OPTIONS, _FORKS_IN_THREADS, supervisor.__file__],
+            [sys.executable, *_PYTHON_OPTIONS, _FORKS_IN_THREADS, "-c", _RUN_BYTE_CODE, supervisor.__file__],
             stdin=its.fileno(),
             stdout=subprocess.DEVNULL,
             start_new_session=True,

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import gc
 import os
-import pickle
 import subprocess
 import sys
 import threading
@@ -21,6 +20,8 @@ Result = TypeVar("Result")
 
 def in_process(work: Callable[[], Result]) -> Result:
     """Return what `work` returns, or raise what it raises. This blocks. Raises OSError if the process fails."""
+    import pickle  # only nodes that get large repositories need it
+
     command, pipe = launch.command(__name__), subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, start_new_session=True) as process:
         assert process.stdin is not None
@@ -37,6 +38,8 @@ def in_process(work: Callable[[], Result]) -> Result:
 
 
 def _serve() -> None:
+    import pickle
+
     gc.disable()  # it ends soon
     try:
         work = pickle.load(sys.stdin.buffer)
