@@ -561,7 +561,7 @@ async def _watch_own_files() -> None:
     """Ask for a restart when an upgrade has replaced the files that this node runs from."""
     while not own_files.have_changed():
         await trio.sleep(MACHINE_PAUSE_S)
-        await trio.to_thread.run_sync(own_files.look)
+        await trio.to_thread.run_sync(own_files.glance)
     LOGGER.warning("%s", own_files.RESTART)
 
 

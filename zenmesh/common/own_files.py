@@ -33,9 +33,16 @@ class _Watch:
     def __init__(self) -> None:
         self.stamps = frozenset(_stamps())
         self.changed = False
+        self._directories = [directory for directory, _ in _walk()]
+        self._directory_stamps: list[int] = []
 
     def look(self) -> None:
         self.changed = self.changed or frozenset(_stamps()) != self.stamps
+
+    def glance(self) -> None:
+        before, self._directory_stamps = self._directory_stamps, list(map(_stamp, self._directories))
+        if before != self._directory_stamps:
+            self.look()
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> None:
         if name.partition(".")[0] not in PACKAGES:
@@ -59,10 +66,16 @@ def watch() -> None:
 
 
 def look() -> bool:
-    """Compare all files with their stamps, which takes a few milliseconds. Return `have_changed()`."""
+    """Compare all files with their stamps, which takes about 20 ms. Return `have_changed()`."""
     if _watch is not None:
         _watch.look()
     return have_changed()
+
+
+def glance() -> None:
+    """Do a `look` only if a directory has changed. git, pip and uv make new files, so each upgrade changes one."""
+    if _watch is not None:
+        _watch.glance()
 
 
 def have_changed() -> bool:
@@ -70,12 +83,17 @@ def have_changed() -> bool:
     return _watch is not None and _watch.changed
 
 
-def _stamps() -> Iterator[int]:
+def _walk() -> Iterator[tuple[str, list[str]]]:
     for package in PACKAGES:
         for directory, directories, names in os.walk(os.path.join(ROOT, package)):
             directories[:] = [name for name in directories if name != "__pycache__"]
-            modules = (name for name in names if name.endswith(".py") and name[:-3].isidentifier())
-            yield from (_stamp(os.path.join(directory, name)) for name in modules)
+            yield directory, names
+
+
+def _stamps() -> Iterator[int]:
+    for directory, names in _walk():
+        modules = (name for name in names if name.endswith(".py") and name[:-3].isidentifier())
+        yield from (_stamp(os.path.join(directory, name)) for name in modules)
 
 
 def _stamp(path: str) -> int:
