@@ -168,7 +168,7 @@ class RunFiles:
         order, context, sent = self._order, self._context, self._order.files
         if sent is not None and (key := await self._tree_key()):
             async with context.shared.trees.take(key, sent) as used:
-                size = await in_thread(self._space.receive_to_keep, sent, used)
+                size = await in_thread(self._space.receive_to_keep, sent, used, context.shared.trees.is_filtered)
             self._tree, sent = (key, size) if size else None, None
         await context.until_loaded()
         await in_thread(partial(self._space.receive, sent, order.state, repo=order.repo))

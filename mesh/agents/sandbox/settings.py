@@ -32,6 +32,7 @@ MAX_BYTES = 32 << 20  # that are read of a file
 MAX_LOCKS = 16  # of one kind
 MAX_PROJECTS = 100  # in one workspace of uv
 
+_ENDINGS = b".lock", b".toml", b".json"  # of all files that are read
 _URL = r"https?://[\w.:/%~+@\[\]-]+"
 _REGISTRY = re.compile(rf'^source = {{ registry = "({_URL})" }}', re.MULTILINE | re.ASCII)
 _OPTIONS = re.compile(r"^\[options]\r?\n((?:[a-z].*\n)+)", re.MULTILINE)
@@ -58,6 +59,7 @@ def settings_variables(beside: str) -> dict[str, str]:
 
 def write_settings(sockets: Path, task: Path, paths: Collection[bytes], pool: Pool) -> None:
     """Write the files for a task of `pool` with these `paths`. This blocks. Raises OSError."""
+    paths = [path for path in paths if path.endswith(_ENDINGS)]  # one pass over a large repository
     texts = {
         "uv/uv.toml": _uv(task, paths),
         "pip/pip.conf": _pip(pool.allow_hosts),

@@ -3,6 +3,7 @@
     NAME/tree/       the task's directory
     NAME/unchecked   its inventory from before the task
     NAME/inventory   the same after the check, which marks what is untouched
+    NAME/trash/      what the check has removed, if the task that takes the tree has done it
     arriving         its removal stops the writing of a tree that arrives
 
 A large repository that is new here becomes such a tree while its chunks arrive, so its task only moves the files.
@@ -39,6 +40,7 @@ _LOGGER = logging.getLogger("zenmesh.agents")
 
 KEPT_S = 3600.0
 PATIENCE_S = 10.0  # for one chunk that arrives. Beside a slower transfer, the time to write does not matter
+AWAITED_S = 0.5  # the check leaves a tree alone for this long, if a task is about to take it and check it itself
 MAX_TREES = 8  # of one pool
 MAX_SIZE = 8 << 30  # bytes of all its trees
 FREE_SHARE = 10  # they take at most 1/10 of the free disk
@@ -53,7 +55,6 @@ class _Tree(Entry):
     key: Key | None  # None once a task has taken it
     left_by: str
     of_pool: Limit
-    is_checked: bool = False
     arriving: bytes | None = None  # the root, while it is written ahead
     is_awaited: Callable[[], bool] | None = None  # whether a task is about to take it
 
@@ -78,7 +79,7 @@ class KeptTrees:
     ) -> None:
         self._directory = directory
         self._trash = trash
-        self._type, self._is_filtered = pool.type, is_filtered
+        self._type, self.is_filtered = pool.type, is_filtered
         self._cache = cache or Cache(directory, trash, [pool])
         self._limit = Limit(directory, MAX_TREES, min(MAX_SIZE, pool.disk_mib << 20 or MAX_SIZE), FREE_SHARE)
         self._in_background = trio.Lock()
@@ -106,7 +107,10 @@ class KeptTrees:
 
     @asynccontextmanager
     async def take(self, key: Key, root: bytes | None = None) -> AsyncIterator[Path | None]:
-        """Yield the latest tree of `key`, for the files of `root`, or None. Remove what is left after the block."""
+        """Yield the latest tree of `key`, for the files of `root`, or None. Remove what is left after the block.
+
+        It may be unchecked, so only `trees.write` may take files from it.
+        """
         own = (tree for tree in reversed(self._cache.all(_Tree)) if tree.path.parent == self._directory)
         if (tree := next((tree for tree in own if tree.key == key and tree.arriving in (None, root)), None)) is None:
             yield None
@@ -114,7 +118,7 @@ class KeptTrees:
         tree.key = None
         async with self._cache.using(tree) as is_here:
             try:
-                yield tree.path if is_here and await self._check(tree) else None
+                yield tree.path if is_here else None
             finally:
                 self._cache.drop(tree)
 
@@ -151,11 +155,11 @@ class KeptTrees:
             try:
                 if fits:
                     await in_thread(write_ahead, root, chunks, tree.path)
-                    tree.is_checked = True
+            except BaseException:
+                self._cache.drop(tree)
+                raise
             finally:
                 tree.arriving = None
-                if not tree.is_checked:
-                    self._cache.drop(tree)
 
     def _move_in(self, space: Workspace, path: Path) -> bool:
         with suppress(OSError):
@@ -168,17 +172,13 @@ class KeptTrees:
         return False
 
     async def _check_ahead(self, tree: _Tree) -> None:
+        """Leave only untouched files in a tree, or else drop it."""
+        if tree.is_awaited is not None:
+            await trio.sleep(AWAITED_S)
         async with self._in_background, self._cache.using(tree) as is_here:
-            if is_here:
-                await self._check(tree)
-
-    async def _check(self, tree: _Tree) -> bool:
-        """Leave only untouched files in a tree that is in use. Drop it and return False if that fails."""
-        if not tree.is_checked:
             try:
-                await in_thread(check, tree.path, self._trash, self._is_filtered)
-                tree.is_checked = True
+                if is_here:
+                    await in_thread(check, tree.path, self._trash, self.is_filtered)
             except (OSError, ZenmeshError, msgspec.DecodeError) as error:
                 _LOGGER.debug("the repository of an ended task is not kept: %s", error)
                 self._cache.drop(tree)
-        return tree.is_checked

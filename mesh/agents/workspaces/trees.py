@@ -2,7 +2,8 @@
 
 Both steps need about 1.3 KB of memory for each file, and Python returns little of it to the system. So a separate
 process handles a large tree. That process takes a tenth of a second to start. For a new tree it starts a second
-one, which writes git's packs meanwhile. All functions block.
+one, which writes git's packs meanwhile. If a task comes before the check, one process does both steps. All functions
+block.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from mesh.agents.workspaces.arriving import ArrivingChunks
 from mesh.agents.workspaces.side_process import in_process
 from mesh.agents.workspaces.trash import Trash
 from mesh.storage.chunks import ChunkStore, MissingChunk
+from wire.errors import ZenmeshError
 from zenmesh.common.manifest import Entry, read_root
 from zenmesh.files.lender.inventory import Inventory, await_tick, notes_mapped_writes, prune, size_on_disk
 from zenmesh.files.lender.lending import Baseline, receive_repository
@@ -29,16 +31,22 @@ _ITEM_BYTES = 180  # in an inventory's file, about
 
 
 def write(
-    root: bytes, store: ChunkStore, directory: Path, kept: Path | None = None, inventory: Path | None = None
+    root: bytes,
+    store: ChunkStore,
+    directory: Path,
+    kept: Path | None = None,
+    inventory: Path | None = None,
+    was_filtered: bool = False,
 ) -> tuple[Baseline, int | None]:
     """Write a repository to `directory`, reusing files of a `kept` tree. Raises OSError and ZenmeshError.
 
     Return its baseline and its size. The size is None unless `inventory` was written and the tree can be kept.
+    A `kept` tree that has had no `check` gets it first.
     """
     with explained(directory):
         entries = sum(listing.entries for listing in read_root(store.get(root)).listings)
-    work = partial(_write, root, store, directory, kept, inventory)
-    if entries < LARGE and not (kept and _is_large(kept / "inventory")):
+    work = partial(_write, root, store, directory, kept, inventory, was_filtered)
+    if entries < LARGE and not (kept and _is_large(kept)):
         return work()
     try:
         return in_process(partial(work, partial(_pack_in_process, directory, store)))
@@ -69,16 +77,17 @@ def check(kept: Path, trash: Trash, was_filtered: bool = False) -> None:
 
     If its agent `was_filtered`, it could not exchange the blocks of files (`sandbox/seccomp.py`).
     """
-    work = partial(_check, kept, trash, was_filtered and notes_mapped_writes(kept))
-    if _is_large(kept / "unchecked"):
+    work = partial(_check, kept, trash, was_filtered)
+    if _is_large(kept):
         in_process(work)
         trash.filled = True
     else:
         work()
 
 
-def _is_large(inventory: Path) -> bool:
-    return inventory.exists() and inventory.stat().st_size >= LARGE * _ITEM_BYTES
+def _is_large(kept: Path) -> bool:
+    inventories = kept / "unchecked", kept / "inventory"
+    return any(file.exists() and file.stat().st_size >= LARGE * _ITEM_BYTES for file in inventories)
 
 
 def _pack_in_process(directory: Path, store: Chunks, pages: dict[bytes, list[Entry]]) -> Packs:
@@ -91,12 +100,10 @@ def _write(
     directory: Path,
     kept: Path | None,
     file: Path | None,
+    was_filtered: bool,
     packer: PackJob | None = None,
 ) -> tuple[Baseline, int | None]:
-    used = None
-    if kept is not None:
-        with suppress(OSError, msgspec.DecodeError):
-            used = UsedTree(kept / "tree", Inventory.load(kept / "inventory"))
+    used = None if kept is None else _used(kept, was_filtered)
     baseline, inventory = receive_repository(root, store, directory, used=used, packer=packer)
     if file is not None:
         with suppress(OSError):
@@ -114,7 +121,20 @@ def _write_ahead(root: bytes, chunks: ArrivingChunks, kept: Path) -> None:
     inventory.save(kept / "inventory")
 
 
-def _check(kept: Path, trash: Trash, by_ctime: bool) -> None:
+def _used(kept: Path, was_filtered: bool) -> UsedTree | None:
+    """Return a kept tree with only untouched files, or None if that fails."""
+    with suppress(OSError, ZenmeshError, msgspec.DecodeError):
+        if (kept / "inventory").exists():
+            return UsedTree(kept / "tree", Inventory.load(kept / "inventory"))
+        return UsedTree(kept / "tree", _pruned(kept, Trash(kept / "trash"), was_filtered))
+    return None
+
+
+def _check(kept: Path, trash: Trash, was_filtered: bool) -> None:
+    _pruned(kept, trash, was_filtered).save(kept / "inventory")
+
+
+def _pruned(kept: Path, trash: Trash, was_filtered: bool) -> Inventory:
     inventory = Inventory.load(kept / "unchecked")
-    prune(kept / "tree", inventory, trash.take, by_ctime)
-    inventory.save(kept / "inventory")
+    prune(kept / "tree", inventory, trash.take, by_ctime=was_filtered and notes_mapped_writes(kept))
+    return inventory

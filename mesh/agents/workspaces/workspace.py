@@ -247,9 +247,9 @@ class Workspace:
             self._trash.take_contents(self.state)  # keep the directory: a loaded process uses it as HOME
             files.restore(state, self._store, self.state)
 
-    def receive_to_keep(self, sent: bytes, used: Path | None) -> int | None:
+    def receive_to_keep(self, sent: bytes, used: Path | None, was_filtered: bool = False) -> int | None:
         """Fill `task` with a repository, and write `inventory`. Return its size, or None if it cannot be kept."""
-        self.baseline, size = trees.write(sent, self._store, self.task, used, self.inventory)
+        self.baseline, size = trees.write(sent, self._store, self.task, used, self.inventory, was_filtered)
         return size
 
     def touch(self, paths: Iterable[bytes], times: Mapping[bytes, int] | None = None) -> None:

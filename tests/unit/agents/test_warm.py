@@ -14,7 +14,7 @@ import pytest
 
 from mesh.agents.run import run_files
 from mesh.agents.run.run_files import OTHER_COMMIT
-from mesh.agents.workspaces import cache, kept_trees
+from mesh.agents.workspaces import cache, kept_trees, trees
 from mesh.protocol.agent_io import AgentGone, AllowWarm, Project
 from tests.support.agents import bubblewrap, eventually, working
 from tests.support.coding import git, repository
@@ -152,10 +152,26 @@ async def test_a_tree_that_is_too_large_to_keep_goes_to_the_task_that_waits(tmp_
 
 
 @pytest.mark.long
+async def test_one_process_checks_a_large_tree_and_hands_it_to_a_new_conversation(tmp_path, monkeypatch):
+    look = "$ echo $(ls -A; cat a; git status -s; git log --all --format=%s) > /tmp/seen; mv /tmp/seen ."
+    started, in_process = [], trees.in_process
+    async with talking(tmp_path) as talk:
+        await talk.turn(BEGIN)
+        monkeypatch.setattr(kept_trees, "AWAITED_S", 3600)
+        monkeypatch.setattr(trees, "LARGE", 0)
+        monkeypatch.setattr(trees, "in_process", lambda work: started.append(work) or in_process(work))
+        talk.last, task = None, tmp_path / "agents/test-1/task"
+        with (task / ".gitignore").open() as file:  # so that no new file gets its inode number
+            assert await talk.turn(look, conversation="two") == ".git .gitignore a a The files as they were sent"
+            assert os.path.samestat(os.fstat(file.fileno()), (task / ".gitignore").stat())
+        assert len(started) == 1
+
+
+@pytest.mark.long
 async def test_a_tree_does_not_stay_for_a_task_that_lacks_room_beside_it(tmp_path, monkeypatch):
     def usage(_):
-        trees = f"{tmp_path}/agents/test-1/task/a", f"{tmp_path}/agents/.private/pools/*/trees/*/tree"
-        return SimpleNamespace(free=0 if any(map(glob.glob, trees)) else 1 << 40)
+        places = f"{tmp_path}/agents/test-1/task/a", f"{tmp_path}/agents/.private/pools/*/trees/*/tree"
+        return SimpleNamespace(free=0 if any(map(glob.glob, places)) else 1 << 40)
 
     monkeypatch.setattr(kept_trees, "FREE_SHARE", 2**60)
     async with talking(tmp_path) as talk:
