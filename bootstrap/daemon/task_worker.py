@@ -115,7 +115,12 @@ def _combined(order: CombineResults, store: Chunks) -> ResultsCombined:
         return ResultsCombined(task=order.task, diffs=diffs)
     merged = combining.combine(order.files, own, store)
     return ResultsCombined(
-        task=order.task, diffs=diffs, changes=merged.root, conflicts=merged.conflicts, left_out=merged.left_out
+        task=order.task,
+        diffs=diffs,
+        changes=merged.root,
+        conflicts=merged.conflicts,
+        left_out=merged.left_out,
+        paths=merged.paths,
     )
 
 

@@ -87,9 +87,12 @@ class AgentLog:
         return _seen(self._begun) or self.last
 
     def without_quotes(self, failure: str) -> str:
-        """Return a failure for the node's log, which no deletion reaches. Its details may quote a task."""
-        what, _, details = failure.partition(": ")
-        return f"{what} (see {self._path.name})" if self.owner and details else failure
+        """Return a failure for the node's log, which no deletion reaches. One that may quote a task stays here."""
+        if not self.owner:
+            return failure
+        self.flush()
+        self._append(f"{NOTE_TAG}{escaped(failure)}\n")
+        return f"it has failed (see {self._path.name})"
 
     def tail(self) -> str:
         """The end of what was written since `begin`."""
@@ -97,6 +100,9 @@ class AgentLog:
 
     def _keep(self, text: str) -> None:
         self._tail = (self._tail + text)[-TAIL_CHARS:]
+        self._append(text)
+
+    def _append(self, text: str) -> None:
         data = text.encode(errors="replace")
         try:
             if self._size + len(data) > FILE_BYTES:

@@ -125,6 +125,7 @@ class ResultsCombined(msgspec.Struct, frozen=True, kw_only=True):
     conflicts: tuple[str, ...] = ()
     error: str = ""
     left_out: tuple[str, ...] = ()  # a sentence for each earlier change that `changes` lacks
+    paths: tuple[str, ...] = ()  # of the conflicts
 
 
 class FindUnresolved(msgspec.Struct, frozen=True, kw_only=True):

@@ -74,6 +74,7 @@ class Combined:
     root: bytes
     conflicts: tuple[str, ...] = ()
     left_out: tuple[str, ...] = ()  # a sentence for each change of an agent that it lacks
+    paths: tuple[str, ...] = ()  # of the conflicts
 
 
 def same_repository(one: bytes, other: bytes, store: Chunks) -> bool:
@@ -190,7 +191,8 @@ class _History:
         data = {_file_of(blob): blob.pieces() for blob in blobs} | {WORK: [msgspec.json.encode(work)]}
         packer = Packer(self._store)
         pack_writes(packer, writes, self._tree)
-        return Combined(packer.finish(git=write_files(data, self._store)), conflicts, left_out)
+        paths = tuple(map(shown, sorted(self._conflicts)))
+        return Combined(packer.finish(git=write_files(data, self._store)), conflicts, left_out, paths)
 
     def _ignored(self, writes: Writes) -> tuple[str, ...]:
         """Return the new files that git ignores. A lender returns them only if it is told that they are committed."""

@@ -947,7 +947,7 @@ class Tasks(Service):
         if task.ended:
             return
         borrowed = self._lease_of(task)
-        self._end(task, state, error, now, out, error.partition(": ")[0])  # the details may quote another task
+        self._end(task, state, error, now, out, coded(error).code)  # its sentence may quote another task
         if borrowed is not None:
             self._store.commit(now, out)
             self._direct.send(borrowed.lender, MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)

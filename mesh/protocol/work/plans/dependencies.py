@@ -225,8 +225,7 @@ class Dependencies(Service):
         needs_agent = bool(conflicts) or not task.merges
         warnings = combined.left_out
         if task.merges and conflicts:
-            paths = [conflict.partition(": ")[0] for conflict in combined.conflicts]
-            warnings += (f"an agent got the merge, because of a conflict in {some_paths(paths)}",)
+            warnings += (f"an agent got the merge, because of a conflict in {some_paths(combined.paths)}",)
         if not needs_agent and (check := self._check_of_merge(task, combined, now, out)) is not None:
             if not check.ended:  # wait; the task is prepared again when the check ends
                 self._open[task.id], self._waiting[check.id] = {check.id}, {task.id: task}
