@@ -13,9 +13,11 @@ from acp import schema
 from frontends.acp import markdown
 from frontends.acp.editor import Content, Editor, text_content
 from frontends.acp.paths import local_path
+from frontends.acp.questions import consent_parts
 from frontends.text.task_events import asked_title
 from mesh.protocol.task_events import Action, escaped
 from zenmesh.codes import OF_FILES
+from zenmesh.common.consent import CONSENT
 from zenmesh.common.old_sentences import note_in
 from zenmesh.common.times import expected_text
 
@@ -207,6 +209,8 @@ def _output(event: TaskEvent) -> list[Content]:
 
 
 def _question_text(event: TaskEvent) -> str:
+    if event["id"].startswith(CONSENT):
+        return "\n\n".join(consent_parts(event)).strip()
     lines = [event["text"]]
     for part in event["fields"]:
         lines += ["", part["text"]] * (part["text"] != event["text"]) + [""]

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 import acp
 
-from frontends.acp.editor import Editor
-from frontends.acp.markdown import label
+from frontends.acp.editor import Editor, text_content
+from frontends.acp.markdown import block, label
+from zenmesh.common.consent import CONSENT
 
 if TYPE_CHECKING:
     from zenmesh.results import QuestionField, TaskEvent
@@ -22,11 +23,32 @@ Answer = dict[str, Any]  # the arguments of `Task.answer`
 
 async def ask(editor: Editor, event: TaskEvent) -> Answer:
     """Return the user's answer to a question or a plan. The editor has shown its text."""
+    if event["id"].startswith(CONSENT):
+        return {"approve": await _consents(editor, *consent_parts(event))}
     is_plan = event["kind"] == "plan"
     if editor.has_forms:
         with suppress(acp.RequestError, ValueError):
             return await (_plan_form(editor) if is_plan else _question_form(editor, event))
     return await (_plan_permission(editor) if is_plan else _question_permissions(editor, event))
+
+
+def consent_parts(event: TaskEvent) -> tuple[str, str]:
+    """Return a question of the user's node, and the agent's words that it quotes as a block of code."""
+    question, _, words = event["text"].partition("\n")
+    return question, block(words)
+
+
+async def _consents(editor: Editor, question: str, words: str) -> bool:
+    """Ask for a yes or a no. A form comes first, since an editor may be set to grant each permission."""
+    if editor.has_forms:
+        choices = [{"const": "no", "title": "No"}, {"const": "yes", "title": "Yes"}]
+        with suppress(acp.RequestError, ValueError):
+            values = await editor.form(question, {"allow": {"type": "string", "title": "Allow", "oneOf": choices}})
+            return (values or {}).get("allow") == "yes"
+    call, chosen = await editor.permission(question, "other", ["Yes"], "No", [text_content(words)])
+    if chosen is not None:
+        editor.change_call(call, "completed")
+    return chosen is not None
 
 
 async def _plan_form(editor: Editor) -> Answer:

@@ -273,6 +273,7 @@ class Session:
         while self._requests.has_open:
             await asyncio.sleep(LOOK_S)
             await self._show_requests(turn)
+            await self.editor.flush()
 
     async def _conclude(self, turn: Task) -> None:
         await self._show_requests(turn.id)

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import acp
 import pytest
 
-from frontends.acp import prompts, questions
+from frontends.acp import prompts, questions, session
 from frontends.acp.commands import command_of
 from frontends.acp.editor import Editor
 from frontends.acp.events import TurnView
@@ -27,6 +27,7 @@ from zenmesh.conversation.offers import Offer
 HOSTILE = "\x1b[2J<img src=x> ![a](//example.org/a.png)"
 DATABASE = kinds.Field(name="db", text="Which database?", options=(kinds.Option(label="A"), kinds.Option(label="B")))
 QUESTION = kinds.Question(id="q", text="Which database?", fields=(DATABASE,))
+REQUEST = kinds.Question(id="allow-1", text=f"May the agent request this?\n> # Add *it*\n> {HOSTILE}")
 PLAN = kinds.Plan(id="p", text="1. Mend it")
 
 
@@ -175,6 +176,10 @@ def test_a_path_of_a_lender_never_leads_out(tmp_path, named):
         (QUESTION, True, [{"choice0": "1", "text0": "C"}], {"answers": {"db": "C"}}),
         (QUESTION, True, [], {"text": questions.LATER}),
         (kinds.Question(id="q", text="Why?"), True, [{"text": "Speed."}], {"text": "Speed."}),
+        (REQUEST, False, ["Yes"], {"approve": True}),
+        (REQUEST, False, [], {"approve": False}),
+        (REQUEST, True, [{"allow": "yes"}], {"approve": True}),
+        (REQUEST, True, [], {"approve": False}),
         (PLAN, False, ["Approve"], {"approve": True}),
         (PLAN, False, ["Keep planning"], {"approve": False}),
         (PLAN, True, [{"decision": "approve"}], {"approve": True, "text": None}),
@@ -184,6 +189,29 @@ def test_a_path_of_a_lender_never_leads_out(tmp_path, named):
 )
 def test_the_user_answers(event, forms, replies, answer):
     assert with_editor(Screen(*replies), lambda editor: questions.ask(editor, row(event)), forms) == answer
+
+
+def test_a_request_is_shown_word_for_word(tmp_path):
+    text = shown(tmp_path, REQUEST).text()
+    assert text.startswith("May the agent request this?\n\n```\n> # Add *it*\n")
+    assert active(text) == []
+
+
+def test_a_decision_reaches_an_editor_that_is_idle(tmp_path, monkeypatch):
+    monkeypatch.setattr(session, "LOOK_S", 0)
+    request = {"id": "r", "requested_from": "alice/api", "continues": None, "reason": None, "ended_ms": None}
+    ended = request | {"ended_ms": 1, "state": "CANCELLED", "error": None}
+    node, screen = Mock(), Screen()
+    node.call.side_effect = [{"requested": [request]}, {"requested": [ended]}]
+
+    async def watch():
+        editor = Editor(screen, "session", has_forms=False)
+        idle = session.Session("session", tmp_path, Mock(chosen={}), editor, lambda **_: node)
+        await idle._show_requests("turn")
+        await idle._watching
+
+    asyncio.run(watch())
+    assert "The request to alice/api is cancelled" in screen.text()
 
 
 def test_a_form_takes_several_choices():
