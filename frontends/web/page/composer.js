@@ -4,6 +4,7 @@
 
 import { may } from "./api.js";
 import { h } from "./dom.js";
+import { isConsent } from "./questions.js";
 
 const PURPOSES = {
     question: ["Answer in your own words", "Send answer"],
@@ -18,7 +19,8 @@ export function composer(conversation, task, act) {
     const place = `draft ${conversation}`;
     const draft = () => JSON.parse(sessionStorage.getItem(place)) ?? { text: "" };
     const keep = (text) => sessionStorage.setItem(place, JSON.stringify({ text, key: crypto.randomUUID() }));
-    const { question, ended_ms } = task;
+    const { ended_ms } = task;
+    const question = task.question && !isConsent(task.question.id) ? task.question : null;
     const [placeholder, verb] = PURPOSES[question?.kind ?? (ended_ms === null ? "running" : "ended")];
 
     const onsubmit = async (event) => {

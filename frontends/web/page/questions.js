@@ -7,6 +7,9 @@ import { badge } from "./widgets.js";
 
 const UNATTENDED = "nobody is attached"; // the adapter closes a question with these words
 
+/** Returns whether the user's own node asks. It takes only a yes or a no, and no words reach the agent. */
+export const isConsent = (id) => id.startsWith("allow-");
+
 export function questionCard({ id, text, fields, answer }, task, act) {
     const lead = !fields.some((field) => field.text === text) && text && h("p", {}, visible(text));
     const card = (state, ...content) => panel("Question", task, state, lead, content);
@@ -18,6 +21,12 @@ export function questionCard({ id, text, fields, answer }, task, act) {
             asked,
             reply(answer),
         );
+    }
+    if (isConsent(id)) {
+        const say = (approve) => () => act("task/answer", { task: task.id, id, approve });
+        const no = h("button", { key: `no ${id}`, onclick: say(false) }, "No");
+        const yes = h("button.primary", { key: `yes ${id}`, onclick: say(true) }, "Yes");
+        return card(null, h("footer.row", {}, no, yes));
     }
     const onsubmit = (event) => {
         event.preventDefault();
