@@ -43,6 +43,7 @@ async def test_the_last_words_of_a_crashed_agent_stay_out_of_the_nodes_log(tmp_p
         ended = await driver.ended(await driver.start("test-1", input=b'"decoy"'))
         await eventually(lambda: "(see test-1.log)" in caplog.text)
     assert ("decoy" in ended.error, "decoy" in caplog.text) == (True, False)
+    assert "[zenmesh] " + ended.error in next(tmp_path.rglob("test-1.log")).read_text()
 
 
 def test_a_log_loses_the_lines_of_one_owner_also_after_it_has_turned_over(tmp_path, monkeypatch):

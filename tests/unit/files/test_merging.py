@@ -76,7 +76,7 @@ def combined(loan, *scripts):
         parts.append(Part("the agent's", loan.sent, loan.result))
     merged = combine(loan.sent, parts, loan.store)
     loan.result = merged.root
-    return [conflict.partition(": ")[0] for conflict in merged.conflicts]
+    return list(merged.paths)
 
 
 @pytest.mark.long
