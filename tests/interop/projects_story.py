@@ -99,6 +99,7 @@ class Story(ExitStack):
         )
         self.chat = self.enter_context(Terminal(self.bob, self.shop, *CHAT, PROMPT, columns=104, lines=100))
         self.chat.shows("May the agent request this change")
+        self.chat.shows("❯ 1. No")  # an earlier line would go to the agent
         self.before_yes = self.alice.call("lent/list")
         self.chat.enter("y")
         self.chat.shows("when Alice has decided")

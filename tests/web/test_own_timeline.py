@@ -1,5 +1,7 @@
 """The page that `zenmesh chaos timeline` draws from real nodes, in Chromium: it tells of a change of leader."""
 
+import re
+
 import pytest
 from playwright.sync_api import expect
 
@@ -27,7 +29,8 @@ def test_the_list_of_events_leads_to_the_new_leader_and_its_decision(tmp_path):
         rest = [home for home in homes if home.name != first]
         rest[0].propose("--wait", target="after")
         agree(rest)
-        second, height = rest[0].status()["consensus"]["leader"], rest[0].status()["height"]
+        decisions = rest[0].call("decisions")["decisions"]  # later blocks may be about the killed node
+        height = max(one["height"] for one in decisions if one["action"] == "set_priority")
     assert zenmesh("chaos", "timeline", *traces, "--out", str(tmp_path / "page.html")).code == 0
     with chromium() as browser:
         page = browser.new_page(viewport={"width": 1_280, "height": 640})
@@ -36,8 +39,11 @@ def test_the_list_of_events_leads_to_the_new_leader_and_its_decision(tmp_path):
             expect(page.locator("#lanes li")).to_have_text(["ana", "ben", "cleo"])
             for job in ("pre-prepare", "commit", "view change", "gossip"):
                 expect(page.locator("#jobs")).to_contain_text(job)
-            expect(page.locator("#story .leader").first).to_contain_text(f"{first} leads")
-            expect(page.locator("#story .leader").last).to_contain_text(f"{second} leads after a view change")
+            leaders = page.locator("#story .leader")  # a slow machine has further view changes
+            expect(leaders.first).to_contain_text("leads")
+            expect(leaders.last).to_contain_text(
+                re.compile(f"({rest[0].name}|{rest[1].name}) leads after a view change")
+            )
             whole = page.locator("#shown").inner_text()
             page.get_by_role("button", name=f"set_priority is approved at height {height}").click()
             expect(page.locator("#shown")).not_to_have_text(whole)

@@ -305,6 +305,7 @@ def test_a_renamed_file_has_its_exact_name_and_a_replaced_one_has_no_context(sce
 
 def test_the_projects_on_offer_are_listed_with_their_commits(scene: Scene) -> None:
     scene.bob.open("agents")
-    for text in "alice/orders", MARKUP, "questions, changes", git(scene.project, "rev-parse", "main")[:8]:
+    commits = git(scene.project, "rev-list", "main").split()  # the one in an offer can be a minute old
+    for text in "alice/orders", MARKUP, "questions, changes", re.compile("|".join(one[:8] for one in commits)):
         expect(scene.bob.card("Projects")).to_contain_text(text)
     scene.bob.shows_text_and_fits_a_phone()

@@ -22,7 +22,7 @@ def work(task):
     if task.resumed or task.input == "look":
         return [task.resumed, task.saved, sum(path.stat().st_size for path in task.out.iterdir())]
     with open(task.out / "steps", "wb", buffering=0) as steps:
-        for step in itertools.count(1):
+        for step in itertools.count(task.input):
             steps.write(b".")
             task.save(step)
 work.run()
@@ -59,27 +59,27 @@ async def test_an_agent_that_never_rests_goes_on_from_the_newest_copy(
     monkeypatch.setattr(saved_progress, "interval_s", lambda *_: 0.01)
     async with working(tmp_path, POOL) as driver:
 
-        async def seen(**fields: object) -> list[int]:
-            ended = await driver.work("test-1", "count", key="k", **fields)
+        async def seen(first_step: int, **fields: object) -> list[int]:
+            ended = await driver.work("test-1", first_step, key="k", **fields)
             return list(msgspec.json.decode(ended.value))
 
-        async def interrupted() -> list[bytes]:
-            run = await driver.start("test-1", "count", key="k", saves_meanwhile=True)
+        async def interrupted(first_step: int) -> list[bytes]:
+            run = await driver.start("test-1", first_step, key="k", saves_meanwhile=True)
             roots = [(await driver.heard(RunSaved)).state for _ in range(5)]
             driver.stop(run)
             await driver.ended(run)
             return roots
 
-        roots = await interrupted()
+        roots = await interrupted(1)
         steps = []
         for root in roots[1:]:  # the first run also has a newer copy on this disk, and must not take it
-            resumed, saved, written = await seen(progress=root)
+            resumed, saved, written = await seen(1, progress=root)
             assert (resumed, written - saved in (0, 1)) == (True, True)
             steps.append(saved)
         assert steps == sorted(steps)
 
-        await interrupted()
-        assert (await seen(progress=roots[1], was_here=True))[1] != steps[0]
+        await interrupted(10**9)
+        assert (await seen(10**9, progress=roots[1], was_here=True))[1] >= 10**9
 
 
 @pytest.mark.long

@@ -98,8 +98,9 @@ def asked(monkeypatch, tmp_path):
 
     class Handler(StreamRequestHandler):
         def handle(self):
+            is_tunnel = self.rfile.peek(1).startswith(b"C")  # `lines` also has those of other connections
             self.wfile.write(first := answer(self.rfile))
-            if b" 200 " in first and lines[-1].startswith("CONNECT"):
+            if b" 200 " in first and is_tunnel:
                 server = identity_for(frozenset({"wiki.test"})) if lines.misleads else identity
                 with suppress(OSError), server.context.wrap_socket(self.connection, server_side=True) as secure:
                     with secure.makefile("rb") as inner:
