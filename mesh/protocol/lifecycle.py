@@ -7,6 +7,7 @@ The node computes its state after every event. The first row that describes the 
 | INIT | its swarm belongs to no federation any more |
 | RECOVERING | was its swarm's queen, and another one took over |
 | OPERATIONAL | in step with the federation, and linked to more than half of the voters (or there is nobody else) |
+| OPERATIONAL | is the only voter, and all other members are offline |
 | RECOVERING | was operational, and is not now |
 | SYNCING | linked to a member, not in step yet |
 | CONNECTING | knows where a member may be, not linked |
@@ -42,6 +43,7 @@ class LifecycleInputs(NamedTuple):
     fenced: bool = False  # this node was its swarm's queen, and is a backup now
     gone: str = ""  # why its swarm does not belong any more, for people
     voters: int | None = None  # those of the members that have a vote, or had one; None: all
+    sole_voter: bool = False  # it has the only vote, may sign, and has given the others time to link
 
     @property
     def missing(self) -> int:
@@ -54,7 +56,7 @@ def lifecycle_of(seen: LifecycleInputs) -> Lifecycle:
         return Lifecycle.INIT
     if seen.fenced:
         return Lifecycle.RECOVERING
-    if seen.in_step and not seen.missing:
+    if (seen.in_step and not seen.missing) or (seen.sole_voter and not seen.linked):
         return Lifecycle.OPERATIONAL
     if seen.was_operational:
         return Lifecycle.RECOVERING
@@ -76,6 +78,8 @@ def lifecycle_reason(state: Lifecycle, seen: LifecycleInputs) -> str:
         case Lifecycle.SYNCING:
             return f"linked to {seen.linked} of {others} other member(s), fetching the shared state"
         case Lifecycle.OPERATIONAL:
+            if others and not seen.linked:
+                return f"the only voter, and {others} other member(s) are offline"
             return f"in step with {seen.linked} of {others} other member(s)" if others else "the only member so far"
         case Lifecycle.RECOVERING:
             if seen.fenced:

@@ -19,11 +19,14 @@ from consensus.invitations import MAX_WITHOUT_VOTE
 from consensus.secret import Secret
 from consensus.tickets import parse_ticket, peek_grant
 from mesh.protocol.commands import Admit, GetStatus, Invite, Join, Propose, Resign, Vote
+from mesh.protocol.core.notices import OwnEntryWanted
 from mesh.protocol.effects import Send
 from mesh.protocol.events import Notice, WallClock
 from mesh.protocol.members.fleet.admitting import FleetAdmission
 from mesh.protocol.members.fleet.holder import Holder
 from mesh.protocol.members.fleet.notices import SecretChanged
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.replication.own_entries import OwnEntries
 from tests.support.needs import SOAK
 from wire.frame import code_of
 from wire.types import MessageType
@@ -110,6 +113,30 @@ def test_too_few_machines_wait_and_say_for_how_many() -> None:
     assert "stop it first" in fleet.do("s1", Join(lan=True)).message
     fleet.settle("s3", "s4")
     assert fleet.voters("s4") == ["s1", "s2", "s3"]
+
+
+def test_the_only_voter_is_operational_while_the_others_are_offline_and_after_a_reboot() -> None:
+    fleet = Fleet(2, expect=1, founders=1)
+    fleet.settle("s1", "s2")
+    fleet.crashed(fleet.hosts["s2"], "asleep")
+    fleet.wait(20)
+    assert fleet.have_joined("s1")
+    fleet.crashed(fleet.hosts["s1"], "rebooted")
+    fleet.up("s1")
+    fleet.until(lambda: fleet.have_joined("s1"))
+    assert "1 other member(s) are offline" in fleet.status("s1")["lifecycle_reason"]
+
+    # Its home may have been rolled back, so its own entries wait for a member.
+    node = member_node(fleet.hosts["s1"])
+    node.services.find(OwnEntries)._want(OwnEntryWanted(collection="c", key="k", value=b"\x01"), fleet.now, Outbox())
+    fleet.wait(5)
+    assert node.context.replica.get(node.context.me.swarm, "c", "k") is None
+    fleet.up("s2")
+    fleet.until(lambda: node.context.replica.get(node.context.me.swarm, "c", "k"))
+
+    fleet.crashed(fleet.hosts["s1"], "off")
+    fleet.wait(20)
+    assert not fleet.have_joined("s2")
 
 
 def test_the_limit_on_guests_does_not_stop_a_fleet_and_holds_for_tickets() -> None:

@@ -22,13 +22,15 @@ class LifecycleTracker(Service):
         self._signing = signing
         self._sync = sync
         self._was_operational = False
+        self._starting = True  # members that are online may not have linked yet
         self._seen: tuple[int, int, bool] | None = None  # the inputs of the last computed state
 
     def end_step(self, now: Instant, out: Outbox) -> None:
-        """Recompute the state if the links, the epoch or the sync state changed, and always without a link."""
+        """Recompute the state if the links, the epoch or the sync state changed, and always while it is alone."""
         context = self._context
+        self._starting = now < context.started + context.config.startup_patience
         seen = context.links.established, context.chain.epoch, self._sync.in_step()
-        if seen == self._seen and context.links.established:
+        if seen == self._seen and context.links.others(context.me.swarm):
             return
         self._seen = seen
         state = lifecycle_of(self._inputs())
@@ -64,4 +66,10 @@ class LifecycleTracker(Service):
             in_step=self._sync.in_step(),
             was_operational=self._was_operational,
             voters=context.chain.state.membership.electorate,
+            sole_voter=self._is_sole_voter() and context.signing and not self._starting,
         )
+
+    def _is_sole_voter(self) -> bool:
+        chain = self._context.chain
+        me = chain.member(self._context.me.swarm)
+        return me is not None and me.certified_weight > 0 and chain.state.membership.electorate == 1

@@ -34,11 +34,16 @@ class OwnEntries(Service):
 
     def end_step(self, now: Instant, out: Outbox) -> None:
         context = self._context
-        if self._due and context.signing and context.lifecycle is Lifecycle.OPERATIONAL:
+        if self._due and context.signing and context.lifecycle is Lifecycle.OPERATIONAL and not self._cut_off():
             self._due = False
             ops = [op for op in map(self._change, self._wanted.values()) if op is not None]
             if ops and not self._writer.write_now(ops, now, out):
                 context.timers.set("own entries", now + RETRY, self._check)
+
+    def _cut_off(self) -> bool:
+        """Return True if other members exist, and none is linked. The only voter is operational then too."""
+        context = self._context
+        return context.population() > 1 and not context.links.others(context.me.swarm)
 
     def _want(self, entry: OwnEntryWanted, now: Instant, out: Outbox) -> None:
         self._wanted[entry.collection, entry.key] = entry
