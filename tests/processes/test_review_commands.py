@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shlex
 import shutil
 import sys
@@ -88,6 +89,17 @@ def test_a_change_is_sent_back_and_then_accepted(lent, tmp_path):
     assert f"alice has accepted the change, as the branch {accepted['branch']}\n  | Thanks" in said
     assert "\x1b" not in said
     assert "no longer kept" in typed(alice, "review", "show", second["id"], "--patch", check=False).err
+
+
+def test_the_output_leads_the_owner_from_the_review_to_the_merge(lent):
+    alice, _, repo, ask = lent
+    assert "no change waits" in typed(alice, "review", "show", check=False).err
+    ask("echo '# currency' >> orders.py")
+    (accept,) = re.findall("to decide: `zenmesh (.*?)`", typed(alice, "review", "show").err)
+    *_, pull_request, merge = typed(alice, *accept.split()).out.splitlines()
+    assert pull_request.split() == ["zenmesh", *accept.split(), "--pr"]
+    git(repo.parent, *shlex.split(merge)[1:])
+    assert (repo / "orders.py").read_text().endswith("# currency\n")
 
 
 def test_a_later_task_gets_the_accepted_turn_although_the_borrower_was_killed(lent):

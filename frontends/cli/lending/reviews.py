@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from typing import TYPE_CHECKING, Annotated
 
@@ -13,7 +14,7 @@ from frontends.cli.lending import review_text
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import pull_requests as pulls
 from frontends.cli.work.task_changes import show_patch
-from zenmesh import UsageError
+from zenmesh import Client, UsageError
 from zenmesh.client.session import given, session_of
 from zenmesh.client.target import is_home
 from zenmesh.codes import Code
@@ -39,7 +40,10 @@ def list_(
 
 
 def show(
-    review: ReviewArgument,
+    review: Annotated[
+        str | None,
+        typer.Argument(metavar="ID", help="The review, or the beginning of its id. Default: the oldest that waits."),
+    ] = None,
     patch: Annotated[bool, typer.Option("--patch", help="Print only the diff, for `git apply`.")] = False,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
@@ -54,7 +58,7 @@ def show(
     if commits and (patch or as_json):
         raise UsageError("--commits goes with neither --patch nor --json")
     node, notes = node_of(home, credentials), list[str]()
-    row = node.call("review/show", {"review": review})
+    row = node.call("review/show", {"review": _oldest_waiting(node) if review is None else review})
     proposal = Proposal.of_review(row, session_of(node).chunks(), notes.append)
     notes += proposal.unreadable() if proposal else []
     row |= warning_fields(dict.fromkeys([*warnings_in(row), *notes]))  # an older node has stored none
@@ -105,7 +109,8 @@ def accept(
     if credentials or not is_home(home):
         raise UsageError("--pr pushes from the project's repository: run it on the machine of the node")
     row = node.call("review/show", {"review": review})
-    base = next((pool.base for pool in home_of(home).config().agents if pool.type == row["type"]), "")
+    pool = next((pool for pool in home_of(home).config().agents if pool.type == row["type"]), None)
+    base = pool.base if pool else ""
     publisher.check_review(row, base)
     if row["state"] == "accepted":  # then --branch names only the branch on the forge
         fields.pop("branch", None)
@@ -116,6 +121,8 @@ def accept(
             raise
         row = node.call("review/accept", fields)  # an older node keeps the messages, and the push asks about them
     hand_over({**row, "pull_request": publisher.review(row, base)}, as_json, _show_accepted)
+    if pool and not (pool.follow or as_json):
+        say(f"{pool.type} gets it once you pull the merge, or by itself after `zenmesh lend {pool.type} --follow`")
 
 
 def reject(
@@ -146,6 +153,13 @@ def send_back(
     hand_over(row, as_json, _show_sent_back)
 
 
+def _oldest_waiting(node: Client) -> str:
+    for row in node.call("review/list", {"all": False})["reviews"]:
+        if row["state"] == "waiting":
+            return str(row["id"])
+    raise UsageError("no change waits for your review: `zenmesh review --all` lists the decided ones")
+
+
 def _show_commits(row: Result, proposal: Proposal | None) -> None:
     if proposal is None:
         raise UsageError(
@@ -169,7 +183,9 @@ def _show_accepted(row: Result) -> None:
     if "pull_request" in row:
         pulls.show_pull_request(row["pull_request"])
     else:
-        say("nothing is merged or pushed: run your tests on the branch, then merge it")
+        say("nothing is merged or pushed. Run your tests on the branch. Then open its pull request, or merge it:")
+        say(f"  zenmesh review accept {row['id'][:8]} --pr")
+        say(f"  {shlex.join(['git', '-C', row['repo'], 'merge', row['branch']])}")
 
 
 def _show_sent_back(row: Result) -> None:
