@@ -59,6 +59,7 @@ def secret(
 def _show_first(result: Result) -> None:
     say(f"Wrote a secret to {result['file']}. Whoever has it can join. Copy it to your machines, and run on each:")
     say(f"  zenmesh up --secret-file {shlex.quote(result['file'])} --expect 3")
+    say("--expect counts the machines that found the federation and vote. For a single server, it is 1.")
 
 
 def _show_replaced(result: Result) -> None:

@@ -23,7 +23,8 @@ def test_a_secret_is_private_and_is_replaced_only_on_request(tmp_path: Path, cap
     assert main(["federation", "secret", str(file)]) == 0
     first = read_secret(file)
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
-    assert first.text not in capsys.readouterr().out
+    assert first.text not in (shown := capsys.readouterr().out)
+    assert "For a single server, it is 1" in shown
     assert main(["federation", "secret", str(file)]) == 2
     assert read_secret(file) == first
     file.chmod(0o640)
