@@ -35,7 +35,7 @@ from frontends.cli.maintenance.doctor_lending import lending_findings
 from frontends.cli.maintenance.doctor_machine import Finding, platform_findings, service_findings
 from frontends.cli.maintenance.doctor_reach import reach_finding, relay_findings
 from frontends.cli.node.health_text import quorum_remedy
-from frontends.cli.node.status_text import MAX_NAMED, other_version
+from frontends.cli.node.status_text import MAX_NAMED, has_failed, other_version
 from mesh.agents.gateway.control import key_problem
 from mesh.agents.gateway.mirrors.names import mirror_problem
 from mesh.agents.gateway.private.tokens import token_problem
@@ -51,7 +51,7 @@ from mesh.runtime.interfaces import Scope, interface_addresses
 from mesh.storage.slow_syncs import SLOW_DISK_ADVICE, SLOW_S
 from wire.errors import ConfigError, NotRunning, ZenmeshError
 from zenmesh.codes import Code, code_in
-from zenmesh.common.coded_rows import field_code, warnings_in
+from zenmesh.common.coded_rows import warnings_in
 from zenmesh.images.names import allows
 
 FREE_BYTES = 256 * 1024 * 1024
@@ -321,8 +321,7 @@ def _pool(subject: _Subject, pool: Pool) -> Check:
     problems = [row["problem"] for row in rows if row.get("problem")]
     if not problems:
         return Check(name="agents", state=State.OK, found=found)
-    passing = Code.AGENT_STARTING, Code.AGENT_RESTARTING
-    failures = [row["problem"] for row in rows if row.get("problem") and field_code(row, "problem") not in passing]
+    failures = [row["problem"] for row in rows if has_failed(row)]
     return Check(
         name="agents",
         state=State.FAILED if failures and len(problems) == len(rows) else State.WARNING,

@@ -15,7 +15,7 @@ from frontends.cli.work.waiting import waiting_lines
 from frontends.text.times import duration_text
 from wire.text import counted, shortened
 from zenmesh.codes import Code
-from zenmesh.common.coded_rows import warnings_in
+from zenmesh.common.coded_rows import field_code, warnings_in
 from zenmesh.common.policy import access_text, payer_text
 from zenmesh.common.version import VERSION
 from zenmesh.errors import UsageError
@@ -98,7 +98,7 @@ def summary(status: Result, activity: Activity) -> dict[str, object]:
 
 def attention(status: Result, activity: Activity) -> list[str]:
     """Return one line for each problem or pending decision of the user. Those that block work come first."""
-    problems = Counter((row["type"], row["problem"]) for row in activity.agents if row.get("problem"))
+    problems = Counter((row["type"], row["problem"]) for row in activity.agents if has_failed(row))
     disk = [warning for warning in warnings_in(status) if warning.code == Code.SLOW_DISK]  # it may cause the rest
     return [
         *disk,
@@ -110,6 +110,12 @@ def attention(status: Result, activity: Activity) -> list[str]:
         *(warning for warning in warnings_in(status) if warning.code != Code.SLOW_DISK),
         *(f"mDNS: {problem}" for problem in status["mdns_problems"]),
     ]
+
+
+def has_failed(agent: Result) -> bool:
+    """Return True if an agent has a problem, other than that it is starting."""
+    passing = Code.AGENT_STARTING, Code.AGENT_RESTARTING
+    return bool(agent.get("problem")) and field_code(agent, "problem") not in passing
 
 
 def other_version(status: Result) -> Iterator[str]:

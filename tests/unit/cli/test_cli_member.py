@@ -145,6 +145,7 @@ def test_status_is_short_and_plain_while_all_is_well(beta: Machine) -> None:
 
 def test_status_lists_agents_and_what_waits(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
     agents = [{"type": "coder", "state": "busy"}, {"type": "coder", "state": "starting", "problem": "no key"}]
+    agents += [{"type": "renewed", "state": "starting", "problem": "new settings", "problem_code": "agent_restarting"}]
     offers = [{"swarm": "beta", "type": "codex", "free": 1, "total": 2}]
     running = [
         {"id": "a" * 32, "question": {"kind": "question", "text": "Which\ndatabase?\033[2J"}},
@@ -153,7 +154,8 @@ def test_status_lists_agents_and_what_waits(alpha: Machine, capsys: pytest.Captu
     ]
     show_status(alpha.json("status"), Activity(agents, offers, running, [{"id": "d" * 32, "reason": "all are busy"}]))
     waiting, head, problems = capsys.readouterr().out.split("\n\n")
-    assert "agents   yours: coder, 1 of 2 busy\n         from beta: codex, 1 of 2 free\n" in head
+    assert "agents   yours: coder, 1 of 2 busy\n" in head
+    assert "\n         from beta: codex, 1 of 2 free\n" in head
     assert [line.partition(":")[0] for line in waiting.splitlines()] == [
         "Waiting for you",
         '- task aaaaaaaa asks "Which database??[2J"',
