@@ -90,7 +90,7 @@ class ReceivedOffers:
         self._away: dict[PeerId, dict[str, Offer]] = {}  # what lenders offered until their links broke
         self._denied: dict[tuple[PeerId, str], str] = {}  # why a lender with free agents gives us none of this type
         self._records: dict[tuple[PeerId, str], _Record] = {}
-        self._standbys: dict[str, PeerId] = {}  # by type: the lender that was last asked to start an agent
+        self._standbys: dict[object, PeerId] = {}  # the lenders that were asked to start an agent, by `_kind_of`
 
     # offers and outcomes
 
@@ -295,14 +295,15 @@ class ReceivedOffers:
             return found
         return {peer: offer for peer, offer in found.items() if peer not in records or not records[peer].suspect}
 
-    def prefer(self, peer: PeerId, type_: str, now: Instant) -> None:
-        """Choose this lender for a while, since it has started an agent for the next task."""
+    def prefer(self, peer: PeerId, want: Requirements, now: Instant) -> None:
+        """Choose this lender for such tasks for a while, since it has started an agent for one."""
+        kind = _kind_of(want)
 
         def forget(then: Instant, out: Outbox) -> None:
-            del self._standbys[type_]
+            del self._standbys[kind]
 
-        self._standbys[type_] = peer
-        self._context.timers.set(("standby", type_), now + seconds(WARM_S), forget)
+        self._standbys[kind] = peer
+        self._context.timers.set(("standby", kind), now + seconds(WARM_S), forget)
 
     def choose(self, want: Requirements, without: PeerId | None = None) -> PeerId | None:
         """Choose a lender with a free agent: this node, one with a standby, or the better of two random ones."""
@@ -310,7 +311,7 @@ class ReceivedOffers:
         found = [peer for peer in found if peer != want.avoid] or found
         if self._context.me.peer in found or not found:
             return self._context.me.peer if found else None
-        if (ready := self._standbys.get(want.type)) in found:
+        if (ready := self._standbys.get(_kind_of(want))) in found:
             return ready
         two = self._context.rng.sample(found, min(2, len(found)))
         return min(two, key=lambda peer: self.terms(peer, want.type))
@@ -521,6 +522,12 @@ class ReceivedOffers:
 
     def _names(self, peers: Iterable[PeerId]) -> str:
         return ", ".join(sorted(map(self._context.name_of_peer, peers)))
+
+
+def _kind_of(want: Requirements) -> tuple[object, ...]:
+    """Return the user's choices that can lead to a dearer lender. Tasks without them must not follow there."""
+    choices = want.choices or Choices()
+    return want.type, want.swarms, want.keeper, choices.model, choices.effort
 
 
 def unknown_swarm(context: Context, name: str) -> Failure | None:

@@ -61,7 +61,7 @@ class StandbyRequests(Service):
         want, asked = self._requirements(operation), None
         lender = next(iter(self._borrowing.unused_bookings(want, now)), None) or self._offers.choose(want)
         if lender and self._direct.send(lender, MessageType.STANDBY_REQUEST, StandbyRequest(want.type), now, out):
-            self._offers.prefer(lender, want.type, now)
+            self._offers.prefer(lender, want, now)
             asked = self._context.name_of_peer(lender)
         out.add(Reply(request_id=request_id, outcome=Success(result=results.StandbyAsked(swarm=asked))))
 

@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from mesh.protocol.agent_io import Pool, StartStandby
+from mesh.protocol.agent_io import WARM_S, Pool, StartStandby
 from mesh.protocol.features import Feature
 from mesh.protocol.work.borrower.standby import TaskStandby
 from mesh.protocol.work.commands import Drain
 from mesh.protocol.work.messages import StandbyRequest
-from tests.support.lenders import Tap, ask, coder, ended, forge, forget_feature, lenders, pool, submit
+from tests.support.lenders import Tap, ask, coder, ended, forge, forget_feature, lenders, pool, start_at, submit
 from tests.support.small_swarms import SimFederation
 from tests.support.small_world import Host
 from wire.time import SECOND
@@ -38,15 +38,27 @@ def standby(sim: SimFederation, **fields: Any) -> str | None:
     return asked
 
 
-def test_the_turn_goes_to_the_lender_that_was_asked_and_another_task_does_not_wait() -> None:
+def test_a_standby_reserves_nothing_and_leads_no_other_task_to_a_dear_lender() -> None:
     sim, started = watched(beta=coder(), gamma=coder(cost_milli=9000))
     tap = Tap(sim)
     assert (standby(sim, swarms=("gamma",)), started) == ("gamma", ["gamma"])
     assert tap.to("gamma", MessageType.STANDBY_REQUEST, StandbyRequest) == [StandbyRequest("indexer")]
-    assert submit(sim)["swarm"] == "gamma"
-    assert (standby(sim), started) == ("beta", ["gamma", "beta"])
-    other = submit(sim, "gamma", swarm="beta")
-    assert (other["state"], other["swarm"]) == ("RUNNING", "beta")
+    assert submit(sim)["swarm"] == "beta"
+    other = submit(sim, "beta", swarm="gamma")
+    assert (other["state"], other["swarm"]) == ("RUNNING", "gamma")
+
+
+@pytest.mark.long
+def test_the_turn_goes_to_the_lender_that_was_asked() -> None:
+    sim, _ = watched(beta=coder(), gamma=coder(cost_milli=9000))
+    ask(sim, "beta", Drain())
+    sim.world.run(2 * SECOND)
+    assert standby(sim) == "gamma"
+    ask(sim, "beta", Drain(undo=True))
+    sim.world.run(2 * SECOND)
+    assert ended(sim, submit(sim))["swarm"] == "gamma"
+    sim.world.run(WARM_S * SECOND)
+    assert submit(sim)["swarm"] == "beta"
 
 
 @pytest.mark.long
@@ -70,11 +82,9 @@ def test_a_blocked_lender_is_asked_only_if_the_user_has_just_named_it() -> None:
 
 @pytest.mark.long
 def test_a_later_turn_asks_the_lender_of_its_conversation() -> None:
-    sim, started = watched(beta=coder(), gamma=coder())
-    standby(sim, swarms=("gamma",))
-    first = ended(sim, submit(sim))
-    standby(sim, swarms=("beta",))
-    assert (standby(sim, continues=first["id"]), started) == ("gamma", ["gamma", "beta", "gamma"])
+    sim, started = watched(beta=coder(), gamma=coder(cost_milli=9000))
+    first = ended(sim, start_at(sim, "gamma"))
+    assert (standby(sim, continues=first["id"]), started) == ("gamma", ["gamma"])
 
 
 @pytest.mark.matrix
