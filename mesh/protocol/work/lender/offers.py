@@ -88,8 +88,10 @@ class OwnOffers:
 
     def publish(self, now: Instant, out: Outbox) -> None:
         """Send changed offers: to waiting borrowers in rank order, to the others at intervals."""
+        # Rank all first: a peer that is told no longer waits, so the next one would move up.
+        ranks = {peer: min(self._behind(peer, type_) for type_ in types) for peer, types in self._waiting.items()}
         for peer in [self._context.me.peer, *(link.peer for link in self._context.links.members())]:
-            if behind := min((self._behind(peer, type_) for type_ in self._waiting.get(peer, ())), default=0):
+            if behind := ranks.get(peer):
                 self._context.timers.set(("offers", peer), now + behind * HEAD_START, partial(self._tell, peer))
             else:
                 self._tell(peer, now, out)

@@ -134,10 +134,11 @@ def test_after_a_reload_the_running_task_ends_and_the_next_does_not_start(pools:
 
 
 @pytest.mark.long
-def test_urgent_requests_go_first_and_starve_nobody() -> None:
+@pytest.mark.parametrize("tenths", [7, 8])
+def test_urgent_requests_go_first_and_starve_nobody(tenths: int) -> None:
     sim, agents = lenders(beta=pool(), delta=pool(type="other"))
     submit(sim, "beta")
-    agents.takes = SECOND * 7 // 10
+    agents.takes = SECOND * tenths // 10
     low = submit(sim, "alpha", priority="low")
     for name in ("gamma", "delta") * 8:
         submit(sim, name, priority="critical")
