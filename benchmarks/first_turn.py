@@ -8,8 +8,13 @@ from __future__ import annotations
 
 import subprocess
 import tempfile
+import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
+
+import psutil
 
 from benchmarks.coding import lacks_agents
 from benchmarks.report import Figure, left_out, over
@@ -18,12 +23,17 @@ from benchmarks.talking import ANSWER, FILES, Turn, at_home
 from tests.support import earlier, npm
 from tests.support.coding import KEY, await_rest, lend
 from tests.support.processes import Federation, Launch
-from tests.support.scripted_model import ScriptedModel
+from tests.support.scripted_model import Say, ScriptedModel
 from tests.support.terminal import Terminal
 
 RELEASE = earlier.BEFORE_FLEETS
 TYPING_S = 10.0
 AIM, LIMIT = 0.5, 0.9  # of the release's time. One turn of each is measured, so the limit leaves room for chance
+
+
+class _Spent(NamedTuple):
+    wall_s: float
+    cpu_s: float
 
 
 def run() -> Iterator[Figure]:
@@ -38,17 +48,24 @@ def run() -> Iterator[Figure]:
         with at_home(model, repo, top / "home") as editor:
             home = editor.take(Turn(model, repo)).to_model_s
     yield Figure(name="at home, the model gets the first prompt", value=f"{home:.2f} s")
-    yield Figure(name=f"lent, with {RELEASE}", value=f"{before:.2f} s")
-    yield Figure(
-        name=f"lent, {FILES:,} files",
-        value=f"{now:.2f} s",
-        ratio=now / before,
-        aim=f"{AIM} of {RELEASE}",
-        broken=over(now / before, LIMIT, f"of {RELEASE}"),
-    )
+    yield Figure(name=f"lent, with {RELEASE}", value=f"{before.wall_s:.2f} s, and {before.cpu_s:.2f} s of CPU")
+    for what, took, base in zip(("time", "CPU time"), now, before, strict=True):
+        yield Figure(
+            name=f"lent, {FILES:,} files: {what}",
+            value=f"{took:.2f} s",
+            ratio=took / base,
+            aim=f"{AIM} of {RELEASE}",
+            broken=over(took / base, LIMIT, f"of {RELEASE}"),
+        )
 
 
-def _lent(model: ScriptedModel, repo: Path, directory: Path, launch: Launch, within: tuple[str, ...]) -> float:
+def _lent(model: ScriptedModel, repo: Path, directory: Path, launch: Launch, within: tuple[str, ...]) -> _Spent:
+    asked: list[_Spent] = []
+
+    def answer(_request: object) -> Say:
+        asked.append(_spent())
+        return Say(ANSWER)
+
     directory.mkdir()
     with Federation(directory, launch) as federation:
         alice, bob = federation.form("alice", "bob")
@@ -56,7 +73,17 @@ def _lent(model: ScriptedModel, repo: Path, directory: Path, launch: Launch, wit
         await_rest(alice, bob)
         with Terminal(bob, repo, "chat", within=within) as chat:
             chat.shows("coder at alice")
-            turn = Turn(model, repo, TYPING_S)
-            chat.enter(turn.prompt)
+            time.sleep(TYPING_S)
+            enter = _spent()
+            chat.enter(model.prompt("Work.", answer))
             chat.shows(ANSWER)
-        return turn.to_model_s
+    return _Spent(asked[0].wall_s - enter.wall_s, asked[0].cpu_s - enter.cpu_s)
+
+
+def _spent() -> _Spent:
+    """Read the clock, and the CPU time of the nodes, the chat and the agent."""
+    wall_s, cpu_s = time.perf_counter(), 0.0
+    for process in psutil.Process().children(recursive=True):
+        with suppress(psutil.Error):
+            cpu_s += sum(process.cpu_times()[:4])  # with its children that have ended
+    return _Spent(wall_s, cpu_s)

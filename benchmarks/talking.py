@@ -41,14 +41,14 @@ ANSWER = "The turn is done."
 class Turn:
     """The times of one turn. `prompt` makes the model edit a file, and then answer."""
 
-    def __init__(self, model: ScriptedModel, repo: Path, pause_s: float = PAUSE_S) -> None:
+    def __init__(self, model: ScriptedModel, repo: Path) -> None:
         with (repo / "README").open("a") as readme:
             readme.write("an edit of the person\n")
         self._asked: list[float] = []
         steps = map(self._timed, (Shell("echo turn >> part1/turns"), Say(f"{ANSWER}\n")))
         self.prompt = model.prompt("Work.", *steps)
         self._shown: dict[str, float] = {}
-        time.sleep(pause_s)
+        time.sleep(PAUSE_S)
         self._began = time.perf_counter()
 
     def _timed(self, answer: Answer) -> Step:
