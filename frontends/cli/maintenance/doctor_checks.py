@@ -35,7 +35,8 @@ from frontends.cli.maintenance.doctor_lending import lending_findings
 from frontends.cli.maintenance.doctor_machine import Finding, platform_findings, service_findings
 from frontends.cli.maintenance.doctor_reach import reach_finding, relay_findings
 from frontends.cli.node.health_text import quorum_remedy
-from frontends.cli.node.status_text import MAX_NAMED, has_failed, other_version
+from frontends.cli.node.status_text import MAX_NAMED, other_version
+from frontends.cli.work.agents import has_failed
 from mesh.agents.gateway.control import key_problem
 from mesh.agents.gateway.mirrors.names import mirror_problem
 from mesh.agents.gateway.private.tokens import token_problem

@@ -98,7 +98,9 @@ def summary(status: Result, activity: Activity) -> dict[str, object]:
 
 def attention(status: Result, activity: Activity) -> list[str]:
     """Return one line for each problem or pending decision of the user. Those that block work come first."""
-    problems = Counter((row["type"], row["problem"]) for row in activity.agents if has_failed(row))
+    # A restart is over soon. An agent that waits for Ray may wait for ever.
+    unready = [row for row in activity.agents if field_code(row, "problem") != Code.AGENT_RESTARTING]
+    problems = Counter((row["type"], row["problem"]) for row in unready if row.get("problem"))
     disk = [warning for warning in warnings_in(status) if warning.code == Code.SLOW_DISK]  # it may cause the rest
     return [
         *disk,
@@ -110,12 +112,6 @@ def attention(status: Result, activity: Activity) -> list[str]:
         *(warning for warning in warnings_in(status) if warning.code != Code.SLOW_DISK),
         *(f"mDNS: {problem}" for problem in status["mdns_problems"]),
     ]
-
-
-def has_failed(agent: Result) -> bool:
-    """Return True if an agent has a problem, other than that it is starting."""
-    passing = Code.AGENT_STARTING, Code.AGENT_RESTARTING
-    return bool(agent.get("problem")) and field_code(agent, "problem") not in passing
 
 
 def other_version(status: Result) -> Iterator[str]:

@@ -264,6 +264,11 @@ def _show_released(row: Result) -> None:
     say(f"{row['agent']} is back with {row['swarm']}")
 
 
+def has_failed(agent: Result) -> bool:
+    """Return True if an agent has a problem, other than that it is starting."""
+    passing = Code.AGENT_STARTING, Code.AGENT_RESTARTING
+    return bool(agent.get("problem")) and field_code(agent, "problem") not in passing
+
+
 def _shown_state(row: Result) -> str:
-    has_failed = row.get("problem") and field_code(row, "problem") != Code.AGENT_STARTING
-    return "failed" if row["state"] == "starting" and has_failed else str(row["state"])
+    return "failed" if row["state"] == "starting" and has_failed(row) else str(row["state"])

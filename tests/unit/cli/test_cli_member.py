@@ -146,6 +146,7 @@ def test_status_is_short_and_plain_while_all_is_well(beta: Machine) -> None:
 def test_status_lists_agents_and_what_waits(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
     agents = [{"type": "coder", "state": "busy"}, {"type": "coder", "state": "starting", "problem": "no key"}]
     agents += [{"type": "renewed", "state": "starting", "problem": "renewed", "problem_code": "agent_restarting"}]
+    agents += [{"type": "ray", "state": "starting", "problem": "no worker", "problem_code": "agent_starting"}]
     offers = [{"swarm": "beta", "type": "codex", "free": 1, "total": 2}]
     running = [
         {"id": "a" * 32, "question": {"kind": "question", "text": "Which\ndatabase?\033[2J"}},
@@ -164,6 +165,7 @@ def test_status_lists_agents_and_what_waits(alpha: Machine, capsys: pytest.Captu
     assert [line.partition(":")[0] for line in problems.splitlines()] == [
         "Needs attention",
         "- 1 coder agent cannot work",
+        "- 1 ray agent cannot work",
         "- task dddddddd waits",
     ]
 
