@@ -296,7 +296,7 @@ class ReceivedOffers:
         return {peer: offer for peer, offer in found.items() if peer not in records or not records[peer].suspect}
 
     def prefer(self, peer: PeerId, want: Requirements, now: Instant) -> None:
-        """Choose this lender for such tasks for a while, since it has started an agent for one."""
+        """For a while, choose this lender for such tasks unless a cheaper one is free: it has started an agent."""
         kind = _kind_of(want)
 
         def forget(then: Instant, out: Outbox) -> None:
@@ -311,7 +311,7 @@ class ReceivedOffers:
         found = [peer for peer in found if peer != want.avoid] or found
         if self._context.me.peer in found or not found:
             return self._context.me.peer if found else None
-        if (ready := self._standbys.get(_kind_of(want))) in found:
+        if (ready := self._standbys.get(_kind_of(want))) and ready in found and not self.has_better(want, ready):
             return ready
         two = self._context.rng.sample(found, min(2, len(found)))
         return min(two, key=lambda peer: self.terms(peer, want.type))
@@ -525,7 +525,7 @@ class ReceivedOffers:
 
 
 def _kind_of(want: Requirements) -> tuple[object, ...]:
-    """Return the user's choices that can lead to a dearer lender. Tasks without them must not follow there."""
+    """Return the user's choices that narrow the lenders. Tasks without them must not take her agent there."""
     choices = want.choices or Choices()
     return want.type, want.swarms, want.keeper, choices.model, choices.effort
 

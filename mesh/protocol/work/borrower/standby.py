@@ -20,6 +20,7 @@ from mesh.protocol.work.borrower.borrowing import Borrowing
 from mesh.protocol.work.borrower.offers import ReceivedOffers, Requirements, milli
 from mesh.protocol.work.commands import MAX_SWARMS, Cost, Id, Type
 from mesh.protocol.work.messages import Choice, Choices, StandbyRequest
+from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import MessageType
 from zenmesh import results
@@ -59,11 +60,16 @@ class StandbyRequests(Service):
 
     def _request(self, request_id: int, operation: TaskStandby, now: Instant, out: Outbox) -> None:
         want, asked = self._requirements(operation), None
-        lender = next(iter(self._borrowing.unused_bookings(want, now)), None) or self._offers.choose(want)
+        lender = next(iter(self._borrowing.unused_bookings(want, now)), None) or self._cheapest(want)
         if lender and self._direct.send(lender, MessageType.STANDBY_REQUEST, StandbyRequest(want.type), now, out):
             self._offers.prefer(lender, want, now)
             asked = self._context.name_of_peer(lender)
         out.add(Reply(request_id=request_id, outcome=Success(result=results.StandbyAsked(swarm=asked))))
+
+    def _cheapest(self, want: Requirements) -> PeerId | None:
+        """Choose one of the cheapest lenders with a free agent, since a task follows a standby to no other."""
+        costs = [offer.cost_milli for offer in self._offers.candidates(want).values() if offer.free]
+        return self._offers.choose(want._replace(budget_milli=min(costs))) if costs else None
 
     def _requirements(self, operation: TaskStandby) -> Requirements:
         """Return what is known of the coming task. Raises Refused."""

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from mesh.protocol.agent_io import WARM_S, Pool, StartStandby
+from mesh.protocol.agent_io import Pool, StartStandby
 from mesh.protocol.features import Feature
 from mesh.protocol.work.borrower.standby import TaskStandby
 from mesh.protocol.work.commands import Drain
@@ -49,16 +49,23 @@ def test_a_standby_reserves_nothing_and_leads_no_other_task_to_a_dear_lender() -
 
 
 @pytest.mark.long
-def test_the_turn_goes_to_the_lender_that_was_asked() -> None:
-    sim, _ = watched(beta=coder(), gamma=coder(cost_milli=9000))
-    ask(sim, "beta", Drain())
+@pytest.mark.parametrize(
+    ("away", "cost_milli", "expected"), [("beta", 0, "gamma"), ("gamma", 0, "beta"), ("beta", 9000, "beta")]
+)
+def test_the_turn_follows_its_standby_but_to_no_dearer_lender(away: str, cost_milli: int, expected: str) -> None:
+    sim, _ = watched(beta=coder(cost_milli=0), gamma=coder(cost_milli=cost_milli))
+    ask(sim, away, Drain())
     sim.world.run(2 * SECOND)
-    assert standby(sim) == "gamma"
-    ask(sim, "beta", Drain(undo=True))
+    assert standby(sim) not in (away, None)
+    ask(sim, away, Drain(undo=True))
     sim.world.run(2 * SECOND)
-    assert ended(sim, submit(sim))["swarm"] == "gamma"
-    sim.world.run(WARM_S * SECOND)
-    assert submit(sim)["swarm"] == "beta"
+    assert submit(sim)["swarm"] == expected
+
+
+@pytest.mark.long
+def test_one_of_the_cheapest_lenders_is_asked() -> None:
+    sim, _ = watched(beta=coder(cost_milli=2000), gamma=coder(cost_milli=3000), delta=coder(cost_milli=1000))
+    assert {standby(sim) for _ in range(12)} == {"delta"}
 
 
 @pytest.mark.long
