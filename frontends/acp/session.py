@@ -151,7 +151,7 @@ class Session:
         if (type_ := self.options.type) and self.options.matching() and not self.is_busy:
             last, lenders = self._conversation.task, {"to": self.options.defaults.get("to")}
             options = cast(TaskOptions, ({} if last else lenders) | self.options.for_turn())
-            request_standby(self._client._session, type_, options, last.info if last else None)
+            request_standby(self._client, type_, options, last.info if last else None)
 
     def _read_settings(self) -> UserSettings | None:
         settings = user_settings(partial(self.editor.from_thread, self._warn), ignored=self._no_settings)

@@ -131,7 +131,7 @@ class Conversation:
         """
         last = self.task
         if self.type is not None:
-            request_standby(self._client._session, self.type, self.options.copy(), last.info if last else None)
+            request_standby(self._client, self.type, self.options.copy(), last.info if last else None)
 
         def last_turn() -> TaskInfo | None:
             if last is None:

@@ -12,11 +12,13 @@ from zenmesh.conversation.settings import restricted
 from zenmesh.errors import ZenmeshError
 
 if TYPE_CHECKING:
+    from zenmesh.client.client import Client
     from zenmesh.results import TaskInfo
 
 
-def request_standby(session: Session, type_: str, options: TaskOptions, last_turn: TaskInfo | None) -> None:
+def request_standby(client: Client, type_: str, options: TaskOptions, last_turn: TaskInfo | None) -> None:
     """Return at once. A failure is silent: the turn then starts its agent, and reports what is wrong."""
+    session = client._session
     quiet = Session(session.transport, 0, lambda _: None, None, session.restrictions)
     threading.Thread(target=_request, args=(quiet, type_, options, last_turn), daemon=True).start()
 
