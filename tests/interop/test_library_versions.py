@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cases import in_soak
 from tests.support.installing import ROOT, manual_sources, run
 
 pytestmark = [pytest.mark.processes, pytest.mark.first]
@@ -30,7 +31,7 @@ def oldest() -> list[str]:
     return [re.sub(r">=([^,]+).*", r"==\1", text) for text in ranges]
 
 
-@pytest.mark.parametrize("versions", [[], oldest()], ids=["newest", "oldest"])
+@pytest.mark.parametrize("versions", [[], *in_soak(oldest())], ids=["newest", "oldest"])
 def test_the_command_of_the_manual_installs_what_plays_the_demo(tmp_path: Path, versions: list[str]) -> None:
     run(sys.executable, "-m", "venv", "--without-pip", tmp_path)
     python = tmp_path / "bin/python"

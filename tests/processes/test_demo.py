@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cases import in_soak
 from tests.support.commands import conforms
 from tests.support.processes import QUICK, ZENMESH, zenmesh
 
@@ -100,7 +101,7 @@ def test_without_a_sandbox_its_own_script_plays_the_same_story(surroundings: dic
     )
 
 
-@pytest.mark.parametrize("count", [2, 4])
+@pytest.mark.parametrize("count", [2, *in_soak(4)])
 def test_without_git_and_bubblewrap_it_names_both_and_shows_the_rest(
     surroundings: dict[str, str], tmp_path: Path, count: int
 ) -> None:
