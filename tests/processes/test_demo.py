@@ -79,7 +79,6 @@ def test_a_coding_agent_moves_asks_outlives_its_lender_and_returns_a_branch(surr
     assert told.count("I added the test.") == 1, "the answer has come as live output already"
 
 
-@pytest.mark.smoke
 def test_without_a_sandbox_its_own_script_plays_the_same_story(surroundings: dict[str, str], tmp_path: Path) -> None:
     (tmp_path / "bwrap").write_text("#!/bin/sh\necho 'No permissions to create new namespace' >&2\nexit 1\n")
     (tmp_path / "bwrap").chmod(0o755)
