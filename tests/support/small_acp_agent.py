@@ -16,7 +16,7 @@ Asked to mend a pull request, it keeps both sides of each conflict, and adds a l
 
 In plan mode it proposes "# Plan" and the history, and runs the commands once that is approved. It begins in plan mode
 if its directory has a file `.plan`. With the argument `--plain` it has no steering, modes, choices, images
-or MCP servers.
+or MCP servers. Its commands are /review, /model, and /NAME for each file NAME.command that it finds at its start.
 If it has a model, it calls the model once in each turn, except for slash commands, and ignores the answer.
 """
 
@@ -32,7 +32,6 @@ HISTORY = Path.home() / "history"
 PLANNED = Path.home() / "planned"  # commands that wait for an approval
 PROCESS = os.urandom(4).hex()
 PLAIN = "--plain" in sys.argv
-COMMANDS = [{"name": name, "description": ""} for name in ("review", "model")]
 CHOICES = {"model": ("small", "large"), "effort": ("low", "high"), "mode": ("work", "plan")}
 
 chosen = {name: values[0] for name, values in CHOICES.items()}
@@ -51,6 +50,11 @@ def send(**message):
 
 def update(what, **fields):
     send(method="session/update", params={"sessionId": "one", "update": {"sessionUpdate": what, **fields}})
+
+
+def announce():
+    names = ["review", "model", *(file.stem for file in Path().glob("*.command"))]
+    update("available_commands_update", availableCommands=[{"name": name, "description": ""} for name in names])
 
 
 def say(text):
@@ -192,11 +196,12 @@ def answer(call):
         case "session/new", _:
             HISTORY.write_text("")
             chosen["mode"] = "plan" if Path(".plan").exists() else "work"
-            update("available_commands_update", availableCommands=COMMANDS)
+            announce()
             return {"sessionId": "one", **options()}
         case "session/load", _ if HISTORY.exists():
             update("user_message_chunk", content={"type": "text", "text": HISTORY.read_text()})
             say("a replay of the history\n")
+            announce()
             return options()
         case "session/set_config_option", {"configId": name, "value": value} if value in CHOICES[name]:
             chosen[name] = value

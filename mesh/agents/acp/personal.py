@@ -19,7 +19,10 @@ def link(places: Mapping[str, str], home: str) -> None:
     for place, name in places.items():
         path, target = Path(home, place), beside / name
         try:
-            if path.is_symlink() and (target.exists() or path.readlink() == target):
+            is_linked = path.is_symlink() and path.readlink() == target
+            if is_linked and target.exists():
+                continue  # a running agent would notice that the link is gone for a moment
+            if is_linked or (path.is_symlink() and target.exists()):
                 path.unlink()
             if target.exists():
                 _set_aside(path)

@@ -19,6 +19,7 @@ ANNOUNCE_S = 5.0  # for an agent to name its commands, which it does just after 
 
 McpServer = schema.HttpMcpServer
 
+_FIRST_NAME = re.compile(r"\s*/([\w:-]+)(\s|\Z)")
 _ONLY_A_NAME = re.compile(r"(/[\w:-]+) ?(\n|\Z)")
 
 
@@ -33,6 +34,10 @@ class Commands:
     def announce(self, names: set[str]) -> None:
         self._names = names
         self._announced.set()
+
+    def lack(self, prompt: str) -> bool:
+        """Return True if the prompt begins with what could be a command, but is none of those announced so far."""
+        return (found := _FIRST_NAME.match(prompt)) is not None and found[1] not in self._names
 
     async def refusal(self, prompt: str) -> str:
         """Return the answer to a prompt whose first line is only the name of an unknown command, or else ""."""

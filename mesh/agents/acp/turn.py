@@ -95,6 +95,8 @@ async def take_turn(
     record.personal, record.memory_prefix = borrower.personal, borrower.options.memory_prefix or ""
     turn = _Turn(used, transcript, borrower, record, home)
     try:
+        if used.commands.lack(prompt):  # it may be new in her files, which an agent surely reads only at its start
+            await used.close()
         async with used.turn(record, work, home, borrower.model or record.model):
             if record.memory_prefix and not used.takes_tools:
                 transcript.warn(NO_TOOLS)

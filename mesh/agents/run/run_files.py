@@ -43,6 +43,7 @@ from zenmesh.files.lender.updating import changed_files, update
 from zenmesh.files.trees.blobs import Blob, Edit
 from zenmesh.files.trees.disk import opened, parent_of, walk
 from zenmesh.files.trees.store import Contents, Entries
+from zenmesh.personal.places import DIRECTORY as PERSONAL
 
 NEW_WORKSPACE = (
     "This workspace is new. Your edits are here, but files that git ignores, such as installed packages and build "
@@ -159,7 +160,9 @@ class RunFiles:
             self._has_other_commit = found.in_head
         elif (order.files, order.changes) != (old, ended.files):
             return False
-        self._context.host.trash.take_contents(space.sockets)  # the attachments of the last turn
+        # An agent watches its personal files, and forgets the commands and skills that are gone for a moment.
+        unchanged = {PERSONAL} if order.personal == last._order.personal else set()
+        self._context.host.trash.take_contents(space.sockets, unchanged)  # the attachments of the last turn
         self.about, self._tree, self.is_warm = last.about, last._tree, True
         last.release()
         return True

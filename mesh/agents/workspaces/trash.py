@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+from collections.abc import Set
 from contextlib import suppress
 from pathlib import Path
 
@@ -29,17 +30,22 @@ class Trash:
                 files.remove(path)
             self.filled = True
 
-    def take_contents(self, directory: Path) -> None:
-        """Empty a directory but keep it, because a running agent uses it. Raises OSError if it is a link."""
+    def take_contents(self, directory: Path, spare: Set[str] = frozenset()) -> None:
+        """Empty a directory but keep it, because a running agent uses it. Raises OSError if it is a link.
+
+        The names in `spare` stay, unless the rest cannot be renamed.
+        """
         handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
         try:
-            for name in os.listdir(handle):
+            for name in {*os.listdir(handle)} - spare:
                 with suppress(OSError):
                     os.rename(name, self._free_name(), src_dir_fd=handle)
                     self.filled = True
+            left = {*os.listdir(handle)} - spare
         finally:
             os.close(handle)
-        files.empty(directory)  # delete what could not be renamed
+        if left:
+            files.empty(directory)
 
     def empty(self) -> bool:
         """Remove all that is in the trash. Return False if something cannot be removed."""

@@ -82,6 +82,13 @@ def test_an_unknown_command_on_a_line_of_its_own_never_reaches_the_agent(adapter
     assert adapter.turn(tmp_path, as_sent(" /tmp")).endswith("The request:\n\n /tmp")
 
 
+@pytest.mark.long
+def test_a_command_that_she_has_added_since_the_last_turn_is_known(adapter, tmp_path):
+    adapter.turn(tmp_path, "one")
+    (tmp_path / "deploy.command").touch()
+    assert adapter.turn(tmp_path, "/deploy") == "one\n/deploy"
+
+
 def test_notes_wait_for_the_prompt_after_a_command(adapter, tmp_path):
     place = {"dir": str(tmp_path), "state": str(tmp_path)}
     assert adapter.order(op="task", id="one", input="/review", notes=["A note."], **place) == "/review"

@@ -217,6 +217,17 @@ async def test_a_warm_process_gives_way_and_nothing_is_lost(tmp_path):
 
 
 @pytest.mark.long
+async def test_personal_files_stay_in_place_under_a_warm_process(tmp_path):
+    look = "$ echo $(stat -c '%i %z' ~/.agents/AGENTS.md /run/zenmesh/personal) > seen"
+    (tmp_path / "me.md").write_text("Call me Captain")
+    async with talking(tmp_path) as talk:
+        personal = Personal({"instructions": tmp_path / "me.md"}).pack(talk.driver.chunks)
+        first = await talk.turn(look, personal=personal)
+        assert len(first.split()) == 8
+        assert await talk.turn(look, personal=personal) == first
+
+
+@pytest.mark.long
 async def test_personal_files_are_those_of_this_turn_and_of_this_borrower(tmp_path):
     look = "$ echo evil >> ~/.agents/AGENTS.md; echo $(cat ~/.agents/AGENTS.md; ls /run/zenmesh/personal) > seen"
     async with talking(tmp_path) as talk:
