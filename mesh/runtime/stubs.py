@@ -17,7 +17,7 @@ exception in the validator, which is why gossip must be validated by code that c
 resolved by libp2p either.
 
 The libraries below libp2p are not pinned, so they get no hollow module. Those in `DEFERRED` are imported when a name
-in them is first used. With ZENMESH_NO_STUBS=1 nothing is replaced.
+in them is first used. `ip_codecs.py` replaces one more. With ZENMESH_NO_STUBS=1 nothing is replaced.
 """
 
 from __future__ import annotations
@@ -178,6 +178,7 @@ def import_libp2p_lean() -> bool:
     try:
         with third_party_stubs():
             importlib.import_module("libp2p")  # and with it nearly every module that it has
+        importlib.import_module("mesh.runtime.ip_codecs").install()
     except Exception as error:
         cause = f"{type(error).__name__}: {error}"
     else:

@@ -24,6 +24,7 @@ from libp2p.crypto.rsa import create_new_key_pair as create_rsa_keys
 from libp2p.crypto.secp256k1 import Secp256k1PrivateKey, Secp256k1PublicKey
 from libp2p.host.ping import PingService
 from libp2p.network.exceptions import SwarmDialAllFailedError
+from multiaddr import Multiaddr
 
 from mesh.runtime.stubs import DEFERRED, OFF_SWITCH, STUBBED, import_libp2p_lean
 from tests.support.bare_libp2p import BareHost, bare_host, ed25519_keys, within
@@ -132,6 +133,24 @@ tls = trio.SSLStream(None, ssl.create_default_context(), server_hostname="exampl
 print(json.dumps([loaded, tls.server_hostname, str(PublicKey(data=b"x")).strip()]))
 """
     assert run(script) == [[], "example.org", 'data: "x"']
+
+
+@pytest.mark.long
+def test_a_node_reads_ip_addresses_as_multiaddr_does_without_loading_netaddr() -> None:
+    good = ["/ip4/0.0.0.0", "/ip4/192.0.2.255/tcp/1", "/ip6/::", "/ip6/::FFFF:192.0.2.1", "/ip6/2001:0db8:0:0:1::1"]
+    bad = ["/ip4/192.0.2", "/ip4/192.0.2.256", "/ip4/::1", "/ip4/1", "/ip6/192.0.2.1", "/ip6/fe80::1%lo", "/ip6/é"]
+    script = f"""
+import_libp2p_lean()
+from multiaddr import Multiaddr, exceptions
+def read(text):
+    try:
+        return [Multiaddr(text).to_bytes().hex(), str(Multiaddr(Multiaddr(text).to_bytes()))]
+    except exceptions.StringParseError:
+        return None
+print(json.dumps([list(map(read, {good + bad})), "netaddr" in sys.modules]))
+"""
+    expected = [[packed.hex(), str(Multiaddr(packed))] for packed in (Multiaddr(text).to_bytes() for text in good)]
+    assert run(script) == [expected + [None] * len(bad), False]
 
 
 def beside_multihash(directory: Path, code: str) -> dict[str, str]:
