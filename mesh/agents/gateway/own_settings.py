@@ -6,7 +6,6 @@ A value may hold a password: only `without_login` makes one fit for a sandbox, a
 
 from __future__ import annotations
 
-import configparser
 import os
 import re
 import tomllib
@@ -104,7 +103,7 @@ def own_settings() -> list[Setting]:
     found = [Setting(*meaning, variables[name]) for name, meaning in _VARIABLES.items() if name in variables]
     variables.setdefault("XDG_CONFIG_HOME", "~/.config")
     for program, place in _FILES:
-        with suppress(KeyError, OSError, ValueError, RuntimeError, configparser.Error):
+        with suppress(KeyError, OSError, ValueError, RuntimeError):
             text = Path(_expanded(place, variables)).expanduser().read_text("utf-8-sig")
             for key, value in _pairs(program, text):
                 if name := key if key.startswith("@") else _NAMES.get(key.replace("_", "-")):
@@ -181,10 +180,15 @@ def _expanded(place: str, variables: Mapping[str, str]) -> str:
 
 
 def _pairs(program: str, text: str) -> Iterator[tuple[str, str]]:
-    """Yield the keys and values of a file. Raises ValueError and configparser.Error."""
+    """Yield the keys and values of a file. Raises ValueError."""
     if program == "pip":
+        import configparser  # only a lender needs its memory
+
         parser = configparser.RawConfigParser()
-        parser.read_string(text)
+        try:
+            parser.read_string(text)
+        except configparser.Error as error:
+            raise ValueError(error) from None
         for section in filter(parser.has_section, ("install", "global")):
             yield from parser.items(section)
     elif program == "uv":

@@ -28,6 +28,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import lru_cache
 from itertools import takewhile
 
 from mesh.protocol.config import NodeConfig
@@ -181,7 +182,7 @@ class Links:
         self._reindex(link)
 
     def heard(self, link: Link, hello: Hello) -> None:
-        link.hello, link.features = hello, tuple(hello.features.split())
+        link.hello, link.features = hello, _features_in(hello.features)
         link.answered = max(link.answered, link.greeted_at if link.greeted else link.since)
         self._reindex(link)
 
@@ -436,3 +437,8 @@ class Links:
             else:
                 return at
         return None
+
+
+@lru_cache(maxsize=4)  # the links to nodes of one release share one tuple
+def _features_in(text: str) -> tuple[str, ...]:
+    return tuple(text.split())
