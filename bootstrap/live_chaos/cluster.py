@@ -57,7 +57,7 @@ class LiveCluster:
     # forming and load
 
     def form(self, agents: int = 0, settings: Mapping[str, Mapping[str, Any]] | None = None) -> None:
-        """Create the homes and the federation, and wait until all swarms agree and their agents are ready.
+        """Create the homes and the federation, and wait until all swarms agree and vote, and their agents are ready.
 
         Each swarm lends `agents` built-in agents, unless its `settings`, the fields of its config.toml, name pools.
         """
@@ -79,6 +79,7 @@ class LiveCluster:
             swarm.zenmesh("join", first.call("invite")["ticket"])
             self._start(swarm)
         self.agree()
+        self.until(lambda looks: not any(map(_has_learner, looks.values())), "all swarms have a vote")
         self.until(lambda looks: all(map(_has_its_agents, self.swarms)), "all agents are ready")
 
     def write(self, pause_s: float) -> None:
@@ -299,6 +300,11 @@ class LiveCluster:
 
 def _operational(look: Status) -> bool:
     return bool(look["lifecycle"] == "OPERATIONAL")
+
+
+def _has_learner(look: Status) -> bool:
+    """Return True while a new member waits for its vote. That block can change the leader."""
+    return any(row["state"] == "LEARNER" for row in look["members"])
 
 
 def _has_its_agents(swarm: Swarm) -> bool:

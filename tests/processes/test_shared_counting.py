@@ -65,6 +65,7 @@ def cluster(tmp_path: Path, forks: None) -> Iterator[LiveCluster]:
 
 def test_every_addition_counts_once(cluster: LiveCluster) -> None:
     cluster.form()
+    assert "LEARNER" not in {row["state"] for swarm in cluster.swarms for row in swarm.call("members")["members"]}
     over = threading.Event()
     agents = [Agent(swarm, number, over) for swarm in cluster.swarms for number in range(AGENTS)]
 
