@@ -21,7 +21,7 @@ def is_charged(order: str) -> bool:
 def bill(task: Task) -> str:
     order = task.input["order"]
     charge(order)
-    task.sleep(3)  # stands for slow work
+    task.sleep(6)  # stands for slow work
     return f"receipt for {order}"
 
 

@@ -50,9 +50,9 @@ def test_a_run_tells_of_its_moves_decisions_leaders_and_idle_actions(tmp_path: P
     actions = [
         {"do": "start", "at_ms": 0, "host": "s1"},
         {"do": "twin", "at_ms": 1, "host": "s1"},
-        {"do": "write", "at_ms": 2, "host": "s1", "key": "plan"},
-        {"do": "task", "at_ms": 3, "host": "s1", "type": "upper", "text": "hello"},
-        {"do": "task", "at_ms": 4, "host": "s1", "type": "slow"},
+        {"do": "task", "at_ms": 2, "host": "s1", "type": "slow"},  # first, or a late `upper` makes s1 the lender
+        {"do": "write", "at_ms": 3, "host": "s1", "key": "plan"},
+        {"do": "task", "at_ms": 4, "host": "s1", "type": "upper", "text": "hello"},
         {"do": "move", "at_ms": 1000, "host": "lender"},
         {"do": "pause", "at_ms": 4000, "host": "leader", "for_ms": 60_000},
         *({"do": "decide", "at_ms": 4100, "host": host, "for_ms": 120_000} for host in ("s1", "s2")),
@@ -72,7 +72,7 @@ def test_a_run_tells_of_its_moves_decisions_leaders_and_idle_actions(tmp_path: P
         ("start", "s1 is running"),
         ("twin", "only a simulated run can do it"),
     ]
-    assert [task["result"] for task in run["results"]] == ["HELLO", True]
+    assert [task["result"] for task in run["results"]] == [True, "HELLO"]
     assert (happened["moves"]["done"], happened["decisions"]["approved"] >= 2) == (1, True)
     first, *later = (leader["swarm"] for leader in happened["leaders"])
     assert (run["faults"][0]["what"], bool(later)) == (f"{first} hangs (SIGSTOP)", True)

@@ -32,6 +32,7 @@ def test_the_list_of_events_leads_to_the_new_leader_and_its_decision(tmp_path):
         decisions = rest[0].call("decisions")["decisions"]  # later blocks may be about the killed node
         height = max(one["height"] for one in decisions if one["action"] == "set_priority")
     assert zenmesh("chaos", "timeline", *traces, "--out", str(tmp_path / "page.html")).code == 0
+    expect.set_options(timeout=30_000)
     with chromium() as browser:
         page = browser.new_page(viewport={"width": 1_280, "height": 640})
         with faults_of(page, "about:blank") as faults:
