@@ -477,7 +477,7 @@ def test_the_whole_life_of_a_pull_request(nodes, shop):
         assert not any(words in sent for words in ("miner", "settled", "step 100\n"))
 
         chat.enter("/commit Follow the review")
-        chat.shows(" on add-my-line")
+        chat.shows("Made 1 commit on add-my-line")
         assert "takes away" not in chat.text
         chat.enter("/pr")
         choose("Push, and update")
@@ -491,7 +491,7 @@ def test_the_whole_life_of_a_pull_request(nodes, shop):
         chat.enter("$ touch second")
         chat.shows("1 file to apply")
         chat.enter("/commit Add the second")
-        chat.shows("Made 1 commit on add-my-line")
+        chat.shows("Made 1 commit on add-my-line", 2)
         chat.enter("/pr")
         choose("Push, and open this pull request")
         chat.shows("Opened the pull request into main")

@@ -15,7 +15,7 @@ import pytest
 
 import zenmesh
 from tests.support import small_acp_agent
-from tests.support.coding import KEY, repository
+from tests.support.coding import KEY, repository, wait_idle
 from tests.support.processes import Federation, patiently
 from tests.support.ray_cluster import ADDRESS, RayCluster
 from tests.support.scripted_model import INPUT_TOKENS, OUTPUT_TOKENS, Say, ScriptedModel
@@ -153,6 +153,7 @@ def test_the_gateway_adds_the_key_on_the_node(bob, cluster, model):
 
 
 def test_a_task_moves_between_ray_and_a_plain_node_and_back(swarms, bob):
+    alice, _, carol = swarms
     work = """
 task.save(answer := [*(task.saved or []), host])
 print("start", len(answer))
@@ -164,7 +165,8 @@ if len(answer) < 3:
     for start in (1, 2):
         assert f"start {start}" in lines
         info = task.refresh()
-        home = next(home for home in swarms if home.name == info["swarm"])
+        home, other = (alice, carol) if info["swarm"] == "alice" else (carol, alice)
+        wait_idle(other, "helper")  # the agent that the task has left starts anew
         assert home.cli("migrate", info["agent"], "--wait").json["state"] == "DONE"
     on_ray = [host in ("first", "second") for host in task.result(PATIENCE_S)]
     assert on_ray in ([True, False, True], [False, True, False])
