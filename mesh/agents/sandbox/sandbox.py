@@ -20,7 +20,7 @@ from mesh.agents.sandbox.remedies import sandbox_remedy
 from mesh.agents.sandbox.system import SYSTEM, closed_path, shown_and_hidden
 from mesh.protocol.agent_io import Pool
 
-_PROBE_S = 10.0
+_PROBE_S = 30.0  # long, since a node keeps the verdict until it ends
 
 
 class Isolation(StrEnum):

@@ -56,7 +56,7 @@ _NICE = 5  # the node has priority, or its peers would consider it dead
 _IDLE_LOOK_S = 15.0  # between checks of an agent that waits: a process outside may write to its files, or delete one
 _PAUSED_LOOK_S = 1.0
 _EXIT_LOOK_S = 0.01  # no signal tells the fork server that its last thread has ended
-_PAUSE_S = 2.0  # for all processes to stop
+_PAUSE_S = 8.0  # for all processes to stop. One that syncs a file to a busy disk stops only afterwards
 _STILL = (b"T", b"t", b"Z", b"X")  # states in /proc
 
 
