@@ -7,7 +7,7 @@ The node computes its state after every event. The first row that describes the 
 | INIT | its swarm belongs to no federation any more |
 | RECOVERING | was its swarm's queen, and another one took over |
 | OPERATIONAL | in step with the federation, and linked to more than half of the voters (or there is nobody else) |
-| OPERATIONAL | is the only voter, and all other members are offline |
+| OPERATIONAL | is the only voter, and either was operational or has no link to a member |
 | RECOVERING | was operational, and is not now |
 | SYNCING | linked to a member, not in step yet |
 | CONNECTING | knows where a member may be, not linked |
@@ -56,7 +56,9 @@ def lifecycle_of(seen: LifecycleInputs) -> Lifecycle:
         return Lifecycle.INIT
     if seen.fenced:
         return Lifecycle.RECOVERING
-    if (seen.in_step and not seen.missing) or (seen.sole_voter and not seen.linked):
+    if seen.in_step and not seen.missing:
+        return Lifecycle.OPERATIONAL
+    if seen.sole_voter and (seen.was_operational or not seen.linked):
         return Lifecycle.OPERATIONAL
     if seen.was_operational:
         return Lifecycle.RECOVERING
@@ -80,6 +82,8 @@ def lifecycle_reason(state: Lifecycle, seen: LifecycleInputs) -> str:
         case Lifecycle.OPERATIONAL:
             if others and not seen.linked:
                 return f"the only voter, and {others} other member(s) are offline"
+            if others and not seen.in_step:
+                return f"the only voter, syncing with {seen.linked} of {others} other member(s)"
             return f"in step with {seen.linked} of {others} other member(s)" if others else "the only member so far"
         case Lifecycle.RECOVERING:
             if seen.fenced:

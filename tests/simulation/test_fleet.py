@@ -18,7 +18,7 @@ from consensus.governance.proposals import Subject
 from consensus.invitations import MAX_WITHOUT_VOTE
 from consensus.secret import Secret
 from consensus.tickets import parse_ticket, peek_grant
-from mesh.protocol.commands import Admit, GetStatus, Invite, Join, Propose, Resign, Vote
+from mesh.protocol.commands import Admit, GetStatus, Invite, Join, MemoryPut, Propose, Resign, Vote
 from mesh.protocol.core.notices import OwnEntryWanted
 from mesh.protocol.effects import Send
 from mesh.protocol.events import Notice, WallClock
@@ -26,6 +26,7 @@ from mesh.protocol.members.fleet.admitting import FleetAdmission
 from mesh.protocol.members.fleet.holder import Holder
 from mesh.protocol.members.fleet.notices import SecretChanged
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.replication.anti_entropy import AntiEntropy
 from mesh.protocol.replication.own_entries import OwnEntries
 from tests.support.needs import SOAK
 from wire.frame import code_of
@@ -131,8 +132,15 @@ def test_the_only_voter_is_operational_while_the_others_are_offline_and_after_a_
     node.services.find(OwnEntries)._want(OwnEntryWanted(collection="c", key="k", value=b"\x01"), fleet.now, Outbox())
     fleet.wait(5)
     assert node.context.replica.get(node.context.me.swarm, "c", "k") is None
+    fleet.do("s1", MemoryPut(key="missed", value=b"1"))  # so that the two must sync
     fleet.up("s2")
-    fleet.until(lambda: node.context.replica.get(node.context.me.swarm, "c", "k"))
+
+    def has_written() -> bool:
+        assert node.lifecycle == "OPERATIONAL"
+        return node.context.replica.get(node.context.me.swarm, "c", "k") is not None
+
+    assert fleet.run_until(has_written, fleet.now + 120 * SECOND)
+    assert node.services.find(AntiEntropy).in_step()
 
     fleet.crashed(fleet.hosts["s1"], "off")
     fleet.wait(20)

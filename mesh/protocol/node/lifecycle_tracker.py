@@ -23,13 +23,13 @@ class LifecycleTracker(Service):
         self._sync = sync
         self._was_operational = False
         self._starting = True  # members that are online may not have linked yet
-        self._seen: tuple[int, int, bool] | None = None  # the inputs of the last computed state
+        self._seen: tuple[int, int, bool, bool] | None = None  # the inputs of the last computed state
 
     def end_step(self, now: Instant, out: Outbox) -> None:
-        """Recompute the state if the links, the epoch or the sync state changed, and always while it is alone."""
+        """Recompute the state if one of its main inputs changed, and always while the node is alone."""
         context = self._context
         self._starting = now < context.started + context.config.startup_patience
-        seen = context.links.established, context.chain.epoch, self._sync.in_step()
+        seen = context.links.established, context.chain.epoch, self._sync.in_step(), self._is_sole_voter()
         if seen == self._seen and context.links.others(context.me.swarm):
             return
         self._seen = seen
@@ -66,10 +66,12 @@ class LifecycleTracker(Service):
             in_step=self._sync.in_step(),
             was_operational=self._was_operational,
             voters=context.chain.state.membership.electorate,
-            sole_voter=self._is_sole_voter() and context.signing and not self._starting,
+            sole_voter=self._is_sole_voter(),
         )
 
     def _is_sole_voter(self) -> bool:
-        chain = self._context.chain
-        me = chain.member(self._context.me.swarm)
-        return me is not None and me.certified_weight > 0 and chain.state.membership.electorate == 1
+        context = self._context
+        if context.chain.state.membership.electorate != 1 or not context.signing or self._starting:
+            return False
+        me = context.chain.member(context.me.swarm)
+        return me is not None and me.certified_weight > 0

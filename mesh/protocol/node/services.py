@@ -132,7 +132,7 @@ def make_services(
         shared,
         writer,  # after all that write
         LifecycleTracker(context, signing, sync),
-        OwnEntries(context, writer),  # after the lifecycle, which it waits for
+        OwnEntries(context, writer, sync),  # after the lifecycle, which it waits for
     ]
     own_agents = _find(services, OwnAgents)
     directory = Directory(context, announcing, own_agents, _find(services, KnownPools))

@@ -14,6 +14,7 @@ from mesh.protocol.core.notices import OwnEntryWanted, SigningChanged
 from mesh.protocol.core.service import OnNotice, Service
 from mesh.protocol.lifecycle import Lifecycle
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.replication.anti_entropy import AntiEntropy
 from mesh.protocol.replication.writer import Writer
 from wire.time import Instant, seconds
 
@@ -23,9 +24,10 @@ RETRY = seconds(10)  # after a refused write: the log is full, or no quorum answ
 class OwnEntries(Service):
     """Writes an entry only if the log has another value."""
 
-    def __init__(self, context: Context, writer: Writer) -> None:
+    def __init__(self, context: Context, writer: Writer, sync: AntiEntropy) -> None:
         self._context = context
         self._writer = writer
+        self._sync = sync
         self._wanted: dict[tuple[str, str], OwnEntryWanted] = {}
         self._due = False
 
@@ -41,9 +43,9 @@ class OwnEntries(Service):
                 context.timers.set("own entries", now + RETRY, self._check)
 
     def _cut_off(self) -> bool:
-        """Return True if other members exist, and none is linked. The only voter is operational then too."""
+        """Return True if it is in step with none of the other members. The only voter is operational then too."""
         context = self._context
-        return context.population() > 1 and not context.links.others(context.me.swarm)
+        return context.population() > 1 and not (context.links.others(context.me.swarm) and self._sync.in_step())
 
     def _want(self, entry: OwnEntryWanted, now: Instant, out: Outbox) -> None:
         self._wanted[entry.collection, entry.key] = entry

@@ -50,6 +50,15 @@ def test_a_node_that_recovers_says_what_it_waits_for(surroundings: LifecycleInpu
     assert re.match(says, lifecycle_reason(Lifecycle.RECOVERING, surroundings))
 
 
+def test_the_only_voter_waits_for_a_sync_only_at_its_start() -> None:
+    starting = seen(3, 1, True, False, False)._replace(voters=1, sole_voter=True)
+    assert lifecycle_of(starting) is Lifecycle.SYNCING
+    running = starting._replace(was_operational=True)
+    assert lifecycle_of(running) is Lifecycle.OPERATIONAL
+    assert "syncing with 1 of 2" in lifecycle_reason(Lifecycle.OPERATIONAL, running)
+    assert lifecycle_of(running._replace(sole_voter=False)) is Lifecycle.RECOVERING
+
+
 @pytest.mark.parametrize("members", range(1, 9))
 def test_more_than_half_of_the_members_is_enough(members: int) -> None:
     for linked in range(members):
