@@ -59,11 +59,11 @@ def find_socket(home: Path) -> Path:
     if _fits(direct):
         return direct
     if not (home / RECORD).exists():
-        raise NotRunning(f"no node serves {home}: start it with `zenmesh up`")
+        raise NotRunning(f"no node serves {home}: start it with `zenmesh up`, or wait if it is starting")
     fields = checksummed_file.read(home / RECORD, _KIND, "restart the node, which rewrites this file")
     path = Path(fields.get("path", ""))
     if not path.parent.exists():
-        raise NotRunning(f"no node serves {home}: start it with `zenmesh up`")
+        raise NotRunning(f"no node serves {home}: start it with `zenmesh up`, or wait if it is starting")
     _check_private(path.parent)
     return path
 

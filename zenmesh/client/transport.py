@@ -121,7 +121,9 @@ class SocketTransport:
         except BlockingIOError:  # the backlog of the listener is full
             raise _Full from None
         except (FileNotFoundError, ConnectionRefusedError):
-            raise NotRunning(f"no node serves {path.parent}: start it with `zenmesh up`") from None
+            raise NotRunning(
+                f"no node serves {path.parent}: start it with `zenmesh up`, or wait if it is starting"
+            ) from None
         except OSError as error:
             raise NotRunning(f"{path} cannot be reached: {error}") from error
 

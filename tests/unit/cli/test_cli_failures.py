@@ -230,4 +230,5 @@ def test_a_node_that_starts_is_not_called_absent(alpha: Machine) -> None:
     with alpha.home.lock():
         ran = alpha("status")
     assert (ran.code, f"process {os.getpid()} has {alpha.home.path}" in ran.err) == (3, True)
-    assert "start it with `zenmesh up`" in alpha("status").error(3)
+    # Before a node has the lock, nothing shows that it starts.
+    assert "start it with `zenmesh up`, or wait if it is starting" in alpha("status").error(3)
