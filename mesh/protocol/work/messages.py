@@ -665,3 +665,8 @@ class TaskMoved(Struct, frozen=True, array_like=True):
     epoch: Natural
     agent: Annotated[str, Meta(max_length=64)] = ""  # empty: a conversation between two turns
     token: RunToken = b""
+
+
+def news_tag(task: str) -> str:
+    """Return the tag of the news that a borrower may add to a task's input, as its last paragraph."""
+    return f"data-{task[:12]}"

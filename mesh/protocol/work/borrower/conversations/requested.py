@@ -12,7 +12,7 @@ from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.views.review import judged_turn
 from mesh.protocol.work.commands import TaskState
-from mesh.protocol.work.messages import MAX_VALUE, ReviewState
+from mesh.protocol.work.messages import MAX_VALUE, ReviewState, news_tag
 from zenmesh.codes import plain
 
 MAX_TEXT = 4000  # characters of a comment, and of an answer
@@ -68,7 +68,7 @@ def add_news(task: Task, earlier: Sequence[Task], store: TaskStore) -> None:
                 if turn.next_turn:  # the next turn has the whole change
                     outcomes[turn.id].pop("diff", None)
     if told := list(outcomes)[:MAX_TOLD]:
-        tag = f"data-{task.id[:12]}"  # the id is newer than these texts, so they cannot close the block
+        tag = news_tag(task.id)  # the id is newer than these texts, so they cannot close the block
         rows = "\n".join(msgspec.json.encode(outcomes[id_], enc_hook=plain).decode() for id_ in told)
         task.told, task.news = (*task.told, *told), f"\n\n{LABEL.format(tag)}\n<{tag}>\n{rows}\n</{tag}>".encode()
 

@@ -30,7 +30,7 @@ from mesh.protocol.task_events import Diff, Pair, ToolStart, Wait, decode
 from mesh.protocol.work.commands import Cursor, Key, Type
 from mesh.protocol.work.lender.audit.activity import COMMANDS, FILES, QUESTION, Activity, Texts, in_parts
 from mesh.protocol.work.lender.roster import Roster, Run
-from mesh.protocol.work.messages import TaskOrder
+from mesh.protocol.work.messages import TaskOrder, news_tag
 from mesh.protocol.work.usage import DAY_MS, KEEP_DAYS
 from wire import cbor
 from wire.time import Instant
@@ -292,8 +292,10 @@ class History(Service):
 
 
 def _summary(order: TaskOrder) -> str:
-    """Return the beginning of the input. If the input is a JSON string, decode it first."""
-    text = order.input[: 4 * SUMMARY].decode(errors="replace")
+    """Return the beginning of the input, without its news. If the input is a JSON string, decode it first."""
+    has_news = order.input.endswith(f"</{news_tag(order.task)}>".encode())
+    words = order.input.rsplit(b"\n\n", 1)[0] if has_news else order.input
+    text = words[: 4 * SUMMARY].decode(errors="replace")
     if not order.raw and order.input.startswith(b'"'):
         with suppress(msgspec.MsgspecError, UnicodeDecodeError):
             text = msgspec.json.decode(order.input, type=str)

@@ -34,8 +34,8 @@ WORDS = "Add the field currency."
 class Turn:
     """A turn of alpha that runs at beta. Gamma's project api takes changes, and docs does not."""
 
-    def __init__(self, **fields):
-        self.sim, self.agents = sim_of({"beta": (CODER,), "gamma": (API, pool(knows="/docs", project="docs"))})
+    def __init__(self, coder=CODER, **fields):
+        self.sim, self.agents = sim_of({"beta": (coder,), "gamma": (API, pool(knows="/docs", project="docs"))})
         self.task, self.run = running(self.sim, self.agents, 1000, type=CODER.type, data=b"go", **fields)
         self.agents.takes = SECOND // 10
 
@@ -234,6 +234,15 @@ def test_a_blocked_owner_gets_no_request_even_after_a_yes():
     turn.answer("yes")
     assert "no requests" in turn.denied()
     assert not turn.requests()
+
+
+def test_the_lender_lists_the_words_of_a_turn_without_its_news():
+    turn = Turn(replace(CODER, model_api="anthropic"), request_changes=("api",))
+    turn.request()
+    ask(turn.sim, "alpha", TaskStop(task=turn.task["id"]))
+    turn.decide(AcceptReview, branch="currency", comment="Thanks.\n\nBye.")
+    assert "<data-" in turn.next_prompt("finish\n\nit")
+    assert ask(turn.sim, "beta", LentList())["runs"][-1]["summary"] == "finish\n\nit"
 
 
 def test_decisions_reach_the_user_at_once_and_the_agent_once_as_data():
