@@ -134,7 +134,8 @@ def up(
         if relays or joining:
             status = follow(lambda: client_of(found).call("status"), tell, until_ready=joining)
         show_running(found, status, f"{status['swarm']} is up already, as process {status['pid']}.", as_json)
-        _tell_how_to_join(status, tell)
+        if not (relays or joining):  # `follow` has told it
+            _tell_how_to_join(status, tell)
         for warning in other_version(status):
             warn(warning)
         has_options = listen or mdns is not None or map_port is not None or (members and not joining)

@@ -7,12 +7,14 @@ import io
 import json
 import threading
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from rich.console import Console
 
 from bootstrap.run_options import LogFormat
+from frontends.cli.first_steps import up
 from frontends.cli.node.start_screen import Lines, Live, OneObject, StartScreen, Story, follow, progress_percent
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome, Success
 from tests.support.commands import conforms, machine
@@ -89,6 +91,16 @@ def test_a_queen_prints_the_line_to_join_once_with_her_best_address(role: str, c
     story, now = Story(), member(role=role, addresses=addresses)
     lines = [line.partition(": ")[2] for line in (*story.news(now), *story.news(now)) if "--bootstrap" in line]
     assert lines == [f"zenmesh up --bootstrap {ADDRESS}"] * count
+
+
+@pytest.mark.parametrize("role", ["applicant", "queen"])
+def test_up_beside_a_running_node_prints_the_line_to_join_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, role: str
+) -> None:
+    statuses = iter([member(role=one, pid=1, pending_join={"state": "asking"}) for one in (role, "queen")])
+    monkeypatch.setattr(up, "client_of", lambda _: SimpleNamespace(call=lambda _: next(statuses)))
+    ran = machine(tmp_path, "alpha")("up", "--no-mdns")
+    assert (ran.code, ran.out.count(f"zenmesh up --bootstrap {ADDRESS}")) == (0, 1)
 
 
 def test_following_waits_for_the_relays_and_ends_at_a_refusal() -> None:
