@@ -1,21 +1,31 @@
-"""Returns freed memory to the operating system.
+"""Returns freed memory to the operating system, and puts the rest on huge pages.
 
 glibc keeps an arena per thread and returns little of what start-up used. One arena is enough for a process whose
 threads mostly wait for the disk, and a trim after start gives back what imports and key handling left behind. On a C
 library without these calls nothing happens.
+
+A node wakes for a millisecond at a time, with cold caches, and its objects are spread over thousands of pages. With
+huge pages the processor finds them sooner. That needs Linux 6.1.
 """
 
 from __future__ import annotations
 
 import ctypes
 import gc
+import mmap
+from collections.abc import Iterator
+from contextlib import suppress
 from functools import cache
+from pathlib import Path
 
 import trio
 
 TRIM_PERIOD_S = 30.0
 _TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8  # M_… of <malloc.h>
 _REUSED = 8 << 20  # bytes of free memory that may stay until the next trim
+_COLLAPSE = 25  # MADV_COLLAPSE of <sys/mman.h>
+_HUGE_PAGES = Path("/sys/kernel/mm/transparent_hugepage")
+_FULL = 0.97  # the share of a huge page that must be in use already. Python leaves 1.6 % of its arenas empty
 
 
 def one_arena() -> None:
@@ -34,9 +44,37 @@ def give_back() -> None:
 
 async def keep_trimming() -> None:
     """Return free memory now and then. Otherwise a node stays as large as it was in its busiest moment."""
+    await trio.to_thread.run_sync(use_huge_pages)  # the kernel may have to make room first
     while True:
         await trio.sleep(TRIM_PERIOD_S)
         _call("malloc_trim", 0)
+
+
+def use_huge_pages() -> None:
+    """Move the densely used memory to huge pages, unless the machine's owner has turned them off."""
+    with suppress(OSError):
+        if "[never]" in (_HUGE_PAGES / "enabled").read_text():
+            return
+        size = int((_HUGE_PAGES / "hpage_pmd_size").read_text())
+        for begin, end in _anonymous_memory():
+            for start in range(-(-begin // size) * size, end - size + 1, size):
+                if _resident_share(start, size) >= _FULL:
+                    _call("madvise", ctypes.c_void_p(start), ctypes.c_size_t(size), _COLLAPSE)
+
+
+def _anonymous_memory() -> Iterator[tuple[int, int]]:
+    """Yield the first and the end address of each mapping that may hold objects. See proc_pid_maps(5)."""
+    for line in Path("/proc/self/maps").read_bytes().splitlines():
+        addresses, mode, _, _, _, *name = line.split()
+        if mode == b"rw-p" and name in ([], [b"[heap]"]):
+            begin, end = addresses.split(b"-")
+            yield int(begin, 16), int(end, 16)
+
+
+def _resident_share(start: int, size: int) -> float:
+    pages = ctypes.create_string_buffer(size // mmap.PAGESIZE)
+    _call("mincore", ctypes.c_void_p(start), ctypes.c_size_t(size), pages)
+    return 1 - pages.raw.count(0) / len(pages)
 
 
 @cache
@@ -44,7 +82,7 @@ def _libc() -> ctypes.CDLL:
     return ctypes.CDLL(None)
 
 
-def _call(name: str, *arguments: int) -> None:
+def _call(name: str, *arguments: object) -> None:
     try:
         function = getattr(_libc(), name)
     except (OSError, AttributeError):
