@@ -1,9 +1,9 @@
 """Writes to the store inline while the disk is fast, and in a thread while it is slow.
 
 If a write takes less than `QUICK_S`, the switch to a thread costs more than the write, several times per decision.
-After a slower write the next ones go to a thread, so that links are served meanwhile. Then an inline write is tried
-again, and each slow trial doubles the number of writes until the next. So a stalling disk seldom blocks the node, and
-then only for one write.
+A shared disk has slower writes now and then, so these may take `SLOW_SHARE` of the time. Beyond that, the next writes
+go to a thread, so that links are served meanwhile. Then an inline write is tried again, and each failed trial doubles
+the number of writes until the next. So a stalling disk seldom blocks the node, and then only for one write.
 
 Snapshots and files are rare or large, and always go to a thread.
 """
@@ -15,9 +15,11 @@ from collections.abc import Callable, Mapping, Sequence
 
 import trio
 
+from mesh.runtime.tokens import Tokens
 from mesh.storage.store import Record, Store
 
 QUICK_S = 0.005
+SLOW_SHARE, SLOW_BURST_S = 0.05, 0.05  # of the node's time that slow writes may block it, and at once
 WARY, WARIEST = 16, 1024  # the first and the largest number of writes that use a thread after a slow one
 
 
@@ -27,6 +29,7 @@ class Disk:
     def __init__(self, store: Store, clock: Callable[[], float] = time.perf_counter) -> None:
         self._store = store
         self._clock = clock
+        self._slow = Tokens(burst=SLOW_BURST_S, rate=SLOW_SHARE)  # seconds
         self._wary = 0  # the number of writes that still go to a thread
         self._pause = WARY  # the value of `_wary` after the next slow write
 
@@ -40,15 +43,17 @@ class Disk:
         if not self.quick:
             self._wary -= 1
             await _in_thread(self._store.append, records)
-        elif self._timed(records) > QUICK_S:
+        elif self._blocks_too_long(records):
             self._wary, self._pause = self._pause, min(2 * self._pause, WARIEST)
         else:
             self._pause = WARY
 
-    def _timed(self, records: Sequence[Record]) -> float:
+    def _blocks_too_long(self, records: Sequence[Record]) -> bool:
+        """Write inline. Return True if slow writes now exceed their share."""
         began = self._clock()
         self._store.append(records)
-        return self._clock() - began
+        now = self._clock()
+        return now - began > QUICK_S and self._slow.take(now - began, now) > 0
 
     async def compact(self, snapshots: Mapping[str, bytes]) -> None:
         await _in_thread(self._store.compact, snapshots)

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from mesh.runtime.disk import QUICK_S, WARIEST, WARY, Disk
+from mesh.runtime.disk import SLOW_BURST_S, WARIEST, WARY, Disk
 from mesh.storage.store import Record, Store
 from wire.errors import StoreError
 
-SLOW = 2 * QUICK_S
+SLOW = 2 * SLOW_BURST_S
 
 
 class _Spy(Store):
@@ -29,18 +29,29 @@ class _Spy(Store):
         self.now += next(self._took)
 
 
-async def _write(took: Sequence[float]) -> list[bool]:
+async def _write(took: Sequence[float], pause_s: float = 0) -> list[bool]:
     """Make one write for each duration in `took`. Return for each whether it ran in the calling thread."""
     spy = _Spy(took)
     disk = Disk(spy, lambda: spy.now)
     for _ in took:
         await disk.append([])
+        spy.now += pause_s
     return [writer is threading.current_thread() for writer in spy.writers]
 
 
 @pytest.mark.trio
 async def test_a_quick_disk_is_written_to_in_place() -> None:
-    assert await _write([QUICK_S] * 3) == [True] * 3
+    assert await _write([0.004] * 100) == [True] * 100
+
+
+@pytest.mark.trio
+async def test_slow_writes_stay_in_place_while_they_take_little_of_the_time() -> None:
+    assert all(await _write([0.02] * 100, pause_s=1))
+
+
+@pytest.mark.trio
+async def test_the_same_writes_without_a_pause_go_to_a_thread() -> None:
+    assert sum(await _write([0.02] * 100)) < 10
 
 
 @pytest.mark.trio
