@@ -66,10 +66,12 @@ STUBBED: Mapping[str, str] = {
 INERT = frozenset({"dns.asyncresolver.Resolver", "dns.resolver.Resolver", "importlib.metadata.version"})
 
 DEFERRED: Mapping[str, str] = {
+    "calendar": "timestamps of protobuf",
     "google.protobuf.text_format": "messages as text",
     "idna": "host names that are not ASCII, in trio",
     "pickle": "an error of protobuf's containers",
     "ssl": "TLS, in trio and libp2p",
+    "statistics": "the median score of gossip peers; brings fractions",
 }
 
 _PINNED = ("libp2p", "multiaddr")  # only their modules get stubs
@@ -177,7 +179,7 @@ def import_libp2p_lean() -> bool:
     before = set(sys.modules)
     try:
         with third_party_stubs():
-            importlib.import_module("libp2p")  # and with it nearly every module that it has
+            importlib.import_module("libp2p.pubsub.gossipsub")  # and with it nearly every module of libp2p
         importlib.import_module("mesh.runtime.ip_codecs").install()
     except Exception as error:
         cause = f"{type(error).__name__}: {error}"
