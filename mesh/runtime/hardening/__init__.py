@@ -40,7 +40,7 @@ PATCHED = {
         _nursery _read_data_body _stale_stream_sweeper _sweep_stale_streams _write_frame _write_lock
     """,
     "libp2p.stream_muxer.yamux.yamux:YamuxStream": """
-        write recv_window send_window _auto_tune_and_send_window_update _grow_threshold
+        write recv_window send_window _auto_tune_and_send_window_update target_recv_window
     """,
     "libp2p.transport.tcp.tcp": "_set_reuse_flags",
     "libp2p.transport.tcp.tcp:TCP": "create_listener _dial_resolved",

@@ -80,7 +80,7 @@ class ShortPath:
         if sink is None or muxed is None or news is None or not news.statistics().tasks_waiting:
             return False  # a reader that does not wait may still hold earlier bytes
         read = getattr(muxed, "_zenmesh_read", 0) + length
-        if read >= muxed._grow_threshold() or not sink(frame[_HEADER.size :]):  # the reader renews the window
+        if 2 * read >= muxed.target_recv_window or not sink(frame[_HEADER.size :]):  # the reader renews the window
             return False
         muxed.recv_window, muxed._zenmesh_read = max(0, muxed.recv_window - length), read
         return True

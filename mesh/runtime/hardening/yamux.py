@@ -164,7 +164,7 @@ async def _read_header(session: Any, size: int) -> Any:
 
 async def _release_by_halves(self: Any, *, bytes_read: int = 0) -> None:
     self._zenmesh_read = getattr(self, "_zenmesh_read", 0) + bytes_read
-    if self._zenmesh_read >= self._grow_threshold():
+    if 2 * self._zenmesh_read >= self.target_recv_window:
         read, self._zenmesh_read = self._zenmesh_read, 0
         await _release(self, bytes_read=read)
 
