@@ -66,6 +66,12 @@ async def test_one_tasks_temporary_files_do_not_fail_the_next(tmp_path: Path) ->
         assert await driver.printed("echo fits") == "fits"
 
 
+async def test_the_disk_limit_stops_a_later_task_of_the_same_process(tmp_path: Path) -> None:
+    async with working(tmp_path, shell(Mode.LINES, closed=True, disk_mib=4), sandbox=bubblewrap(tmp_path)) as driver:
+        assert await driver.printed("sleep 0.5; echo fits") == "fits"
+        assert (await driver.script("head -c 8M /dev/zero > /tmp/x; sleep 600")).error == DISK
+
+
 async def test_a_closed_agent_takes_disk_only_by_writing(tmp_path: Path) -> None:
     """The sandbox blocks fallocate, since one call could fill the disk between two checks of disk usage."""
     async with working(tmp_path, shell(closed=True), sandbox=bubblewrap(tmp_path)) as driver:

@@ -383,6 +383,7 @@ class LinesAgent:
         await self._give(run, dialogue, value)
 
     async def _give(self, run: Run, dialogue: Dialogue, value: bytes) -> None:
+        dialogue.process.forget_activity()  # that was the end of the last run, which has been measured
         dialogue.give(run, value)
         began = trio.current_time()
         if run.socket is None and not self._is_slow:

@@ -212,6 +212,10 @@ class Process:
         if not self._has_run.is_set():
             await self._order(supervisor.WATCH)
         await self._has_run.wait()
+        self.forget_activity()
+
+    def forget_activity(self) -> None:
+        """Let `until_active` ignore what it has done so far. Do not call this while a task waits there."""
         self._has_run = trio.Event()
 
     async def _order(self, word: bytes) -> None:

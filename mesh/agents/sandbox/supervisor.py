@@ -501,8 +501,11 @@ def _stat(directory: str) -> list[bytes]:
 def _read(path: str) -> bytes:
     """Return a file of /proc, or nothing if its process has ended."""
     try:
-        with open(path, "rb", 0) as file:
-            return file.readall()
+        handle = os.open(path, os.O_RDONLY)  # a file object would nearly double the system calls
+        try:
+            return b"".join(iter(lambda: os.read(handle, 8192), b""))
+        finally:
+            os.close(handle)
     except OSError:
         return b""
 
