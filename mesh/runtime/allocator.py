@@ -13,6 +13,8 @@ from __future__ import annotations
 import ctypes
 import gc
 import mmap
+import os
+from array import array
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cache
@@ -25,6 +27,7 @@ _TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8  # M_… of <malloc.h>
 _REUSED = 8 << 20  # bytes of free memory that may stay until the next trim
 _COLLAPSE = 25  # MADV_COLLAPSE of <sys/mman.h>
 _HUGE_PAGES = Path("/sys/kernel/mm/transparent_hugepage")
+_OWN = 1 << 63 | 1 << 56  # present, and exclusively mapped: see proc_pid_pagemap(5)
 _FULL = 0.97  # the share of a huge page that must be in use already. Python leaves 1.6 % of its arenas empty
 
 
@@ -58,7 +61,7 @@ def use_huge_pages() -> None:
         size = int((_HUGE_PAGES / "hpage_pmd_size").read_text())
         for begin, end in _anonymous_memory():
             for start in range(-(-begin // size) * size, end - size + 1, size):
-                if _resident_share(start, size) >= _FULL:
+                if _own_share(start, size) >= _FULL:
                     _call("madvise", ctypes.c_void_p(start), ctypes.c_size_t(size), _COLLAPSE)
 
 
@@ -71,10 +74,12 @@ def _anonymous_memory() -> Iterator[tuple[int, int]]:
             yield int(begin, 16), int(end, 16)
 
 
-def _resident_share(start: int, size: int) -> float:
-    pages = ctypes.create_string_buffer(size // mmap.PAGESIZE)
-    _call("mincore", ctypes.c_void_p(start), ctypes.c_size_t(size), pages)
-    return 1 - pages.raw.count(0) / len(pages)
+def _own_share(start: int, size: int) -> float:
+    """Return the share of pages that this process alone has in memory. systemd's usual filter forbids mincore(2)."""
+    count = size // mmap.PAGESIZE
+    with open("/proc/self/pagemap", "rb", 0) as file:
+        pages = array("Q", os.pread(file.fileno(), 8 * count, start // mmap.PAGESIZE * 8))
+    return sum(page & _OWN == _OWN for page in pages) / count
 
 
 @cache

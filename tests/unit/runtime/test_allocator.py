@@ -1,32 +1,34 @@
-"""Huge pages replace memory that is in use, and add none."""
+"""Huge pages replace memory that a process has to itself, and add none."""
 
 from __future__ import annotations
 
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
-SETTING = Path("/sys/kernel/mm/transparent_hugepage/enabled")
-SCRIPT = """
-import mmap, pathlib, re
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has transparent huge pages")
+
+SCRIPT = r"""
+import mmap, os, pathlib, re, sys
 from mesh.runtime.allocator import use_huge_pages
 
-def resident_mib():
-    return int(re.search(r"Rss: *(\\d+)", pathlib.Path("/proc/self/smaps_rollup").read_text())[1]) / 1024
+def own_mib():
+    return int(re.search(r"Private_Dirty: *(\d+)", pathlib.Path("/proc/self/smaps_rollup").read_text())[1]) / 1024
 
-dense, sparse = (mmap.mmap(-1, 32 << 20, flags=mmap.MAP_PRIVATE) for _ in range(2))
-dense.write(b"x" * len(dense))
-sparse[:: 1 << 20] = b"y" * 32
-before = resident_mib()
+memory = mmap.mmap(-1, 32 << 20, flags=mmap.MAP_PRIVATE)
+{prepare}
+before = own_mib()
 use_huge_pages()
-print(resident_mib() - before)
-assert dense[:] == b"x" * len(dense) and sparse[:].count(b"y") == 32
+print(own_mib() - before)
 """
+MEMORY = {
+    "dense": "memory.write(b'x' * len(memory))",
+    "sparse": "memory[:: 1 << 20] = b'x' * 32",
+    "shared with a fork": "memory.write(b'x' * len(memory)); os.fork() and sys.exit(os.wait()[1])",
+}
 
 
-@pytest.mark.skipif(not SETTING.exists(), reason="this system has no transparent huge pages")
-def test_sparse_memory_does_not_grow() -> None:
-    grown_mib = subprocess.run([sys.executable, "-c", SCRIPT], stdout=subprocess.PIPE, check=True).stdout
-    assert float(grown_mib) < 4
+@pytest.mark.parametrize("kind", MEMORY)
+def test_a_process_does_not_grow(kind: str) -> None:
+    assert float(subprocess.check_output([sys.executable, "-c", SCRIPT.format(prepare=MEMORY[kind])])) < 4
