@@ -15,6 +15,7 @@ import pytest
 from bootstrap.live_chaos.stories import make_plan, scenario_of
 from chaos.scenario import dump
 from tests.support.commands import conforms
+from tests.support.forking import FRESH_NODES
 from tests.support.processes import ZENMESH, patiently, zenmesh
 
 pytestmark = pytest.mark.processes
@@ -24,7 +25,7 @@ PATIENCE_S = 300.0  # a run waits for many processes, each with its own timeout
 
 def live(tmp_path: Path, *arguments: str) -> dict[str, Any]:
     """Run the command, check that it passed and cleaned up, and return its result."""
-    env = {"TMPDIR": str(tmp_path), "ZENMESH_NO_FORKS": "1"}  # a run limits the nodes' memory, and forks are larger
+    env = {"TMPDIR": str(tmp_path), **FRESH_NODES}  # a run limits the nodes' memory
     ran = zenmesh("chaos", "live", *arguments, "--json", check=False, env=env, patience_s=PATIENCE_S)
     assert ran.code == 0, ran
     told: dict[str, Any] = ran.json

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.cases import in_soak
 from tests.support.commands import conforms
-from tests.support.processes import QUICK, ZENMESH, zenmesh
+from tests.support.processes import ZENMESH, zenmesh
 
 pytestmark = pytest.mark.processes
 
@@ -115,7 +115,9 @@ def test_without_git_and_bubblewrap_it_names_both_and_shows_the_rest(
 
 
 def test_a_terminated_demo_cleans_up(surroundings: dict[str, str]) -> None:
-    with QUICK([*ZENMESH, "demo", "--swarms", "2"], stdout=subprocess.PIPE, env=os.environ | surroundings) as demo:
+    """Nothing is forked here: the signal comes while a command starts, and a late fork would outlive the demo."""
+    command = [*ZENMESH, "demo", "--swarms", "2"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, env=os.environ | surroundings) as demo:
         assert any(b"zenmesh peers" in line for line in demo.stdout)
         demo.terminate()
         demo.communicate()

@@ -14,7 +14,7 @@ from tests.support.documents import ROOT
 from zenmesh import UsageError
 from zenmesh.testing import ScenarioFailed, run_scenario
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.usefixtures("forks")]  # a run with own pools has no limit of memory
 
 EXAMPLE = ROOT / "examples/testing"
 MENDED = '    task.once("charge", lambda: charge(order), happened=lambda: is_charged(order))\n'
@@ -23,7 +23,6 @@ MENDED = '    task.once("charge", lambda: charge(order), happened=lambda: is_cha
 @pytest.fixture(autouse=True)
 def own_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TMPDIR", str(tmp_path))
-    monkeypatch.setenv("ZENMESH_NO_FORKS", "1")  # a run limits the nodes' memory, and forks are larger
 
 
 def test_the_example_finds_its_planted_bug() -> None:

@@ -6,7 +6,7 @@ A start takes 0.4 s of CPU for a command and 1.5 s for a node; a fork takes a fe
 environment, directory and streams, and runs the same code. A fork does not test how that code is found and
 imported, or how `run` execs the node. Tests of that use `Popen`, as do tests that set an interpreter option
 such as PYTHONPATH. What a fork starts is forked too: the nodes of `zenmesh demo`, or a node's gateway.
-With ZENMESH_NO_FORKS in its environment, a command and all that it starts are new processes.
+A fork takes more memory than a node. With FRESH_NODES in its environment, `run` execs the node as it does for a user.
 
 The first command of a test run starts the server. The server and its forks end with the run.
 """
@@ -38,6 +38,7 @@ from zenmesh.common.launch import LAUNCHER
 
 ROOT = Path(__file__).parents[2]
 AVAILABLE = hasattr(os, "pidfd_open")  # on Linux
+FRESH_NODES = {"ZENMESH_FRESH_NODES": "1"}
 
 _MOST_BYTES = 200_000  # the largest request that a Unix socket takes as one message
 _PARENT_DEATH = 1  # PR_SET_PDEATHSIG of <sys/prctl.h>
@@ -128,7 +129,7 @@ def _module_and_arguments(command: Any) -> list[str]:
 
 def _is_ours(command: Any) -> bool:
     words = _module_and_arguments(command)
-    return bool(words) and words[0].startswith(("bootstrap.", "mesh.agents.gateway", "tests."))
+    return bool(words) and words[0].startswith(("bootstrap.", "frontends.cli", "mesh.agents.gateway", "tests."))
 
 
 def _start_server() -> socket.socket:
@@ -193,7 +194,8 @@ def _be(request: tuple[list[str], dict[str, str], str, str, str, bool], files: l
     os.chdir(directory)
     os.environ.clear()
     os.environ.update(environment)
-    os.execv = lambda _, command: _end(command)  # type: ignore[assignment]  # `run` becomes the node
+    if not FRESH_NODES.items() <= environment.items():
+        os.execv = lambda _, command: _end(command)  # type: ignore[assignment]  # `run` becomes the node
     exec(prelude, {})
     _end(command)
 
