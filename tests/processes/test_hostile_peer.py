@@ -102,7 +102,7 @@ class HonestNodes:
 
     def wait_counted(self, before: dict[str, float], names: tuple[str, ...]) -> None:
         """Keep writing until the victim has counted all of `names`."""
-        for _ in patiently(PATIENCE_S):
+        for _ in patiently(PATIENCE_S, longest_pause_s=0.25):  # some offences count only after a time-out
             self.write_and_read()
             now = self.victim.metrics()
             missing = [name for name in names if now.get(name, 0) <= before.get(name, 0)]

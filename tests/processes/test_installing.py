@@ -15,7 +15,7 @@ from tests.support.installing import PLACEHOLDERS, manual_sources, run
 
 pytestmark = pytest.mark.processes
 
-OFFLINE = ("--no-index", "--no-deps", "--no-build-isolation", "--ignore-installed")
+OFFLINE = ("--no-index", "--no-deps", "--no-build-isolation", "--ignore-installed", "--no-compile")
 
 
 def test_the_command_of_the_manual_installs_what_runs(tmp_path: Path) -> None:

@@ -1,15 +1,25 @@
 """A conversation about a repository without nodes, in which a shell is the agent and makes real commits."""
 
+import contextlib
 import json
-import subprocess
+import os
 import sys
 from pathlib import Path
+from unittest import mock
 
 from mesh.agents.run import git_program
 from tests.support.trees import MemoryChunks, as_git_sees, sh
 from zenmesh import files
 from zenmesh.files.borrower import committing
 from zenmesh.files.lender.git_lending import receive_git
+
+_GIT_PROGRAM = git_program.__loader__.get_code(git_program.__name__)
+
+
+def git_step(name, task):
+    """Run the lender's git program in this process. A new Python would double its time."""
+    with mock.patch.dict(os.environ), mock.patch.object(sys, "argv", ["", name, "."]), contextlib.chdir(task):
+        exec(_GIT_PROGRAM, {"__name__": "__main__"})
 
 
 class Talk:
@@ -45,7 +55,7 @@ class Talk:
         return said
 
     def step(self, name):
-        subprocess.run([sys.executable, "-IS", git_program.__file__, name, self.task], check=True)
+        git_step(name, self.task)
 
     def branch(self, name="fix", conversation="first", **options):
         made = files.make_branch(

@@ -1,11 +1,8 @@
 """A task starts from the results of earlier tasks on its repository, and they end as one branch."""
 
-import subprocess
-import sys
-
 import pytest
 
-from mesh.agents.run import git_program
+from tests.support.git_talk import git_step
 from tests.support.trees import LINES, MemoryChunks, repository, sh, write
 from zenmesh import files
 from zenmesh.files.borrower.combining import Part, combine, diff_for
@@ -38,13 +35,10 @@ class Steps:
                 files.remove(self.task / path)
             move_into(arriving, self.task, replace=True)
         if receive_git(self.sent, changes, self.store, self.task):
-            self._git("restore")
+            git_step("restore", self.task)
         self.said = sh(self.task, script)
-        self._git("collect")
+        git_step("collect", self.task)
         return Part(name, self.sent, files.pack_changes(self.task, self.store, baseline, self.told.append))
-
-    def _git(self, step):
-        subprocess.run([sys.executable, "-IS", git_program.__file__, step, self.task], check=True)
 
     def branch(self, result):
         made = files.make_branch(self.sent, result, self.store, self.told.append, "all", conversation="c")
@@ -192,6 +186,6 @@ def test_a_committed_file_that_git_ignores_outlives_a_later_step_and_an_uncommit
     baseline = files.receive(steps.sent, steps.store, steps.task, repo=True)
     write(steps.task, {"kept.log": "1\n"})
     receive_git(steps.sent, combined.root, steps.store, steps.task)
-    steps._git("restore")  # a step that moves no branch returns the git data that it got
+    git_step("restore", steps.task)  # a step that moves no branch returns the git data that it got
     result = files.pack_changes(steps.task, steps.store, baseline, steps.told.append)
     assert [entry.path for entry in files.entries_of(result, steps.store)] == [b"kept.log"]
