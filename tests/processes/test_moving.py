@@ -29,7 +29,7 @@ from tests.support.processes import QUICK, Federation, Home, Launch, Process, ag
 pytestmark = pytest.mark.processes
 
 KILLS = {("source", Step.RELEASE), ("destination", Step.TRANSFER)}  # `make soak` runs the others
-CUTS = {("silent", Step.RELEASE), ("closed", Step.TRANSFER)}
+CUTS = {("silent", Step.RELEASE)}
 ROOT = Path(__file__).parents[2]
 SHARE = 0.2  # of the work that is done when the agent begins to move
 SLOW = Way(delay_ms=50)  # between source and destination, so that each step lasts long enough to be seen

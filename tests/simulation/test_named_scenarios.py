@@ -28,11 +28,16 @@ SIZES: dict[str, dict[int, int]] = {
     "decisions": {1: 10},
     "random": {1: 30, 2: 30},
 }
+REPEATS = {("partition", 7), ("founding", 7)}  # `make soak` runs these larger federations
 
 
 @pytest.mark.parametrize(
     ("name", "swarms", "seconds"),
-    [(name, swarms, seconds) for name, sizes in SIZES.items() for swarms, seconds in sizes.items()],
+    [
+        pytest.param(name, swarms, seconds, marks=[pytest.mark.soak] * ((name, swarms) in REPEATS))
+        for name, sizes in SIZES.items()
+        for swarms, seconds in sizes.items()
+    ],
 )
 def test_a_named_scenario_breaks_no_invariant_and_settles(name: str, swarms: int, seconds: int) -> None:
     report = run(named(name, seed=1, swarms=swarms, faults_s=seconds))

@@ -23,7 +23,9 @@ def digest_elsewhere(*arguments: str) -> str:
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize(("name", "seed"), [("random", 16), ("random", 21), ("byzantine", 3)])
+@pytest.mark.parametrize(
+    ("name", "seed"), [("random", 16), pytest.param("random", 21, marks=pytest.mark.soak), ("byzantine", 3)]
+)
 def test_a_run_has_the_same_digest_in_another_process(name: str, seed: int) -> None:
     found = digest_elsewhere("run", name, "--swarms", "4", "--seed", str(seed), "--for", "30s")
     assert found == run(named(name, seed=seed, swarms=4, faults_s=30)).digest

@@ -78,8 +78,17 @@ class Strike(Rules):
             world.later(1_000 * action.at_ms, partial(perform, world, action))
 
 
-@pytest.mark.parametrize("fault", [crash, loss, partition, lies])
-@pytest.mark.parametrize("host", ["s1", "s2"])
+REPEATS = {("s1", crash), ("s2", loss), ("s2", partition)}  # CI has these faults on the other side
+
+
+@pytest.mark.parametrize(
+    ("host", "fault"),
+    [
+        pytest.param(host, fault, marks=[pytest.mark.soak] * ((host, fault) in REPEATS))
+        for host in ("s1", "s2")
+        for fault in (crash, loss, partition, lies)
+    ],
+)
 def test_a_fault_at_any_step_of_a_move_breaks_no_invariant(
     host: str, fault: Callable[[str], list[AnyAction]]
 ) -> None:

@@ -36,6 +36,7 @@ from frontends.web.scopes import SCOPES, Scope
 from mesh.api import files, routes
 from tests.support import processes
 from tests.support.commands import Machine, command, machine
+from tests.support.needs import SOAK
 from tests.support.processes import Federation, Home, patiently
 from tests.support.web import Site, site
 from zenmesh.errors import Rejected, UsageError
@@ -97,7 +98,9 @@ def bearer(token: str | None) -> dict[str, str]:
     return {"Authorization": f"Bearer {token}"} if token else {}
 
 
-def statuses(server: Server, file: Path | None, token: str | None, paths: list[str]) -> dict[int, list[str]]:
+def statuses(
+    server: Server, file: Path | None, token: str | None, paths: list[str], methods: tuple[str, ...] = METHODS
+) -> dict[int, list[str]]:
     """Request each path with each method. Return the requests, grouped by response status."""
     address, found = ("127.0.0.1", server.site.port), {}
     line = (
@@ -106,7 +109,7 @@ def statuses(server: Server, file: Path | None, token: str | None, paths: list[s
         else http.client.HTTPConnection(*address)
     )
     for path in paths:
-        for method in METHODS:
+        for method in methods:
             line.request(method, path, headers=bearer(token))
             answer = line.getresponse()
             answer.read()
@@ -134,8 +137,10 @@ def test_every_route_and_method_refuses_every_bad_login(server: Server, tmp_path
         "no certificate": (None, token),
         "nothing, on loopback": (None, None),
     }
+    guarded = [path for path in PATHS if path not in (LOGIN, TOKEN)]
     for case, (file, bad) in cases.items():
-        assert set(statuses(server, file, bad, [path for path in PATHS if path not in (LOGIN, TOKEN)])) == {401}, case
+        methods = METHODS if SOAK or bad is None else ("GET", "POST")  # CI tries the others only without a token
+        assert set(statuses(server, file, bad, guarded, methods)) == {401}, case
         if file != good:  # these two paths accept a good certificate as the login
             assert set(statuses(server, file, bad, [LOGIN, TOKEN])) == {401, 405}, case
     for scope, wider in (("read", ("tasks", "admin")), ("tasks", ("admin",))):

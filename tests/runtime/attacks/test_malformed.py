@@ -12,11 +12,13 @@ import pytest
 import trio
 
 from tests.support.bare_libp2p import within
+from tests.support.cases import in_soak
 from tests.support.endpoint import EVERYBODY, TOPIC, open_station, serving
 from tests.support.hostile import MALFORMED, connected_attacker
 
 ROOT = Path(__file__).parents[3]
 PATIENCE_S = 60
+FIRST, *OTHERS = MALFORMED  # the test of the lean import, which nodes use, sends them all
 LEAN_STATION = """
 from mesh.runtime.stubs import import_libp2p_lean
 assert import_libp2p_lean()
@@ -50,8 +52,7 @@ async def lean_station() -> AsyncIterator[str]:
         process.kill()
 
 
-@pytest.mark.matrix
-@pytest.mark.parametrize("name", MALFORMED)
+@pytest.mark.parametrize("name", [FIRST, *in_soak(*OTHERS)])
 async def test_a_malformed_message_does_not_affect_other_peers(name: str) -> None:
     with within(PATIENCE_S):
         async with open_station(1, trusts=EVERYBODY) as victim, serving(victim.address):

@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from tests.support.cases import in_soak
 from tests.support.trees import MemoryChunks, as_git_sees, exactly, repository, scramble, sh, write
 from zenmesh import files
 from zenmesh.files.lender.git_lending import receive_git
@@ -33,7 +34,7 @@ class Turns:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", [*range(3), *in_soak(*range(3, 8))])
 def test_random_edits_of_both_sides_give_the_files_that_were_sent(tmp_path, seed):
     draw, turns = random.Random(seed), Turns(tmp_path, {"a/a": "a\n", "b": "b\n"})
     for number in range(3):

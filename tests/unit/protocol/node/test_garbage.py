@@ -9,6 +9,7 @@ import pytest
 from mesh.protocol.commands import MemoryPut, Success
 from mesh.protocol.events import GossipReceived, MessageReceived, PeerUp, StreamOffence
 from mesh.protocol.topics import state_topic
+from tests.support.cases import in_soak
 from tests.support.small_swarms import SimFederation, formed
 from wire import cbor
 from wire.errors import Offence, RemoteError
@@ -56,7 +57,7 @@ def test_the_node_survives_garbage_of_every_type_on_every_channel(kind: MessageT
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", [*range(5), *in_soak(*range(5, 20))])
 def test_the_node_survives_mutated_real_messages(seed: int) -> None:
     sim = sim_with_stranger()
     rng = Rng(seed)

@@ -21,6 +21,7 @@ from mesh.protocol.replication.shared import (
     SharedRemove,
 )
 from mesh.protocol.replication.writer import TIDY_PAUSE
+from tests.support.cases import in_soak
 from tests.support.governed import refused, result
 from tests.support.small_swarms import SimFederation, formed
 from wire.rng import Rng
@@ -78,7 +79,7 @@ class Counters:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [*range(2), *in_soak(*range(2, 4))])
 def test_a_thousand_additions_by_four_swarms_make_a_thousand(seed: int) -> None:
     """The network is partitioned and nodes are killed while they count."""
     sim = formed(*NAMES, seed=seed)

@@ -14,6 +14,7 @@ from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import Drain, GetLeases, TaskItem, TaskStop, TaskSubmit, TaskSubmitMany
 from mesh.protocol.work.lender.runs import Runs
 from mesh.protocol.work.messages import MAX_AHEAD, MAX_AHEAD_INPUT, TaskOrder, TaskResult
+from tests.support.cases import in_soak
 from tests.support.lenders import Tap, ask, ended, lenders, pool, shown
 from wire.time import MILLISECOND, SECOND
 from wire.types import Channel, MessageType
@@ -175,7 +176,7 @@ def test_a_borrower_cannot_fill_the_lender():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [*range(6), *(pytest.param(n, marks=pytest.mark.soak) for n in range(6, 40))])
+@pytest.mark.parametrize("seed", [*range(2), *in_soak(*range(2, 40))])
 def test_a_batch_survives_crashes_and_cuts(seed):
     rng = random.Random(seed)
     sim, agents = quick(rng.sample(range(300), 1), beta=pool(count=2), gamma=pool())

@@ -29,6 +29,7 @@ from mesh.protocol.work.commands import (
     TaskWait,
 )
 from tests.support.borrower import ask, pool, refused, show, sim_of, submit, wait
+from tests.support.cases import in_soak
 from tests.support.simulated_agents import SimulatedAgents
 from tests.support.small_swarms import SimFederation
 from tests.unit.protocol.members.test_absences import close, set_day, start
@@ -451,7 +452,7 @@ def test_tasks_survive_a_compaction() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", [*range(3), *in_soak(*range(3, 8))])
 def test_every_task_ends_while_machines_crash(seed: int) -> None:
     """Borrowers and lenders are killed again and again; each effect happens once."""
     sim = SimFederation("alpha", "beta", "gamma", "delta", seed=seed)
