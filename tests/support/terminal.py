@@ -9,6 +9,7 @@ import termios
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import Any
 
 import pyte
 
@@ -17,6 +18,30 @@ from tests.support.processes import ZENMESH, Home
 ENTER, ESC, UP, DOWN, CTRL_C, CTRL_D = "\r", "\x1b", "\x1b[A", "\x1b[B", "\x03", "\x04"
 PATIENCE_S = 120.0
 _END_OF_FRAME = b"\x1b[?25h"  # the chat shows its cursor again
+
+
+class _Screen(pyte.Screen):
+    """Keeps the lines that scroll away, as text. pyte's `HistoryScreen` keeps their cells, and is much slower."""
+
+    def reset(self) -> None:
+        super().reset()
+        self.scrollback: list[str] = []
+
+    def index(self) -> None:
+        top, bottom = self.margins or (0, self.lines - 1)
+        if self.cursor.y == bottom:
+            self.scrollback.append(self.line(top))
+        super().index()
+
+    def erase_in_display(self, how: int = 0, *more: Any, **options: Any) -> None:
+        super().erase_in_display(how, *more, **options)
+        if how == 3:
+            self.scrollback.clear()
+
+    def line(self, y: int) -> str:
+        cells = self.buffer[y]
+        width = min(max(cells, default=-1) + 1, self.columns)
+        return "".join(cells[x].data for x in range(width)).rstrip()
 
 
 class Terminal:
@@ -32,7 +57,7 @@ class Terminal:
         within: Sequence[str] = (),
         program: Sequence[str] = ZENMESH,
     ) -> None:
-        self.screen = pyte.HistoryScreen(columns, lines, history=10_000)
+        self.screen = _Screen(columns, lines)
         self.raw = b""  # all that the command has written
         self._stream = pyte.ByteStream(self.screen)
         self._master, slave = os.openpty()
@@ -66,8 +91,7 @@ class Terminal:
     @property
     def text(self) -> str:
         """The scrollback and the screen."""
-        above = ("".join(line[x].data for x in range(self.screen.columns)) for line in self.screen.history.top)
-        return "\n".join(line.rstrip() for line in (*above, *self.screen.display)).rstrip()
+        return "\n".join([*self.screen.scrollback, *map(self.screen.line, range(self.screen.lines))]).rstrip()
 
     @property
     def footer(self) -> str:
