@@ -14,7 +14,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.cases import in_soak
-from tests.support.installing import ROOT, manual_sources, run
+from tests.support.coding import repository
+from tests.support.installing import ROOT, copy_source, manual_sources, run
 
 pytestmark = [pytest.mark.processes, pytest.mark.first]
 
@@ -33,10 +34,12 @@ def oldest() -> list[str]:
 
 @pytest.mark.parametrize("versions", [[], *in_soak(oldest())], ids=["newest", "oldest"])
 def test_the_command_of_the_manual_installs_what_plays_the_demo(tmp_path: Path, versions: list[str]) -> None:
+    source = repository(copy_source(tmp_path / "source"), {})  # without history, since pip clones it four times
+    packages = [one.replace(ROOT.as_uri(), source.as_uri()) for one in manual_sources()]
     run(sys.executable, "-m", "venv", "--without-pip", tmp_path)
     python = tmp_path / "bin/python"
     pip = (sys.executable, "-m", "pip", "--python", python, "install", "--quiet", "--no-compile")
-    run(*pip, *manual_sources(), *versions, CC="false")
+    run(*pip, *packages, *versions, CC="false")
     run(python, "-I", "-c", IMPORTS)
     shown = run(tmp_path / "bin/zenmesh", "demo", PYTHONDONTWRITEBYTECODE="")
     assert "its check passed" in shown
