@@ -189,6 +189,7 @@ def test_claude_code_gets_what_it_gets_at_home(swarms, tmp_path):
     assert borrowed(swarms, tmp_path / "chat", "claude", INPUTS) == side.got
 
 
+@pytest.mark.soak
 def test_codex_gets_what_it_gets_at_home(swarms, tmp_path):
     with ScriptedModel() as model:
         side = Side(model, tmp_path / "home")

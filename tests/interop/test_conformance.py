@@ -23,6 +23,7 @@ from tests.interop.okapi import agent as okapi_agent
 from tests.interop.okapi import preset as okapi_preset
 from tests.support import npm
 from tests.support.agent_scripts import SCRIPTS, Script, chosen, repeat_result, use
+from tests.support.cases import in_soak
 from tests.support.coding import KEY, TURN_S, git, lend, repository, typed, wait_for_file, wait_idle
 from tests.support.earlier import Earlier
 from tests.support.processes import Federation
@@ -297,6 +298,9 @@ def is_interrupted(talk):
 
 
 CHAPTERS = (plans_alone, talks_and_works, is_cancelled, is_interrupted)
+UNINTERRUPTED = CHAPTERS[:-1]
+# CI interrupts one agent that `rewinds`, and one that does not. Other files have Codex plan, ask and use the memory.
+FURTHER = ("codex", "opencode")
 
 
 def conform(nodes, model, directory, name, script, path, chapters=CHAPTERS):
@@ -345,9 +349,14 @@ def nodes(shared_nodes):
     alice.cli("drain", "--undo")
 
 
-@pytest.mark.parametrize("name", PRESETS)
+@pytest.mark.parametrize("name", [*(name for name in PRESETS if name not in FURTHER), *in_soak(*FURTHER)])
 def test_a_preset_keeps_the_promises(nodes, model, tmp_path, name):
     conform(nodes, model, tmp_path, name, SCRIPTS[name], npm.coding_agents())
+
+
+def test_opencode_keeps_the_promises_of_an_uninterrupted_conversation(nodes, model, tmp_path):
+    """No other agent leaves plan mode by a name, or gets only the path of a PDF."""
+    conform(nodes, model, tmp_path, "opencode", SCRIPTS["opencode"], npm.coding_agents(), UNINTERRUPTED)
 
 
 def test_one_file_adds_a_preset_that_gets_only_what_it_declares(model, tmp_path, monkeypatch):
@@ -368,8 +377,7 @@ def test_one_file_adds_a_preset_that_gets_only_what_it_declares(model, tmp_path,
             lender.join(bob.invite())
             lender.run().wait_ready()
         script, path = Script(models=("calf", "bull")), f"{programs}{os.pathsep}{os.environ['PATH']}"
-        chapters = plans_alone, talks_and_works, is_cancelled
-        talk = conform((alice, bob, carol), model, tmp_path, "okapi", script, path, chapters)
+        talk = conform((alice, bob, carol), model, tmp_path, "okapi", script, path, UNINTERRUPTED)
 
         assert "okapi" in typed(alice, "lend", "--help").out
         (offer,) = (one for one in bob.call("agents")["offers"] if one["type"] == "okapi")

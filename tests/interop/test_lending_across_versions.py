@@ -62,8 +62,15 @@ def wait_for(home: Home, task: str, **wanted: str) -> dict[str, Any]:
     return home.call("task/show", {"task": task})
 
 
-@pytest.mark.parametrize("user", ["old-user", "new-user"])
-@pytest.mark.parametrize(("first", "second"), [("old", "new"), ("new", "old")])
+@pytest.mark.parametrize(
+    ("first", "second", "user"),
+    [
+        ("old", "new", "new-user"),
+        ("new", "old", "old-user"),
+        pytest.param("old", "new", "old-user", marks=pytest.mark.soak),
+        pytest.param("new", "old", "new-user", marks=pytest.mark.soak),
+    ],
+)
 def test_a_task_moves_to_the_other_version_and_back(
     homes: Homes, earlier: Earlier, tmp_path: Path, user: str, first: str, second: str
 ) -> None:

@@ -13,6 +13,7 @@ import pytest
 
 from bootstrap.live_chaos.netns import Lan
 from tests.support import earlier
+from tests.support.cases import in_soak
 from tests.support.coding import git, repository
 from tests.support.installing import copy_source
 from tests.support.processes import patiently
@@ -102,7 +103,7 @@ def versions(user):
     return list(user.files.glob(".local/share/zenmesh/versions/*"))
 
 
-@pytest.mark.parametrize("release", [V0_5, V0_6])
+@pytest.mark.parametrize("release", [V0_6, *in_soak(V0_5)])
 def test_no_turn_is_lost_in_an_upgrade(tmp_path, release):
     with user_of(release, tmp_path) as alice:
         restarted = [Node(alice, "service", "--service")]

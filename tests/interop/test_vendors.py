@@ -107,7 +107,7 @@ def test_the_lender_reads_why_her_model_fails_until_it_answers_again(nodes, mode
     assert "4711" not in typed(alice, "status").out
 
 
-@pytest.mark.parametrize("coder", ["claude", "codex", *in_soak("gemini", "opencode --model mine")], indirect=True)
+@pytest.mark.parametrize("coder", ["claude", *in_soak("codex", "gemini", "opencode --model mine")], indirect=True)
 def test_a_tested_agent_passes_the_trial_of_an_update(nodes, model, coder):
     home = Home(nodes[0].directory)
     (pool,) = (pool for pool in home.config().agents if pool.type == coder)
