@@ -1,7 +1,7 @@
 """The measurement that `task_queues` uses, and a program that runs it on Celery, Dask or Ray.
 
 Only `task_queues` starts this program: in a scratch directory, and in namespaces that have no network but loopback
-and that end all its processes.
+and that end all its processes. Its standard input is a socket, where it answers each line with one measurement.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import multiprocessing
 import os
+import socket
 import subprocess
 import sys
 import time
@@ -17,9 +18,7 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-WORKERS, WARM_UP, SINGLES, BATCH = 2, 50, 200, 1500
-ROUNDS = 3  # of the batch; the best counts, since other load on this machine only adds time
-RESULT = "times.json"
+WORKERS, SINGLES, BATCH = 2, 30, 1500
 
 
 class Times(NamedTuple):
@@ -29,20 +28,22 @@ class Times(NamedTuple):
     batch_s: float
 
 
-def measure(one: Callable[[int], object], many: Callable[[range], Iterable[object]], batch: int) -> Times:
-    """Time tasks one after another, then batches. Every result is checked."""
-    assert list(many(range(WARM_UP))) == list(range(WARM_UP))
-    singles = []
-    for number in range(min(SINGLES, batch)):
+class Queue(NamedTuple):
+    """The calls that run one task, and many."""
+
+    one: Callable[[int], object]
+    many: Callable[[range], Iterable[object]]
+
+    def measure(self, batch: int) -> Times:
+        """Time tasks one after another, then a batch. Every result is checked."""
+        singles = []
+        for number in range(SINGLES):
+            start = time.perf_counter()
+            assert self.one(number) == number
+            singles.append(time.perf_counter() - start)
         start = time.perf_counter()
-        assert one(number) == number
-        singles.append(time.perf_counter() - start)
-    batches = []
-    for _ in range(ROUNDS):
-        start = time.perf_counter()
-        assert list(many(range(batch))) == list(range(batch))
-        batches.append(time.perf_counter() - start)
-    return Times(median(singles), min(batches))
+        assert list(self.many(range(batch))) == list(range(batch))
+        return Times(median(singles), time.perf_counter() - start)
 
 
 def echo(value: int) -> int:
@@ -50,7 +51,7 @@ def echo(value: int) -> int:
     return value
 
 
-def _celery(batch: int) -> Times:
+def _celery() -> Queue:
     from celery import Celery, group
 
     command = ["redis-server", "--bind", "127.0.0.1", "--appendonly", "yes", "--appendfsync", "always", "--save", ""]
@@ -60,23 +61,22 @@ def _celery(batch: int) -> Times:
     task = app.task(echo, name="echo")
     worker = ["worker", f"--concurrency={WORKERS}", "--without-mingle", "--without-gossip"]
     multiprocessing.get_context("fork").Process(target=app.worker_main, args=(worker,)).start()
-    return measure(lambda n: task.delay(n).get(), lambda many: group([task.s(n) for n in many])().get(), batch)
+    return Queue(lambda n: task.delay(n).get(), lambda many: group([task.s(n) for n in many])().get())
 
 
-def _dask(batch: int) -> Times:
+def _dask() -> Queue:
     from distributed import Client
 
     client = Client(
         n_workers=WORKERS, threads_per_worker=1, host="127.0.0.1", dashboard_address=None, local_directory=Path.cwd()
     )
-    return measure(
+    return Queue(
         lambda n: client.submit(echo, n, pure=False).result(),
         lambda many: client.gather(client.map(echo, many, pure=False)),
-        batch,
     )
 
 
-def _ray(batch: int) -> Times:
+def _ray() -> Queue:
     import ray
 
     ray.init(
@@ -87,12 +87,14 @@ def _ray(batch: int) -> Times:
         _temp_dir=str(Path.cwd()),
     )
     task = ray.remote(echo)
-    return measure(lambda n: ray.get(task.remote(n)), lambda many: ray.get([task.remote(n) for n in many]), batch)
+    return Queue(lambda n: ray.get(task.remote(n)), lambda many: ray.get([task.remote(n) for n in many]))
 
 
 if __name__ == "__main__":
     if os.getppid() != 1 or Path.home() != Path.cwd():
         sys.exit("run `python -m benchmarks task_queues`, which keeps these programs off the network")
-    times = {"Celery": _celery, "Dask": _dask, "Ray": _ray}[sys.argv[1]](int(sys.argv[2]))
-    Path(RESULT).write_text(json.dumps(times))
+    queue = {"Celery": _celery, "Dask": _dask, "Ray": _ray}[sys.argv[1]]()
+    asker = socket.socket(fileno=os.dup(0))  # the queues write their logs to standard output
+    for line in asker.makefile():
+        asker.sendall(f"{json.dumps(queue.measure(int(line)))}\n".encode())
     os._exit(0)  # without waiting for the workers

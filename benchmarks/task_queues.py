@@ -1,23 +1,28 @@
 """Tasks that return their input, on zenmesh and on three task queues: one client, two workers, one machine.
 
 zenmesh runs them on another swarm's agents. It and Celery (on Redis, with an fsync for each write) keep every task
-and result on disk. Dask and Ray keep them in memory. Each ratio is zenmesh's time over the other's. A shared
-machine's speed changes within a minute, so zenmesh is measured again right after each of the others.
+and result on disk. Dask and Ray keep them in memory. Each ratio is zenmesh's time over the other's.
+
+A shared machine's speed can halve and recover within seconds. So zenmesh and the other queue take turns, and the mean
+of all rounds counts. The best round would favour the shorter batch, which more often fits into a fast phase.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import socket
 import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from statistics import mean
 
 import zenmesh
 from benchmarks import other_queues
 from benchmarks.lending import echo_pool
-from benchmarks.other_queues import BATCH, WORKERS, Times, measure
+from benchmarks.other_queues import BATCH, WORKERS, Queue, Times
 from benchmarks.report import Figure, lacks, left_out, milliseconds
 from tests.support import pypi
 from tests.support.loopback import loopback_only
@@ -26,6 +31,7 @@ from tests.support.processes import Federation, Home
 PINS = "celery==5.7.0", "redis==8.2.1", "dask==2026.11.0", "distributed==2026.11.0"
 LIMITS = {"Celery": (2.6, 0.7), "Dask": (1.3, 1.2), "Ray": (5.0, 2.2)}  # for one task, and for a batch
 ONE_AIM, BATCH_AIM = {"Celery": "1.2 ×"}, {"Ray": "under 1 ×"}
+ROUNDS, WARM_UP = 7, 50
 PATIENCE_S = 300
 
 
@@ -38,7 +44,7 @@ def run(batch: int = BATCH) -> Iterator[Figure]:
             if why := lacks("bwrap", "bubblewrap") or (name == "Celery" and lacks("redis-server", "redis-server")):
                 yield left_out(f"beside {name}", why)
                 continue
-            theirs, ours = _other(name, batch), _zenmesh(home, batch)
+            ours, theirs = _in_turn(home, name, batch)
             yield Figure(
                 name=f"one task, beside {name}'s",
                 value=f"{milliseconds(ours.one_s)} / {milliseconds(theirs.one_s)}",
@@ -55,20 +61,48 @@ def run(batch: int = BATCH) -> Iterator[Figure]:
             )
 
 
-def _zenmesh(home: Home, batch: int) -> Times:
-    with zenmesh.connect(home.directory) as node:
-        return measure(lambda n: node.submit("echo", n).result(), lambda many: node.map("echo", many), batch)
+def _in_turn(home: Home, name: str, batch: int) -> tuple[Times, Times]:
+    """Return the mean times of zenmesh, and of the other queue."""
+    with zenmesh.connect(home.directory) as node, _other(name) as measure_other:
+        queue = Queue(lambda n: node.submit("echo", n).result(), lambda many: node.map("echo", many))
+        rounds = [(queue.measure(size), measure_other(size)) for size in (WARM_UP, *[batch] * ROUNDS)]
+    ours, theirs = zip(*rounds[1:], strict=True)
+    return _mean(ours), _mean(theirs)
 
 
-def _other(name: str, batch: int) -> Times:
+def _mean(rounds: tuple[Times, ...]) -> Times:
+    return Times(mean(times.one_s for times in rounds), mean(times.batch_s for times in rounds))
+
+
+@contextmanager
+def _other(name: str) -> Iterator[Callable[[int], Times]]:
+    """Start another queue, and yield its `Queue.measure`."""
     python = pypi.ray() if name == "Ray" else pypi.installed("task-queues", *PINS)
-    with tempfile.TemporaryDirectory() as directory:
+    here, there = socket.socketpair()
+    here.settimeout(PATIENCE_S)
+    with tempfile.TemporaryDirectory() as directory, here, Path(directory, "log").open("w") as log:
         command = loopback_only(
-            [python, "-m", other_queues.__name__, name, str(batch)],
+            [python, "-m", other_queues.__name__, name],
             home=Path(directory),
             path=os.environ["PATH"],
             environment={"PYTHONPATH": str(Path(__file__).parents[1]), "RAY_USAGE_STATS_ENABLED": "0"},
         )
-        ran = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=PATIENCE_S)
-        assert ran.returncode == 0, f"{name} failed\n{ran.stdout}\n{ran.stderr}"
-        return Times(*json.loads(Path(directory, other_queues.RESULT).read_text()))
+        with there:
+            process = subprocess.Popen(command, cwd=directory, stdin=there, stdout=log, stderr=log)
+
+        def measure(batch: int) -> Times:
+            try:
+                here.sendall(b"%d\n" % batch)
+                with here.makefile() as answers:
+                    return Times(*json.loads(answers.readline()))
+            except (OSError, ValueError) as error:
+                raise RuntimeError(f"{name} failed\n{Path(log.name).read_text()}") from error
+
+        try:
+            yield measure
+        finally:
+            here.close()  # it exits, and its namespace ends its workers
+            try:
+                process.wait(PATIENCE_S)
+            finally:
+                process.kill()
