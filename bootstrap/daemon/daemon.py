@@ -77,7 +77,7 @@ from mesh.protocol.node.node import Node
 from mesh.protocol.peers.relay_io import RelaysConfigured, UseRelays
 from mesh.protocol.work.commands import GetAgents
 from mesh.runtime import clock
-from mesh.runtime.allocator import give_back, keep_trimming, one_arena
+from mesh.runtime.allocator import give_back, keep_trimming
 from mesh.runtime.awake import AwakeClock
 from mesh.runtime.chunk_worker import ChunkWorker
 from mesh.runtime.interfaces import InterfaceAddress, Scope
@@ -126,7 +126,6 @@ def run_daemon(home: Home, options: RunOptions, show: Show | None = None, *, bet
         Halted: the node stopped itself, because going on would be wrong.
     """
     configure_logging(options.log_format, logging.WARNING if options.quiet else logging.INFO)
-    one_arena()
     config = override(home.config(), listen=options.listen or None, mdns=options.mdns, metrics=options.metrics)
     config = replace(config, bootstrap=(*config.bootstrap, *override(config, bootstrap=options.bootstrap).bootstrap))
     config = override(config, map_port=options.map_port, secret_file=options.secret_file, expect=options.expect)

@@ -92,7 +92,9 @@ def main(arguments: Sequence[str]) -> None:
 
     import_libp2p_lean()  # must run before any module that it stubs is imported
     from bootstrap.daemon.daemon import run_daemon
+    from mesh.runtime.allocator import one_arena
 
+    one_arena()
     rng = Rng(os.urandom(32))
     run_daemon(Home.open(told.home), options, between=lambda network: CorruptingNetwork(network, rng))
 

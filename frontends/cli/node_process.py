@@ -87,8 +87,10 @@ def _run(order: Order) -> None:
     import_libp2p_lean()  # before anything imports the real modules that are stubbed for libp2p
     from bootstrap.daemon.daemon import run_daemon
     from bootstrap.home.home import Home
+    from mesh.runtime.allocator import one_arena
     from mesh.runtime.loop import Halted
 
+    one_arena()  # the start screen has the first thread
     home = Home.open(Path(order.home))
     with StartScreen.fitting(home, as_json=order.as_json, log_format=order.log_format) as screen:
         try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -41,6 +42,14 @@ def test_a_signal_stops_the_node_in_order_and_a_json_log_has_only_json(home: Hom
     assert not (home.directory / "control.sock").exists()
     assert "Traceback" not in home.log()
     assert "lifecycle" in [json.loads(line).get("event") for line in home.log_path.read_text().splitlines()]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
+def test_no_thread_gets_an_arena_of_its_own(home: Home) -> None:
+    home.launch = subprocess.Popen  # a fork would inherit arenas
+    maps = Path(f"/proc/{home.run().wait_ready()['pid']}/maps").read_text()
+    reserved = [int(end, 16) - int(begin, 16) for begin, end in re.findall(r"(\w+)-(\w+) ---p", maps)]
+    assert max(reserved, default=0) < 32 << 20  # glibc reserves 64 MiB for each further arena
 
 
 def test_one_home_one_process(home: Home) -> None:
