@@ -59,12 +59,12 @@ def open_accusation(raw: bytes, voters: ValidatorSet, federation: bytes, verify:
     """
     body, key = open_statement(raw, ContentType.ACCUSE, Accusation, federation, MAX_ACCUSATION, verify)
     if body.epoch != voters.epoch:
-        raise Stale(f"an accusation of epoch {body.epoch}, not {voters.epoch}")
+        raise Stale(f"accusation is from epoch {body.epoch}, expected {voters.epoch}")
     accuser, accused = (voters.validator(SwarmId(swarm)) for swarm in (body.accuser, body.accused))
     if accuser is None or key != accuser.key:
-        raise BadSignature("an accusation that no voting queen signed")
+        raise BadSignature("accusation is not signed by a voter's queen")
     if accused is None or accused is accuser or accused.term != body.term:
-        raise ProtocolViolation("an accusation against the accuser itself, or against a non-voter of this term")
+        raise ProtocolViolation("accusation must name another voter in that voter's current term")
     return body
 
 
@@ -90,7 +90,7 @@ def open_certificate(
     bodies = [open_accusation(raw, voters, federation, verify) for raw in raws]
     accusers = dict.fromkeys(SwarmId(body.accuser) for body in bodies)
     if len({body.charge for body in bodies}) != 1 or len(accusers) != len(bodies):
-        raise ProtocolViolation("accusations with different charges, or two from one accuser")
+        raise ProtocolViolation("accusations must have the same charge and distinct accusers")
     if not confirmed(SwarmId(bodies[0].accused), accusers, voters):
-        raise ProtocolViolation("accusations with too little weight")
+        raise ProtocolViolation("the accusers do not have enough voting weight to confirm the failure")
     return bodies

@@ -33,7 +33,7 @@ class JoinRequest(Struct, frozen=True, array_like=True):
     grant: Sealed | None
     certificate: Sealed | None
     join: Sealed | None
-    rules: Natural = 1  # the newest version of the federation's rules that the joiner knows
+    rules: Natural = 1  # the newest federation rules version that the joiner supports
 
 
 class JoinResponse(Struct, frozen=True, array_like=True):

@@ -77,7 +77,7 @@ class Core(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
 
 
 class Certificate(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Validators' signatures on one core. Bit i of the bitmap stands for the i-th validator by swarm id."""
+    """Validator signatures on one `Core`. Bit i of the bitmap is the i-th validator, ordered by swarm ID."""
 
     core: Annotated[bytes, Meta(max_length=256)]
     signers: Annotated[bytes, Meta(min_length=1, max_length=128)]
@@ -85,7 +85,10 @@ class Certificate(Struct, frozen=True, array_like=True, forbid_unknown_fields=Tr
 
 
 class JoinTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Admit a swarm. `grant` and `join` come from a ticket. `approved` means that the creator admitted it itself."""
+    """Admit a swarm.
+
+    `grant` and `join` come from a ticket. `approved` means that the creator admitted it directly.
+    """
 
     grant: Sealed | None
     certificate: Sealed
@@ -94,7 +97,7 @@ class JoinTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
 
 
 class PromoteTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Give a learner its weight: [swarm, statement sealed by its queen key]."""
+    """Promote a learner to a voter: [swarm, statement signed by its queen key]."""
 
     swarm: Bytes16
     statement: Sealed
@@ -131,13 +134,13 @@ class RestoreTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True
 
 
 class LeaveTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Remove a member at its own request. Its queen seals a `LeaveStatement`."""
+    """Remove a member at its own request, with a `LeaveStatement` signed by its queen."""
 
     statement: Sealed
 
 
 class LeaveStatement(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """The statement that a queen signs to leave."""
+    """The statement that a queen signs to leave the federation."""
 
     federation: Bytes32
     swarm: Bytes16
@@ -145,13 +148,13 @@ class LeaveStatement(Struct, frozen=True, array_like=True, forbid_unknown_fields
 
 
 class ResignTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Remove a member's vote at its own request. Its queen seals a `ResignStatement`."""
+    """Remove a member's vote at its own request, with a `ResignStatement` signed by its queen."""
 
     statement: Sealed
 
 
 class ResignStatement(Statement, frozen=True):
-    """The statement that a queen signs to give up her vote. It holds in one epoch, so it cannot end a later vote."""
+    """The statement that a queen signs to resign its vote. It is valid for one epoch, so it cannot be replayed."""
 
     swarm: Bytes16
     term: Natural
@@ -159,7 +162,7 @@ class ResignStatement(Statement, frozen=True):
 
 
 class GovernTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Hand governance to the queens that signed a `SupportStatement`. The other members become learners again."""
+    """Transfer governance to the queens that signed a `SupportStatement`. Other members become learners again."""
 
     supports: Annotated[tuple[Sealed, ...], Meta(max_length=1024)]
 
@@ -173,7 +176,7 @@ class SupportStatement(Struct, frozen=True, array_like=True, forbid_unknown_fiel
 
 
 class TakeoverTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Hand over governance without the lost creator (`consensus.takeover`). Supports strictly ascend by swarm id."""
+    """Transfer governance after the creator is lost (`consensus.takeover`). `supports` is sorted by swarm ID."""
 
     supports: Annotated[tuple[Sealed, ...], Meta(min_length=1, max_length=1024)]
 
@@ -191,7 +194,7 @@ class BallotTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True)
 
 
 class QuarantineTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Quarantine a queen that signed two conflicting statements. It loses its weight."""
+    """Quarantine a queen that signed two conflicting statements, which removes its voting weight."""
 
     first: Sealed
     second: Sealed
@@ -284,7 +287,7 @@ def decode_tx(raw: bytes) -> TxBody:
     match cbor.decode(raw, MAX_TX):
         case [int() as code, bytes() as body] if type(code) is int and code in list(TxKind):
             return cbor.decode_as(body, _BODIES[TxKind(code)], MAX_TX)
-    raise DecodeError("not a transaction [kind, body] of a known kind")
+    raise DecodeError("invalid transaction: expected [kind, body] with a known kind")
 
 
 def join_tx(grant: bytes | None, certificate: bytes, join: bytes | None, *, approved: bool = False) -> bytes:
@@ -311,13 +314,13 @@ def restore_tx(bump: TermBumpTx) -> bytes:
 
 
 def leave_tx(federation: bytes, swarm: SwarmId, term: int, key: keys.SigningKey) -> bytes:
-    """Return the transaction by which a queen takes its swarm out of the federation."""
+    """Return the transaction that removes a swarm from the federation at its own request."""
     statement = LeaveStatement(federation, swarm, term)
     return encode_tx(LeaveTx(cose.seal(ContentType.LEAVE, cbor.encode_struct(statement), key, federation)))
 
 
 def resign_tx(federation: bytes, swarm: SwarmId, term: int, epoch: int, key: keys.SigningKey) -> bytes:
-    """Return the transaction by which a queen gives up her swarm's vote."""
+    """Return the transaction that resigns a swarm's vote."""
     statement = ResignStatement(federation, swarm, term, epoch)
     return encode_tx(ResignTx(cose.seal(ContentType.RESIGN, cbor.encode_struct(statement), key, federation)))
 
@@ -363,14 +366,14 @@ def open_certificate(
     return core, list(signers)
 
 
-@lru_cache(maxsize=8)  # a certificate is opened when it arrives, and again when its block is appended
+@lru_cache(maxsize=8)  # a certificate is verified when it arrives, and again when its block is appended
 def _open_certificate(
     raw: bytes, validators: tuple[PublicKey, ...], federation: bytes, verify: keys.Verify, content: ContentType
 ) -> tuple[Core, Sequence[int]]:
     cert = cbor.decode_as(raw, Certificate, MAX_CERTIFICATE)
     core = cbor.decode_as(cert.core, Core)
     if core.federation != federation:
-        raise BadSignature("a certificate of another federation", Offence.FEDERATION)
+        raise BadSignature("certificate belongs to another federation", Offence.FEDERATION)
     size = len(cert.signers)
     signers = [at for at in range(size * 8) if cert.signers[at // 8] >> at % 8 & 1]
     if (
@@ -378,7 +381,7 @@ def _open_certificate(
         or len(signers) != len(cert.signatures)
         or signers[-1:] > [len(validators) - 1]
     ):
-        raise DecodeError("a certificate whose bitmap does not fit its signatures or the validator set")
+        raise DecodeError("certificate bitmap does not match its signatures or the validator set")
     for position, signature in zip(signers, cert.signatures, strict=True):
         cose.check_signature(content, cert.core, validators[position], signature, federation, verify)
     return core, signers

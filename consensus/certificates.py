@@ -139,11 +139,11 @@ def parse_member_cert(raw: bytes, federation: bytes | None, verify: keys.Verify 
 
 
 def peek_cert(raw: bytes) -> CertBody:
-    """Decode a certificate unverified. Raises DecodeError."""
+    """Decode a certificate without verifying it. Raises DecodeError."""
     return cbor.decode_as(cose.parse(raw, MAX_CERT).payload, CertBody)
 
 
 def peek_federation(raw: bytes) -> bytes | None:
-    """Return a certificate's unverified federation id, or None for one in a genesis. Raises DecodeError."""
+    """Return a certificate's unverified federation ID, or None for one in a genesis. Raises DecodeError."""
     federation = peek_cert(raw).federation
     return None if federation == NO_FEDERATION else federation

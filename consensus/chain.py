@@ -67,7 +67,7 @@ class Draft:
     included: tuple[bytes, ...]
     refused: tuple[tuple[bytes, RemoteError], ...]
     decides: bool  # the block closes a proposal
-    urgent: bool  # a transaction in it needs no ballots, so waiting for more gains nothing
+    urgent: bool  # it contains a transaction that needs no ballots, so there is no reason to wait
 
 
 class Chain(Reader):
@@ -82,7 +82,8 @@ class Chain(Reader):
         self.checkpoints = CheckpointIndex()
         self.replays = Replays()
         self.growth = Growth()
-        self.earlier_names: dict[SwarmId, str] = {}  # local, from this home's earlier federations; no rule reads it
+        # Local names from this home's earlier federations; not used by any rule.
+        self.earlier_names: dict[SwarmId, str] = {}
         self._clock = ChainClock()
         self._last: Block | None = None
         self._judged: dict[Digest, State] = {}
@@ -116,7 +117,7 @@ class Chain(Reader):
     # on disk
 
     def saved(self, height: int) -> SavedCheckpoint:
-        """Return the checkpoint at `height` for the disk, with the indexes derived from earlier blocks."""
+        """Return the checkpoint at `height` in its stored form, with the indexes derived from earlier blocks."""
         state, position = self.checkpoints.checkpoint(height)
         return SavedCheckpoint(
             position=position,
@@ -137,7 +138,7 @@ class Chain(Reader):
             RemoteError: the checkpoint does not match the records.
         """
         if saved.position >= len(records):
-            raise DecodeError("a checkpoint without the block behind it")
+            raise DecodeError("the block following the checkpoint is missing")
         following = records[saved.position]
         block = cbor.decode_as(following.block, Block, MAX_BLOCK)
         history = History.of(records[: saved.position])
@@ -148,7 +149,7 @@ class Chain(Reader):
         state, whole = snapshot.decode(saved.state, self.genesis, saved.epoch, snapshot.OWN)
         said = (block.height, block.epoch, block.parent_hash, block.prev_state_hash)
         if not whole or said != (history.height + 1, state.epoch, hash_of(head) or block.parent_hash, state.hash):
-            raise DecodeError("a checkpoint of another state than the one that the next block names")
+            raise DecodeError("checkpoint state does not match the following block")
         self._check_certificate(
             HistoricalState(self.genesis, state), block, block_hash(following.block), following.certificate
         )
@@ -226,9 +227,10 @@ class Chain(Reader):
         return [self._history.nth(turn.position).block for turn in self.checkpoints.turns.between(after, self.height)]
 
     def epoch_ends(self, epoch: int, max_bytes: int) -> list[Record]:
-        """Return the last blocks of `epoch` and of the later epochs, each with the light snapshot before it.
+        """Return the last block of `epoch` and of each later epoch, with the light snapshot that precedes it.
 
-        They are for `consensus.light_client`. The list has at most 256 records and `max_bytes`, or just one record.
+        These are used by `consensus.light_client`. The list is limited to 256 records and `max_bytes`, but an
+        oversized first record is still returned.
         """
         turns = self.checkpoints.turns
         ends = (turn for turn in turns.between(0, self.height) if turn.epoch >= epoch)
@@ -242,20 +244,20 @@ class Chain(Reader):
     def proof_of(self, height: int, since: int | None = None) -> list[Record]:
         """Return the records that prove the block at `height` (at least `first`) to a node that has the genesis.
 
-        They leave out no block from the height `since` on.
+        Every block from the height `since` onwards is included.
         """
         since = since or height
         return self.checkpoints.proof(self._history, since) + self._history.tail(since + 1)[: height - since]
 
     def course(self, height: int, pass_not: int | None, max_bytes: int) -> list[Record]:
-        """Return the state sync records that take a chain from `height` to the last checkpoint up to `pass_not`.
+        """Return the state sync records that advance a chain from `height` to the last checkpoint up to `pass_not`.
 
-        The list has at most 256 records and `max_bytes`.
+        The list is limited to 256 records and `max_bytes`.
         """
         end = self.height if pass_not is None else pass_not
         return bounded(self.checkpoints.course(self._history, height, end), max_bytes, _PAGE)
 
-    # growing
+    # appending
 
     def append(self, raw: bytes, certificate: bytes, state: bytes | None = None) -> bool:
         """Append the next block, or any later block of this epoch if `state` is the snapshot from just before it.
@@ -291,16 +293,16 @@ class Chain(Reader):
 
     def _sync_state(self, block: Block, record: Record) -> None:
         """Adopt the snapshot from just before `block`, then append `block`. This epoch's quorum must certify it."""
-        assert record.state is not None, "state sync needs a snapshot"
+        assert record.state is not None, "state sync requires a snapshot"
         if block.epoch != self.epoch:
-            raise ProtocolViolation("a snapshot of another epoch, whose voters are not known", Offence.CHAIN)
+            raise ProtocolViolation("snapshot is from another epoch, whose voters are unknown", Offence.CHAIN)
         self._check_certificate(self, block, block_hash(record.block), record.certificate)
         if self._anchor is not None and self.height < self._anchor.height < block.height - 1:
-            raise ProtocolViolation("a snapshot that skips the block that our ticket names", Offence.CHAIN)
+            raise ProtocolViolation("snapshot skips the anchor block specified in this node's ticket", Offence.CHAIN)
         self._check_anchor(block.height - 1, block.parent_hash)
         state, whole = snapshot.decode(record.state, self.genesis, self.epoch)
         if state.hash != block.prev_state_hash:
-            raise ProtocolViolation("a snapshot of another state than the one that was certified", Offence.CHAIN)
+            raise ProtocolViolation("snapshot does not match the certified state hash", Offence.CHAIN)
         landed = self.copy()
         landed.state, landed.head_hash, landed._last = state, Digest(block.parent_hash), None
         landed._base, landed._has_outcomes = landed.head_hash, whole
@@ -324,7 +326,9 @@ class Chain(Reader):
         core = self.core(digest, view=0)
         certifiers, content = takeover.certifiers(self, block, self._verify)
         if len(certifiers) > 1:
-            raise ProtocolViolation("a block that needs consensus", Offence.CHAIN)
+            raise ProtocolViolation(
+                "this block requires consensus and cannot be certified by a single key", Offence.CHAIN
+            )
         certificate = certifiers.certify(core, {certifiers.validators[0].swarm: sign_core(core, key, content)})
         self._check_certificate(self, block, digest, certificate)
         return raw, certificate
@@ -367,7 +371,7 @@ class Chain(Reader):
     def check_transaction(self, tx: bytes, time_ms: int) -> None:
         """Raises RemoteError, with a message for the user, unless `tx` is valid in the next block."""
         if len(tx) > MAX_TX:
-            raise ProtocolViolation(f"a transaction has at most {MAX_TX} bytes", Offence.OVERSIZE)
+            raise ProtocolViolation(f"transaction exceeds the limit of {MAX_TX} bytes", Offence.OVERSIZE)
         self.next_step(time_ms).transact(tx)
 
     def next_step(self, time_ms: int) -> Step:
@@ -395,13 +399,13 @@ class Chain(Reader):
         return state
 
     def _check_place(self, block: Block) -> None:
-        """Raises unless `block` follows the head: its height, parent, epoch, time and previous state must fit."""
+        """Raise unless the height, parent, epoch, time and previous state of `block` follow from the head."""
         if block.height != self.height + 1 or block.parent_hash != self.head_hash or block.epoch != self.epoch:
-            raise ProtocolViolation("a block that does not follow the head of the chain", Offence.CHAIN)
+            raise ProtocolViolation("block does not extend the head of the chain", Offence.CHAIN)
         if self._last is not None and block.time_ms <= self._last.time_ms:
-            raise ProtocolViolation("a block whose time does not advance", Offence.CHAIN)
+            raise ProtocolViolation("block timestamp is not later than the previous block's", Offence.CHAIN)
         if block.prev_state_hash != self.state_hash:
-            raise ProtocolViolation("a block whose state differs from ours at its height", Offence.CHAIN)
+            raise ProtocolViolation("block's previous state hash does not match this node's state", Offence.CHAIN)
 
     def _known(self, block: Block, raw: bytes, certificate: bytes) -> bool:
         """Handle a block at a decided height: return False, or raise Equivocation if it proves a fork.
@@ -414,7 +418,7 @@ class Chain(Reader):
         then = HistoricalState(self.genesis, self.checkpoints.during(block.height, self.genesis) or self.state)
         self._check_certificate(then, block, block_hash(raw), certificate)
         raise Equivocation(
-            f"two blocks are certified for height {block.height}",
+            f"two different blocks are certified at height {block.height}",
             (known.block + known.certificate, raw + certificate),
         )
 
@@ -422,13 +426,15 @@ class Chain(Reader):
         certifiers, content = takeover.certifiers(at, block, self._verify)
         core = certifiers.open(certificate, content, self.federation_id, self._verify)
         if (core.height, core.epoch, core.block_hash) != (block.height, block.epoch, digest):
-            raise ProtocolViolation("a certificate of another block", Offence.CHAIN)
+            raise ProtocolViolation("certificate is for a different block", Offence.CHAIN)
 
     def _check_anchor(self, height: int, digest: bytes) -> None:
         """Check a block against the ticket's anchor, since a holder of the creator's key can certify two chains."""
         anchor = self._anchor
         if anchor is not None and height == anchor.height and digest != anchor.block_hash:
-            raise ProtocolViolation(f"block {height} is not the one that our ticket names", Offence.CHAIN)
+            raise ProtocolViolation(
+                f"block {height} does not match the anchor block specified in this node's ticket", Offence.CHAIN
+            )
 
     def contradicted(self, height: int, digest: bytes | None) -> bool:
         """Whether this chain holds a block at `height` whose hash is not `digest`."""

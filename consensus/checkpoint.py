@@ -23,7 +23,7 @@ class SavedCheckpoint(Struct, frozen=True, array_like=True, forbid_unknown_field
     epoch: Natural
     state: bytes  # a whole snapshot
     turns: tuple[EpochEnd, ...]
-    replays: tuple[tuple[Bytes16, Natural], ...]  # forgotten proposals, and their deadlines
+    replays: tuple[tuple[Bytes16, Natural], ...]  # evicted proposals and their deadlines
     growth: tuple[tuple[Natural, Bytes16, Natural], ...]  # minute, member, bytes; up to the block of `time_ms`
     time_ms: Natural
 

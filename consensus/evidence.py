@@ -37,7 +37,7 @@ def convicted(first: bytes, second: bytes, federation: bytes, verify: keys.Verif
     for envelope in (one, two):
         cose.check(envelope, federation, verify)
     if one.kid != two.kid or not _contradict(one, two):
-        raise ProtocolViolation("two statements that do not conflict")
+        raise ProtocolViolation("invalid evidence: the two statements do not conflict")
     return one.kid
 
 

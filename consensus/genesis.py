@@ -23,12 +23,12 @@ from wire.ids import FederationId, SwarmId, sha256
 from wire.types import KIB, ContentType
 
 VERSION = 2  # the default rules version of a new federation; old nodes can join it
-NEWEST = 6  # the highest version that a genesis can ask for
+NEWEST = 6  # the highest rules version that a genesis can specify
 MAX_GENESIS = 32 * KIB
 
 
 class Params(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """The parameters that the creator chose. Only a decision changes them."""
+    """The federation parameters chosen by the creator. Changing them requires an approved proposal."""
 
     admission: Literal["ticket", "vote", "open"] = "ticket"
     quorum: Literal["auto", "byzantine"] = "auto"
@@ -64,7 +64,7 @@ class Genesis:
 
     @property
     def creator(self) -> SwarmId:
-        """The swarm that founded the federation. It governs alone until it hands over to the queens."""
+        """The swarm that founded the federation. It governs alone until it transfers governance to the queens."""
         return self.members[0].swarm
 
 
@@ -83,9 +83,9 @@ def parse_genesis(raw: bytes, verify: keys.Verify = keys.verify) -> Genesis:
     body = cbor.decode_as(envelope.payload, _Body)
     members = tuple(parse_member_cert(cert, None, verify) for cert in body.members)
     if envelope.kid != members[0].body.root_key:
-        raise BadSignature("a genesis that its first member did not sign")
+        raise BadSignature("genesis is not signed by its first member")
     if not is_name(body.name):
-        raise ProtocolViolation(f"a federation's name has {NAME_RULE}")
+        raise ProtocolViolation(f"a federation name must consist of {NAME_RULE}")
     return Genesis(raw, FederationId(sha256(raw)), body.name, body.params, members, body.created_ms, body.version)
 
 
@@ -95,5 +95,6 @@ def _check_version(payload: bytes) -> None:
     version = fields[0] if isinstance(fields, list) and fields else None
     if type(version) is not int or not 1 <= version <= NEWEST:
         raise ProtocolViolation(
-            f"a genesis of version {version}; this build reads versions up to {NEWEST}: update the older"
+            f"unsupported genesis version {version} (this build supports up to {NEWEST}): upgrade the node with the"
+            " older zenmesh"
         )

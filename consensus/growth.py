@@ -19,7 +19,7 @@ from wire.types import MIB
 
 MINUTE_MS = 60_000
 HOUR = 60  # minutes
-PROPOSED = 8 * MIB  # the most bytes that a leader proposes per member and hour
+PROPOSED = 8 * MIB  # the maximum bytes that a leader proposes per member per hour
 ACCEPTED = 2 * PROPOSED  # voters accept more, since a leader may undercount after a restart or a state sync
 EPOCH = 1 * MIB  # the charge for a new certificate or term: it starts an epoch, whose state is kept
 

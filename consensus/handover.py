@@ -1,14 +1,14 @@
-"""The handover from the creator to the queens: the rules of GOVERN, and of TAKEOVER if the creator is lost.
+"""Governance transfer from the creator to the queens: GOVERN, or TAKEOVER if the creator is lost.
 
-    queens that signed a support ──► keep their votes; the others become learners again
-    a certificate that has expired or expires within 30 days ──► expires 30 days after the block
-    from the next block on, the queens certify
+Queens that signed a support statement keep their votes, and the others become learners again. The queens certify all
+blocks after this one. A certificate that has expired, or expires within 30 days, is extended to 30 days after the
+block.
 
-While the creator governs, certificate expiry is not enforced on members. So in a federation older than a year most
-certificates have expired unnoticed. The queens do enforce it. Without a grace period, members would lose their votes
-as soon as they got them, and no learner could get one. The new expiry is written into the membership, based on the
-block's time. So all rules and all nodes see the same value, including nodes that start from a later snapshot. A swarm
-that joins afterwards must show a valid certificate.
+The grace period is needed because certificate expiry is not enforced while the creator governs, so in a federation
+older than a year most certificates have expired unnoticed. The queens do enforce it. Without a grace period, members
+would lose their votes immediately and no learner could get one. The new expiry is computed from the block's time and
+written into the membership, so all rules and all nodes see the same value, including nodes that start from a later
+snapshot. A swarm that joins afterwards must present a valid certificate.
 """
 
 from __future__ import annotations
@@ -25,30 +25,30 @@ from wire.errors import BadSignature, ProtocolViolation, Stale
 from wire.ids import SwarmId
 from wire.types import ContentType
 
-GRACE_MS = 30 * 24 * 3600 * 1000  # no member's certificate expires sooner after the handover
+GRACE_MS = 30 * 24 * 3600 * 1000  # minimum remaining validity of each certificate after the transfer
 
 
 def govern(view: View, tx: GovernTx) -> tuple[Membership, GovernanceState]:
-    """Apply GOVERN: the creator hands governance to the queens that signed their support."""
+    """Apply GOVERN: the creator transfers governance to the queens that signed a support statement."""
     creator = view.genesis.creator
     return _handed_over(view, [creator, *(_supporter(view, statement) for statement in tx.supports)])
 
 
 def take_over(view: View, tx: TakeoverTx) -> tuple[Membership, GovernanceState]:
-    """Apply TAKEOVER: hand governance to the supporting queens. The lost creator and the others become learners.
+    """Apply TAKEOVER: transfer governance to the supporting queens. All other members become learners.
 
     The block's certificate, not this function, proves that the root keys agreed.
     """
     ready = [_supporter(view, statement) for statement in tx.supports]
     if ready != sorted(set(ready)):
-        raise ProtocolViolation("a takeover whose supporters are not in the order of their ids, each once")
+        raise ProtocolViolation("takeover supporters must be unique and sorted by swarm ID")
     return _handed_over(view, ready)
 
 
 def _handed_over(view: View, ready: Sequence[SwarmId]) -> tuple[Membership, GovernanceState]:
-    """Let the `ready` members govern. The others become learners until they prove that they are alive."""
+    """Transfer governance to the `ready` members. The others become learners until they prove liveness."""
     if view.standing.governed:
-        raise Stale("the queens govern already")
+        raise Stale("governance has already been transferred to the queens")
     membership = view.membership
     for member in membership.members():
         if member.state is MemberState.ACTIVE and member.swarm not in ready:
@@ -67,7 +67,7 @@ def _supporter(view: View, raw: bytes) -> SwarmId:
     statement = cbor.decode_as(envelope.payload, SupportStatement)
     member = view.membership.member(SwarmId(statement.swarm))
     if member is None or (statement.term, envelope.kid) != (member.term, member.queen_key):
-        raise BadSignature("a support that the member's queen did not sign")
+        raise BadSignature("support statement is not signed by the member's queen")
     if statement.federation != view.federation or member.state is not MemberState.ACTIVE:
-        raise ProtocolViolation("a support for another federation, or from a member without weight")
+        raise ProtocolViolation("support statement is for another federation or from a member without voting weight")
     return member.swarm

@@ -25,7 +25,7 @@ from consensus.state import State
 from wire import cbor
 
 SPACING = 100  # heights from one checkpoint to the next
-_KEPT = 2  # how many settled checkpoints are kept; a checkpoint settles when over `_LEAST` blocks follow it
+_KEPT = 2  # number of settled checkpoints to keep; a checkpoint is settled once more than `_LEAST` blocks follow it
 _LEAST = 8  # a gap of up to this many blocks is sent as blocks, not as a snapshot
 _CACHED = _KEPT + 1  # snapshots
 

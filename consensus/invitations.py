@@ -39,13 +39,15 @@ def brought_in(membership: Membership, swarm: SwarmId, creator: SwarmId) -> set[
 def against_vote(
     membership: Membership, inviter: SwarmId, creator: SwarmId, most: int, guest: SwarmId = _NEXT
 ) -> str:
-    """Return the reason why `inviter`'s `guest` needs a decision to get a vote; empty if it gets one at once.
+    """Return why `inviter`'s `guest` needs a proposal to get a vote, or "" if it gets one automatically.
 
     `guest` defaults to the next joiner. `most` is the number of voters that one member may invite.
     """
     voters = [m for m in membership.members() if m.inviter == inviter and m.certified_weight]
     if len(voters) >= most:
-        return f"{_name(membership, inviter)} has brought in {len(voters)} members that vote, of {most} that one may"
+        return (
+            f"{_name(membership, inviter)} has already invited {len(voters)} voting members, and the limit is {most}"
+        )
     if inviter == creator:
         return ""
     first = _first_of_group(membership, inviter, creator)
@@ -56,8 +58,8 @@ def against_vote(
     if not reaches_weak_quorum(share, total):
         return ""
     return (
-        f"{_name(membership, first)} and all whom it brought in, directly or not, would have {share} of {total}"
-        " weight, and have to stay below a third"
+        f"{_name(membership, first)} and the members it invited, directly or indirectly, would have {share} of"
+        f" {total} voting weight, but must stay below one third"
     )
 
 

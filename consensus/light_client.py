@@ -44,13 +44,13 @@ class LightClient(Reader):
 
     @classmethod
     def restored(cls, raw: bytes) -> LightClient:
-        """Read what `saved` returned. Raises RemoteError if it is damaged."""
+        """Load a client from the output of `saved`. Raises RemoteError if the data is corrupt."""
         saved = cbor.decode_as(raw, _Saved, snapshot.OWN)
         genesis = parse_genesis(saved.genesis)
         return cls(genesis, snapshot.decode(saved.state, genesis, saved.epoch, snapshot.OWN)[0])
 
     def saved(self) -> bytes:
-        """Return the client for its own disk."""
+        """Serialize the client for local storage."""
         return cbor.encode_struct(_Saved(self.genesis.raw, self.epoch, snapshot.encode(self.state, whole=False)))
 
     def after(self, record: Record, verify: keys.Verify = keys.verify) -> LightClient:
@@ -65,12 +65,12 @@ class LightClient(Reader):
         certifiers, content = takeover.certifiers(self, block, verify)
         core = certifiers.open(record.certificate, content, self.genesis.federation_id, verify)
         if (core.height, core.epoch, core.block_hash) != (block.height, block.epoch, block_hash(record.block)):
-            raise ProtocolViolation("a certificate of another block", Offence.CHAIN)
+            raise ProtocolViolation("certificate is for a different block", Offence.CHAIN)
         before, _ = snapshot.decode(record.state or b"", self.genesis, self.epoch)
         if (block.epoch, block.prev_state_hash) != (self.epoch, before.hash):
-            raise ProtocolViolation("a snapshot of another state than the one that was certified", Offence.CHAIN)
+            raise ProtocolViolation("snapshot does not match the certified state hash", Offence.CHAIN)
         hashes = {block.height - 1: block.parent_hash}
         state = before.after(block, Context(genesis=self.genesis, block_hash_at=hashes.get, verify=verify))
         if state.epoch == self.epoch:
-            raise ProtocolViolation("a block that ends no epoch", Offence.CHAIN)
+            raise ProtocolViolation("block does not end an epoch", Offence.CHAIN)
         return LightClient(self.genesis, state)

@@ -41,18 +41,18 @@ class MemberState(IntEnum):
     LEARNER = 0
     ACTIVE = 1
     LEFT = 2
-    SUSPENDED = 3  # failed, confirmed by accusations; comes back by proving that it is alive
-    QUARANTINED = 4  # convicted by evidence; comes back by decision
-    EXPELLED = 5  # removed by decision
+    SUSPENDED = 3  # failure confirmed by accusations; returns by proving liveness
+    QUARANTINED = 4  # proven to have equivocated; only an approved proposal reinstates it
+    EXPELLED = 5  # removed by an approved proposal
     TAKING_OVER = 6  # a backup is now its queen and votes, but has not yet shown that it has caught up
     EXPIRED = 7  # its certificate has expired; it returns with a new one from the root key
 
 
 _GONE = (MemberState.LEFT, MemberState.EXPELLED)
-_RETURNS = (MemberState.LEARNER, MemberState.SUSPENDED, MemberState.TAKING_OVER)  # need only a proof of life
+_RETURNS = (MemberState.LEARNER, MemberState.SUSPENDED, MemberState.TAKING_OVER)  # these only need to prove liveness
 VOTING = (MemberState.ACTIVE, MemberState.TAKING_OVER)
 SILENT = (MemberState.SUSPENDED, MemberState.EXPIRED)  # these do not vote, but can count in the total
-SUSPENDED_COUNTS = 4  # up to so many members, the weight of a suspended one stays in the total
+SUSPENDED_COUNTS = 4  # with up to this many members, a suspended member's weight stays in the total
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,13 +74,13 @@ class Member:
     root_key: PublicKey
     state: MemberState
     weight: int  # the effective weight; `certified_weight` is the weight before the cap
-    certified_weight: int  # 0: no vote, unless it is given one
+    certified_weight: int  # 0 means that the member has no vote yet
     term: int
     terms: Mapping[int, Term]
     inviter: SwarmId | None
     not_after_ms: int
     backups: tuple[Backup, ...] = ()  # the nodes that may take over if the queen fails
-    no_vote: bool = False  # it is meant to have none, so only a decision gives it one
+    no_vote: bool = False  # deliberately non-voting: only an approved proposal can grant a vote
 
     @property
     def queen_key(self) -> PublicKey:
@@ -103,7 +103,7 @@ class Membership:
     # reading
 
     def members(self) -> tuple[Member, ...]:
-        """Return the current members, ascending by swarm id."""
+        """Return the current members, sorted by swarm ID."""
         return self._sorted
 
     def member(self, swarm: SwarmId) -> Member | None:
@@ -232,7 +232,7 @@ class Membership:
         """Start a later term of a swarm. The old term's log ends at `close`."""
         member = self._require(cert.swarm)
         if cert.body.root_key != member.root_key or cert.name != member.name:
-            raise ProtocolViolation("a new term keeps the swarm's root key and name")
+            raise ProtocolViolation("a new term cannot change the swarm's root key or name")
         # terms may be skipped, since a bump can be prepared and lost before it is ordered
         if cert.term <= member.term:
             raise self._late_bump(member, cert)
@@ -244,11 +244,11 @@ class Membership:
         """Replace a swarm's certificate by one of the same term that expires later."""
         member = self._require(cert.swarm)
         if cert.body.root_key != member.root_key or cert.name != member.name:
-            raise ProtocolViolation("a certificate keeps the swarm's root key and name")
+            raise ProtocolViolation("a renewed certificate cannot change the swarm's root key or name")
         if (cert.term, cert.queen_key, cert.peer) != (member.term, member.queen_key, member.peer):
-            raise Stale(f"a certificate of another term or queen than the one that {member.name} has")
+            raise Stale(f"the renewed certificate does not match the current term and queen of {member.name}")
         if cert.body.not_after_ms <= member.not_after_ms:
-            raise Stale(f"a certificate that ends no later than the one that {member.name} has")
+            raise Stale(f"the renewed certificate must expire later than the current certificate of {member.name}")
         self._check_nodes(cert)
         return self._with(_certified(member, cert))
 
@@ -267,8 +267,8 @@ class Membership:
 
     @staticmethod
     def _late_bump(member: Member, cert: MemberCert) -> RemoteError:
-        """Return the error for a bump to a used term: Stale if this very bump is on the chain, else a violation."""
-        detail = f"{member.name} is in term {member.term} already"
+        """Return the error for a reused term: Stale if the same bump is already on the chain, else a violation."""
+        detail = f"{member.name} is already in term {member.term}"
         known = member.terms.get(cert.term)
         ordered = known is not None and (known.queen_key, known.peer) == (cert.queen_key, cert.peer)
         return Stale(detail) if ordered else ProtocolViolation(detail, Offence.REPLAY)
@@ -279,7 +279,7 @@ class Membership:
     def leave(self, swarm: SwarmId) -> Membership:
         """Let a member leave. Raises Stale for a quarantined member, which could escape by rejoining by ticket."""
         if self._require(swarm).state is MemberState.QUARANTINED:
-            raise Stale("a swarm in quarantine cannot leave: the members reinstate or expel it")
+            raise Stale("a quarantined swarm cannot leave: the other members must reinstate or expel it")
         return self.put(swarm, MemberState.LEFT)
 
     def readmit(self, swarm: SwarmId) -> Membership:
@@ -296,9 +296,10 @@ class Membership:
         return self._with(replace(past, state=MemberState.LEARNER))
 
     def reweigh(self, swarm: SwarmId, weight: int) -> Membership:
-        """Set a member's weight before the cap. With 0 it becomes a learner for good, but a quarantine goes on.
+        """Set a member's weight before the cap. With 0 it becomes a permanent learner, unless it is quarantined.
 
-        A removed vote passes to nobody. Otherwise it would make room for a guest, such as its owner's second home.
+        A removed vote is not passed to another member. Otherwise it would free a slot for an invitee, such as a
+        second node run by the same owner.
         """
         member = self._require(swarm)
         state = member.state if weight or member.state is MemberState.QUARANTINED else MemberState.LEARNER

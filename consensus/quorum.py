@@ -16,7 +16,7 @@ from enum import StrEnum
 
 from wire.ids import SwarmId
 
-SMALL_FEDERATION = 3  # up to so many members, a majority decides
+SMALL_FEDERATION = 3  # with up to this many members, a majority decides
 
 
 class QuorumSetting(StrEnum):

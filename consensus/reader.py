@@ -13,7 +13,7 @@ from wire.ids import Digest, PeerId, PublicKey, SwarmId
 
 
 class Reader:
-    """Answers queries about a chain state and its genesis. It also serves as the `KeyRing` of `crdt.replica`."""
+    """Read-only queries on a chain state and its genesis. Also implements `KeyRing` for `crdt.replica`."""
 
     genesis: Genesis
     state: State
@@ -29,7 +29,7 @@ class Reader:
 
     @property
     def params(self) -> Params:
-        """The federation's parameters, as decided."""
+        """The federation's current parameters."""
         return self.state.standing.params
 
     @property
@@ -60,7 +60,7 @@ class Reader:
         return self.state.membership.everyone[self.genesis.creator]
 
     def members(self) -> tuple[Member, ...]:
-        """Return the current members, ascending by swarm id."""
+        """Return the current members, sorted by swarm ID."""
         return self.state.membership.members()
 
     def member(self, swarm: SwarmId) -> Member | None:
@@ -79,7 +79,7 @@ class Reader:
         return None if member is None else member.state
 
     def against_vote(self, swarm: SwarmId) -> str:
-        """Return the reason why a member needs a decision to get a vote; empty if it does not."""
+        """Return why a member needs an approved proposal to get a vote, or "" if it does not."""
         member = self.member(swarm)
         if member is None:
             return ""

@@ -190,7 +190,7 @@ def encode(state: State, *, whole: bool) -> bytes:
     )
     fields = list(msgspec.to_builtins(snapshot, builtin_types=(bytes,)))
     for at in map(ChainSnapshot.__struct_fields__.index, ("members", "policies")):
-        fields[at] = [row if row[-1] else row[:-1] for row in fields[at]]  # older rules lack their last fields
+        fields[at] = [row if row[-1] else row[:-1] for row in fields[at]]  # older rules versions omit the last field
     return cbor.encode(fields)
 
 
@@ -204,9 +204,9 @@ def decode(raw: bytes, genesis: Genesis, epoch: int, limit: int | None = None) -
     state = _state(snapshot, genesis, epoch)
     whole = snapshot.outcomes is not None
     if whole and snapshot.history != ZERO_DIGEST and len(snapshot.outcomes or ()) < MAX_OUTCOMES:
-        raise DecodeError("a snapshot without outcomes that its state remembers")
+        raise DecodeError("snapshot is missing proposal outcomes")
     if encode(state, whole=whole) != raw:
-        raise DecodeError("a snapshot that is not in canonical form")
+        raise DecodeError("snapshot is not in canonical form")
     return state, whole or not state.standing.governed
 
 
@@ -261,7 +261,7 @@ def _member_snapshot(member: Member) -> MemberSnapshot:
 def _member(row: MemberSnapshot) -> Member:
     terms = {term.term: _term(term) for term in row.terms}
     if row.term not in terms:
-        raise DecodeError("a member in a term that it never had")
+        raise DecodeError("snapshot has no record of a member's current term")
     return Member(
         swarm=SwarmId(row.swarm),
         name=row.name,

@@ -53,7 +53,7 @@ class State:
 
     @cached_property
     def hash(self) -> Digest:
-        """The state hash, equal on all nodes at one height. Before the handover it covers only the membership."""
+        """The state hash, equal on all nodes at one height. While the creator governs, it covers only membership."""
         if not self.standing.governed:
             return self.membership.state_hash
         return tagged_hash("zenmesh/state", self.membership.state_hash, self.standing.hash)
@@ -77,7 +77,7 @@ class State:
             step.transact(raw)
         step.tally()
         if not block.txs and not step.decided:
-            raise ProtocolViolation("an empty block", Offence.CHAIN)
+            raise ProtocolViolation("block is empty", Offence.CHAIN)
         return step.done()
 
     def overdue(self, time_ms: int) -> bool:
@@ -133,7 +133,7 @@ class Step:
         membership, standing = transactions.apply(view, decode_tx(raw))
         self._check_quorum_remains(membership)
         if not self._fits_one_block(membership):
-            raise TooManyVoterChanges("a block that changes too many voters at once", Offence.CHAIN)
+            raise TooManyVoterChanges("block changes too many voters", Offence.CHAIN)
         self.membership, self.standing = membership, standing
 
     def expire(self) -> None:

@@ -1,4 +1,4 @@
-"""The common form of the queens' signed statements: each starts with its federation id and is verified alike."""
+"""The base class and verification shared by all statements that queens sign."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from wire.types import ContentType
 
 
 class Statement(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """The base of all signed statements. `federation` is for readers: the signature already binds the federation."""
+    """Base class of signed statements. `federation` is informational: the signature already covers it."""
 
     federation: Bytes32
 
@@ -36,5 +36,5 @@ def open_statement(
     body = cbor.decode_as(envelope.payload, kind)
     if body.federation != federation:
         what = content.name.lower().replace("_", "-")
-        raise BadSignature(f"a statement ({what}) of another federation", Offence.FEDERATION)
+        raise BadSignature(f"{what} statement belongs to another federation", Offence.FEDERATION)
     return body, envelope.kid

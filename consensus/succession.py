@@ -40,14 +40,14 @@ def suspend(view: View, tx: SuspendTx) -> Membership:
     accused = _failed(view, tx.accusations, ACCUSED_FOR_MS)
     member = view.membership.member(accused)
     if member is None or member.state not in VOTING:
-        raise Stale("the accused has no weight (any more)")
+        raise Stale("the accused swarm is not currently a voter")
     return view.membership.put(accused, MemberState.SUSPENDED)
 
 
 def suspends(tx: bytes, swarm: SwarmId) -> bool:
-    """Whether `tx` asks to suspend `swarm`. It verifies nothing. Raises RemoteError if `tx` is malformed.
+    """Whether `tx` asks to suspend `swarm`. Signatures are not verified. Raises RemoteError if `tx` is malformed.
 
-    A replica never helps to order its own suspension. If that takes its vote, so would its return.
+    A replica never helps to order its own suspension: if the suspension needs its vote, so would its return.
     """
     body = decode_tx(tx)
     if not isinstance(body, SuspendTx):
@@ -63,15 +63,13 @@ def fail_over(view: View, tx: FailoverTx) -> Membership:
     )
     member = view.membership.member(SwarmId(statement.swarm))
     if member is None or statement.term != member.term + 1:
-        raise Stale("a failover into a term that does not come next: another queen took over, or it left")
+        raise Stale("failover is not for the swarm's next term: another queen has taken over, or the swarm has left")
     backup = next((backup for backup in member.backups if backup.key == key), None)
     if backup is None:
-        raise Stale(
-            f"a failover by a node that is not a backup of {member.name}: not any more, or not yet as far as we know"
-        )
+        raise Stale(f"failover rejected: the node is not currently a registered backup of {member.name}")
     if backup.not_after_ms <= view.time_ms:
-        raise Stale(f"a failover by a backup of {member.name} whose time has passed")
-    _check_fresh(view, statement.made_ms, FAILOVER_FOR_MS, "a failover")
+        raise Stale(f"failover rejected: this backup of {member.name} has expired")
+    _check_fresh(view, statement.made_ms, FAILOVER_FOR_MS, "the failover statement")
     _check_confirmed(view, member, tx.accusations)
     return view.membership.fail_over(member.swarm, backup, (statement.close_seq, statement.close_hash))
 
@@ -80,7 +78,7 @@ def renew(view: View, tx: RenewTx) -> Membership:
     """Apply a new root-signed certificate for the current term, with its backups and expiry."""
     cert = parse_member_cert(tx.certificate, view.federation, view.verify)
     if cert.body.not_after_ms <= view.time_ms:
-        raise Stale("the certificate has expired: make a new one")
+        raise Stale("the certificate has expired: create a new one")
     return view.membership.renew(cert)
 
 
@@ -89,9 +87,9 @@ def expire(view: View, tx: ExpireTx) -> Membership:
     view.governed()
     member = view.membership.member(SwarmId(tx.swarm))
     if member is None or member.state not in VOTING or member.not_after_ms != tx.not_after_ms:
-        raise Stale("the end of a certificate that is not in force (any more), or of one who has no vote")
+        raise Stale("cannot expire the certificate: it has been replaced, or its member is not a voter")
     if member.not_after_ms > view.time_ms:
-        raise Stale(f"the certificate of {member.name} has not ended yet, by the time of the block")
+        raise Stale(f"the certificate of {member.name} has not expired as of the block's timestamp")
     return view.membership.put(member.swarm, MemberState.EXPIRED)
 
 
@@ -100,9 +98,9 @@ def _check_confirmed(view: View, member: Member, raws: tuple[bytes, ...]) -> Non
     if member.state is MemberState.SUSPENDED and not raws:
         return
     if member.state not in VOTING:
-        raise Stale(f"{member.name} has no vote that somebody could take over")
+        raise Stale(f"cannot fail over {member.name}: it is not a voter")
     if not raws or _failed(view, raws, FAILOVER_FOR_MS) != member.swarm:
-        raise ProtocolViolation("a failover without accusations, or by those of another swarm")
+        raise ProtocolViolation("failover has no accusations, or they accuse a different swarm")
 
 
 def _failed(view: View, raws: tuple[bytes, ...], for_ms: int) -> SwarmId:
@@ -115,6 +113,6 @@ def _failed(view: View, raws: tuple[bytes, ...], for_ms: int) -> SwarmId:
 
 def _check_fresh(view: View, made_ms: int, for_ms: int, what: str) -> None:
     if made_ms > view.time_ms + CLOCKS_APART_MS:
-        raise ProtocolViolation(f"{what} from the future", Offence.FUTURE_CLOCK)
+        raise ProtocolViolation(f"{what} has a timestamp in the future", Offence.FUTURE_CLOCK)
     if made_ms <= view.time_ms - for_ms:
-        raise Stale(f"{what} that is too old: the accused may have recovered since")
+        raise Stale(f"{what} is too old: the accused swarm may have recovered since")

@@ -53,7 +53,7 @@ def certifiers(chain: Reader, block: Block, verify: keys.Verify) -> tuple[Valida
     txs = [decode_tx(tx) for tx in block.txs]
     if any(isinstance(tx, TakeoverTx) for tx in txs):
         if len(txs) > 1:
-            raise ProtocolViolation("a takeover that is not alone in its block", Offence.CHAIN)
+            raise ProtocolViolation("TAKEOVER must be the only transaction in its block", Offence.CHAIN)
         return roots(chain), ContentType.TAKEOVER
     creator = chain.creator
     for tx in txs:
@@ -64,12 +64,12 @@ def certifiers(chain: Reader, block: Block, verify: keys.Verify) -> tuple[Valida
 
 
 def _of_queens(chain: Reader, block: Block, verify: keys.Verify) -> tuple[ValidatorSet, ContentType]:
-    """Return the certifiers after the handover: the queens, or a single key for a RESTORE."""
+    """Return the certifiers once the queens govern: the queens, or a single key for a RESTORE."""
     restored = [tx for raw in block.txs if isinstance(tx := decode_tx(raw), RestoreTx)]
     if not restored:
         return chain.validators(), ContentType.COMMIT
     if len(block.txs) > 1:
-        raise ProtocolViolation("a member that is restored beside other transactions", Offence.CHAIN)
+        raise ProtocolViolation("RESTORE must be the only transaction in its block", Offence.CHAIN)
     one = restorer(chain.validators(), restored[0], chain.genesis.federation_id, verify)
     return ValidatorSet(chain.epoch, (one,), QuorumRule(QuorumSetting.AUTO, 1)), ContentType.TAKEOVER
 

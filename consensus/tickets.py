@@ -40,7 +40,8 @@ class Grant(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     expires_ms: Natural
     inviter: Bytes16
     inviter_term: Natural
-    weight: Annotated[int, Meta(ge=0, le=0)] = 1  # encoded only for a ticket without a vote: older rules refuse it
+    # Encoded only for non-voting tickets, because older rules reject the field.
+    weight: Annotated[int, Meta(ge=0, le=0)] = 1
 
 
 class Anchor(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -62,7 +63,7 @@ class _Body(Struct, frozen=True, array_like=True):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ticket:
-    """A parsed ticket. `key` is secret and stays out of every repr."""
+    """A parsed ticket. `key` is secret and is excluded from the repr."""
 
     federation: FederationId
     federation_name: str
@@ -113,25 +114,25 @@ def parse_ticket(text: str) -> Ticket:
     if len(text) <= MAX_PASTED:
         text = "".join(filter(str.isalnum, text))
     if len(text) > MAX_TEXT:
-        raise UsageError(f"this is not a ticket: it has {len(text)} characters, and a ticket at most {MAX_TEXT}")
+        raise UsageError(f"invalid ticket: it is {len(text)} characters long, which exceeds the limit of {MAX_TEXT}")
     if not text.startswith(PREFIX):
         raise UsageError(
-            f"this is not a ticket: a ticket begins with {PREFIX}; copy the whole line `zenmesh invite` printed"
+            f"invalid ticket: it must start with {PREFIX}; copy the whole line printed by `zenmesh invite`"
         )
     try:
         raw = base58.b58decode(text[len(PREFIX) :])
     except ValueError as error:
-        raise UsageError(f"this ticket was cut or mistyped ({error}): copy the whole line again") from error
+        raise UsageError(f"the ticket is truncated or mistyped ({error}): copy the whole line again") from error
     body, checksum = raw[:-_CHECKSUM], raw[-_CHECKSUM:]
     if sha256(body)[:_CHECKSUM] != checksum:
-        raise UsageError("this ticket was cut or mistyped (its checksum is wrong): copy the whole line again")
+        raise UsageError("the ticket is truncated or mistyped (checksum mismatch): copy the whole line again")
     try:
         ticket = cbor.decode_as(body, _Body, MAX_TICKET)
         grant = cbor.decode_as(cose.parse(ticket.grant).payload, Grant)
     except RemoteError as error:
-        raise UsageError(f"this ticket is of another version or damaged: {error}") from error
+        raise UsageError(f"the ticket is corrupt or from an incompatible version: {error}") from error
     if ticket.anchor.height == 0 and ticket.anchor.block_hash != grant.federation:
-        raise UsageError("this ticket contradicts itself: its anchor at height 0 is not its federation")
+        raise UsageError("invalid ticket: its anchor at height 0 does not match its federation ID")
     return Ticket(
         federation=FederationId(grant.federation),
         federation_name=ticket.federation_name,
@@ -155,17 +156,17 @@ def open_grant(raw: bytes, inviter_key: PublicKey, federation: bytes, verify: ke
     envelope = cose.open_as(raw, ContentType.TICKET, federation, limit=MAX_TICKET, verify=verify)
     grant = cbor.decode_as(envelope.payload, Grant)
     if envelope.kid != inviter_key or grant.federation != federation:
-        raise DecodeError("a ticket that its inviter did not sign for this federation")
+        raise DecodeError("the ticket was not signed by its inviter for this federation")
     return grant
 
 
 def peek_grant(raw: bytes) -> Grant:
-    """Decode a grant unverified, to find out whose key must verify it. Raises DecodeError."""
+    """Decode a grant without verifying it, to find out which key signed it. Raises DecodeError."""
     return cbor.decode_as(cose.parse(raw, MAX_TICKET).payload, Grant)
 
 
 def check_join(join: bytes, grant: Grant, certificate: bytes, verify: keys.Verify) -> None:
-    """Raises RemoteError unless the ticket's holder signed this very certificate."""
+    """Raise RemoteError unless the ticket's holder signed this certificate."""
     envelope = cose.open_as(join, ContentType.JOIN, grant.federation, limit=MAX_TICKET, verify=verify)
     if envelope.kid != grant.ticket_key or envelope.payload != sha256(certificate):
-        raise DecodeError("a join that the ticket's holder did not sign for this certificate")
+        raise DecodeError("the join request's certificate is not signed with the ticket key")

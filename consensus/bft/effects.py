@@ -82,7 +82,7 @@ class NoteKind(StrEnum):
     DECIDED = "decided"
     VIEW_LEFT = "view_left"
     VIEW_ENTERED = "view_entered"
-    CLOCK = "clock"  # the time of a leader's block is too far from the local clock
+    CLOCK = "clock"  # the timestamp of a leader's block is too far from the local clock
 
 
 @dataclass(frozen=True, slots=True)

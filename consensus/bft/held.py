@@ -1,4 +1,4 @@
-"""A bounded buffer for early messages: their view has not started here, or they depend on missing blocks."""
+"""A bounded buffer for messages that arrive before their view has started or before the blocks they depend on."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ Kept = tuple[SwarmId, MessageType, bytes]
 
 
 class Held:
-    """Keeps the newest early messages of each sender."""
+    """Buffers the most recent early messages from each sender."""
 
     def __init__(self) -> None:
         self._kept: dict[SwarmId, deque[tuple[MessageType, bytes]]] = {}

@@ -58,7 +58,7 @@ CONTENT: dict[Phase, ContentType] = {
 
 
 class PrePrepare(Struct, frozen=True, array_like=True):
-    """A leader proposes a block."""
+    """A PRE_PREPARE message, in which the leader proposes a block."""
 
     core: RawCore
     signature: Signature
@@ -66,7 +66,7 @@ class PrePrepare(Struct, frozen=True, array_like=True):
 
 
 class Vote(Struct, frozen=True, array_like=True):
-    """A PREPARE or a COMMIT. The message type says which."""
+    """A PREPARE or COMMIT vote. The message type distinguishes the two."""
 
     core: RawCore
     voter: Bytes16
@@ -108,7 +108,7 @@ class NewViewHeader(Statement, frozen=True):
 
 
 class NewView(Struct, frozen=True, array_like=True):
-    """A new leader starts its view. It shows a quorum of view changes, and the forced block if there is one."""
+    """A NEW_VIEW message. It contains a quorum of view changes and the forced block, if any."""
 
     header: Header
     changes: Annotated[tuple[Header, ...], Meta(min_length=1, max_length=MAX_VALIDATORS)]
@@ -123,10 +123,10 @@ class Heard(Struct, frozen=True, array_like=True):
 
 
 def open_core(raw: bytes, federation: bytes) -> Core:
-    """Decode a core. Raises RemoteError if it is malformed or of another federation."""
+    """Decode the signed part of a vote. Raises RemoteError if it is malformed or for another federation."""
     core = cbor.decode_as(raw, Core, 256)
     if core.federation != federation:
-        raise BadSignature("a vote of another federation", Offence.FEDERATION)
+        raise BadSignature("vote belongs to another federation", Offence.FEDERATION)
     return core
 
 

@@ -36,7 +36,7 @@ class NormalCase:
         """Handle a PRE_PREPARE. Raises RemoteError if no honest leader would send it."""
         state = self._state
         core = open_core(message.core, state.federation)
-        # A proposal for the next height is only held: rounds overlap, so it does not show that we are behind.
+        # A proposal for the next height is only buffered: rounds overlap, so it does not mean that we are behind.
         here = core.height != state.height + 1 and state.place(sender, core.epoch, core.height)
         begun = here and (core.view < state.view or (core.view == state.view and state.entered))
         if not begun and core.epoch == state.validators.epoch and core.height >= state.height:
@@ -46,7 +46,7 @@ class NormalCase:
         leader = state.validators.leader(core.view, core.height)
         check_vote(Phase.PRE_PREPARE, message.core, leader.key, message.signature, state.federation, state.verify)
         if block_hash(message.block) != core.block_hash:
-            raise ProtocolViolation("a PRE_PREPARE whose block does not match its hash")
+            raise ProtocolViolation("PRE_PREPARE block does not match its hash")
         state.book(Phase.PRE_PREPARE, core, leader.swarm, message.signature)
         if state.round.proposal is None and self._acceptable(core, message.block, now, wall_ms):
             self._accept(core, message.block, now)
@@ -61,7 +61,7 @@ class NormalCase:
             return
         voter = state.validators.validator(swarm)
         if voter is None:
-            raise BadSignature("a vote from a non-validator")
+            raise BadSignature("vote is not from a validator")
         if state.votes.known(phase, core, swarm):
             return
         check_vote(phase, message.core, voter.key, message.signature, state.federation, state.verify)
@@ -72,7 +72,7 @@ class NormalCase:
         """Handle a certificate that the leader collected. Raises RemoteError unless a quorum signed it."""
         state = self._state
         if message.phase is Phase.PRE_PREPARE:
-            raise ProtocolViolation("a certificate for a phase that has no certificates")
+            raise ProtocolViolation("certificates are not valid for the PRE_PREPARE phase")
         claimed = open_core(cbor.decode_as(message.certificate, Certificate, MAX_CERTIFICATE).core, state.federation)
         if not state.place(sender, claimed.epoch, claimed.height):
             return
@@ -109,10 +109,10 @@ class NormalCase:
         state = self._state
         forced = state.forced()
         if forced is not None and core.block_hash != forced:
-            raise ProtocolViolation("a leader proposes a block other than the one that its view is bound to")
+            raise ProtocolViolation("the leader did not propose the block required by the view change")
         judged = state.chain.check_block(block)
         if any(isinstance(decode_tx(tx), RestoreTx) for tx in judged.txs):
-            raise ProtocolViolation("a leader proposes a restore, which is decided without consensus")
+            raise ProtocolViolation("the leader proposed a RESTORE transaction, which cannot be ordered by consensus")
         ahead, behind = judged.time_ms - state.chain.clock(now, wall_ms), wall_ms - judged.time_ms
         if forced is None and max(ahead, behind) > state.config.clock_window_ms:
             skew = ahead if ahead > 0 else -behind
@@ -173,7 +173,7 @@ class NormalCase:
     # proposing
 
     def propose(self, now: Instant, wall_ms: int) -> None:
-        """Propose the next block, if this replica leads and a block is due."""
+        """Propose the next block if this replica is the leader and a block is due."""
         state = self._state
         if not self._may_propose():
             return
@@ -206,21 +206,21 @@ class NormalCase:
         return mine and state.rules.voted(Phase.PREPARE, state.view, state.height) is None
 
     def _proposed_before(self) -> bytes | None:
-        """Return the block that this replica proposed in this slot before a restart. It may propose no other."""
+        """Return the block that this replica proposed in this slot before a restart. It must not propose another."""
         state = self._state
         digest = state.rules.voted(Phase.PRE_PREPARE, state.view, state.height)
         return None if digest is None else state.rules.bodies()[digest]
 
     def _forced_block(self) -> bytes:
         opened = self._state.opened
-        assert opened is not None, "a forced block comes with the view that forces it"
-        assert opened.block is not None, "a forced block comes whole"
+        assert opened is not None, "a forced block requires a NEW_VIEW"
+        assert opened.block is not None, "the NEW_VIEW must include the forced block"
         return opened.block
 
     def _draft(self, now: Instant, wall_ms: int) -> bytes | None:
         """Draft the next block if one is due.
 
-        It is due at once if it closes a governance proposal or needs no ballots.
+        A block is due immediately if it closes a governance proposal or needs no ballots.
         """
         state = self._state
         time_ms = state.chain.clock(now, wall_ms)

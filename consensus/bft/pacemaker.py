@@ -27,7 +27,7 @@ class TimeoutBounds:
     """The bounds of the view timeout, in microseconds."""
 
     floor: int = seconds(1)
-    slow: int = seconds(5)  # upper bound of T0; slower rounds get their time only after some views have failed
+    slow: int = seconds(5)  # upper bound of T0; slower rounds only complete once failed views have raised the timeout
     cap: int = seconds(60)
 
 

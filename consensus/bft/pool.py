@@ -20,7 +20,7 @@ from wire.errors import Overloaded, ProtocolViolation, RemoteError, Stale
 from wire.ids import Digest, SwarmId, sha256
 from wire.time import Instant
 
-MAX_ASIDE = 1024  # the most ballots that may wait for their proposal
+MAX_ASIDE = 1024  # maximum number of ballots waiting for their proposal
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,7 @@ class ParkedBallot:
 
 
 class Pool:
-    """The transactions that a replica knows and that are not on the chain yet."""
+    """A replica's pending transactions, which are not on the chain yet."""
 
     def __init__(self, chain: Chain, most: int, most_bytes: int) -> None:
         self._chain = chain
@@ -70,10 +70,12 @@ class Pool:
         if digest in self._waiting or digest in self._parked:
             return
         if len(self) >= self._most or self._bytes + len(tx) > self._most_bytes:
-            raise Overloaded("too many transactions wait to be decided: try again later")
+            raise Overloaded("too many transactions are pending: try again later")
         body = decode_tx(tx)
         if isinstance(body, RestoreTx):
-            raise ProtocolViolation("a restore is decided by one member, not by consensus")
+            raise ProtocolViolation(
+                "a RESTORE transaction is certified by a single member and cannot be submitted to consensus"
+            )
         if max(wall_ms, self._chain.time_ms + 1) < self._next.time_ms:  # the clock was ahead and has been corrected
             self.renew(wall_ms)
         awaited = self._validate(tx, body, wall_ms)
@@ -114,10 +116,10 @@ class Pool:
         return next((waiting.since for waiting in self._waiting.values()), None)
 
     def _validate(self, tx: bytes, body: TxBody, wall_ms: int) -> ProposalId | None:
-        """Validate `tx`, or raise RemoteError. For a ballot on an unknown proposal, return that proposal's id."""
+        """Validate `tx`, or raise RemoteError. For a ballot on an unknown proposal, return the proposal ID."""
         self._next.time_ms = max(self._next.time_ms, wall_ms)
         if self._chain.replays.within([tx]):
-            raise Stale("a proposal that was decided long ago")
+            raise Stale("this proposal has already been decided")
         self._check_growth(tx, body, wall_ms)
         try:
             self._next.transact(tx)
@@ -137,7 +139,7 @@ class Pool:
             return
         swarm, size = added
         if self._chain.growth.of(swarm, wall_ms) + self._added[swarm] + size > PROPOSED:
-            raise Overloaded("this swarm has added as much to the chain as it may in an hour: try again later")
+            raise Overloaded("this swarm has reached its hourly limit for data added to the chain: try again later")
 
     def _count(self, tx: bytes, body: TxBody, sign: int) -> None:
         """Update the byte counts when `tx` enters (`sign` 1) or leaves (-1) the pool."""
@@ -156,7 +158,7 @@ class Pool:
         self._parked[digest] = ballot
 
     def _unpark(self, wall_ms: int) -> None:
-        """Add the ballots that are parked and whose proposal is known now."""
+        """Move parked ballots into the pool once their proposal is known."""
         for digest, ballot in list(self._parked.items()):
             if self._known(ballot.proposal):
                 del self._parked[digest]

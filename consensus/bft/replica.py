@@ -48,7 +48,7 @@ BODIES: dict[MessageType, type[msgspec.Struct]] = {
     MessageType.NEW_VIEW: NewView,
 }
 MESSAGES = frozenset(BODIES)
-REPEATS_PER_PAUSE = 4  # with many voters, no retransmission goes to all before number (voters / this)
+REPEATS_PER_PAUSE = 4  # with many voters, the first (voters / this) retransmissions are not broadcast
 FOR_ALL = frozenset(4**power for power in range(12))  # these retransmissions (1st, 4th, 16th…) go to all validators
 
 
@@ -63,7 +63,7 @@ class Replica:
         self._views = Views(self._state)
         self._height = chain.height
         self._repeat_at: Instant | None = None
-        # the position at which the held messages were last processed
+        # the position at which the buffered messages were last processed
         self._judged_at: tuple[int, int, bool] | None = None
         self._resume()
 
@@ -84,7 +84,7 @@ class Replica:
 
     @property
     def abstains(self) -> bool:
-        """Whether this replica has been told to sign nothing."""
+        """Whether signing is disabled on this replica (see `abstain`)."""
         return self._state.abstains
 
     @property
@@ -99,12 +99,12 @@ class Replica:
 
     @property
     def scale(self) -> int:
-        """The factor by which timeouts and retransmission intervals are longer among many validators."""
+        """The factor by which timeouts and retransmission intervals are scaled for large validator sets."""
         return self._state.pacemaker.scale
 
     @property
     def pending(self) -> int:
-        """The number of transactions that wait to be ordered."""
+        """The number of transactions waiting to be ordered."""
         return len(self._state.pool)
 
     @property
@@ -151,7 +151,7 @@ class Replica:
             Overloaded: the pool is full, or its member has reached the hourly growth limit.
         """
         if suspends(tx, self._state.me):
-            raise Stale("a suspension of this swarm, which is back")
+            raise Stale("cannot suspend this swarm: it is online again")
         self._state.pool.add(tx, now, self._state.chain.clock(now, wall_ms))
         return self._finish_event(now, wall_ms)
 
@@ -212,7 +212,7 @@ class Replica:
 
     @property
     def _position(self) -> tuple[int, int, bool]:
-        """The triple (decided height, view, view has started). Held messages are retried only when it changes."""
+        """The triple (decided height, view, view has started). Buffered messages are retried when it changes."""
         return self._state.chain.height, self._state.view, self._state.entered
 
     def _dispatch(self, sender: SwarmId, kind: MessageType, body: bytes, now: Instant, wall_ms: int) -> None:
@@ -227,7 +227,7 @@ class Replica:
             case ViewChange() as message:
                 self._views.on_view_change(sender, message, now)
             case message:
-                assert isinstance(message, NewView), "BODIES has no other type"
+                assert isinstance(message, NewView), "unexpected message type in BODIES"
                 self._views.on_new_view(sender, message, body, now)
 
     def _finish_event(self, now: Instant, wall_ms: int) -> list[Effect]:
@@ -266,9 +266,9 @@ class Replica:
         state.pool.renew(state.chain.clock(now, wall_ms))
 
     def _process_held(self, now: Instant, wall_ms: int) -> None:
-        """Process the held messages again if the position has changed.
+        """Process the buffered messages again if the position has changed.
 
-        An invalid message is dropped without blame, because it was not sent for the current position.
+        An invalid message is dropped without penalty, because it was not sent for the current position.
         """
         if self._judged_at == self._position:
             return

@@ -76,7 +76,7 @@ class Lock:
 
 
 class SafetyRules:
-    """Signs the consensus messages of one replica and remembers them, across epochs."""
+    """Signs one replica's consensus messages and records them, so that it never signs conflicting ones."""
 
     def __init__(self, key: keys.SigningKey, federation: bytes, me: SwarmId) -> None:
         self._key = key
@@ -88,7 +88,7 @@ class SafetyRules:
         self._votes: dict[tuple[Phase, int, int], tuple[Digest, Signed]] = {}  # by (phase, view, height)
         self._changes: dict[int, Signed] = {}  # by new view
         self._new_views: dict[int, Signed] = {}
-        self._records: dict[tuple[object, ...], bytes] = {}  # the records that the journal must hold, by slot
+        self._records: dict[tuple[object, ...], bytes] = {}  # the records that must stay in the journal, by slot
         self._decided = 0  # the last decided height; votes up to it are forgotten
 
     @property
@@ -144,18 +144,18 @@ class SafetyRules:
     # signing
 
     def pre_prepare(self, core: Core, block: bytes) -> Signed:
-        assert block_hash(block) == core.block_hash, "a proposal carries the block that it names"
+        assert block_hash(block) == core.block_hash, "PRE_PREPARE block must match its hash"
         signature = sign_core(core, self._key, CONTENT[Phase.PRE_PREPARE])
         body = cbor.encode_struct(PrePrepare(cbor.encode_struct(core), signature, block))
         return self._vote(Phase.PRE_PREPARE, core, body)
 
     def prepare(self, core: Core, block: bytes) -> Signed:
-        assert block_hash(block) == core.block_hash, "a PREPARE is recorded with its block"
+        assert block_hash(block) == core.block_hash, "PREPARE block must match its hash"
         return self._vote(Phase.PREPARE, core, self._vote_body(Phase.PREPARE, core), block=block)
 
     def commit(self, core: Core, certificate: bytes, block: bytes) -> Signed:
         """Sign a COMMIT and lock on `block`. The caller has verified the PREPARE certificate."""
-        assert block_hash(block) == core.block_hash, "a lock holds the block that it names"
+        assert block_hash(block) == core.block_hash, "locked block must match its hash"
         signed = self._vote(
             Phase.COMMIT, core, self._vote_body(Phase.COMMIT, core), block=block, certificate=certificate
         )
@@ -166,7 +166,7 @@ class SafetyRules:
         """Sign a VIEW_CHANGE, leaving all views below `new_view`. `height` and `head` name the last decided block."""
         if new_view in self._changes:
             return _without_record(self._changes[new_view])
-        assert new_view > self.view, "a view that was left is not entered again"
+        assert new_view > self.view, "cannot return to an earlier view"
         lock = self.lock
         header = ViewChangeHeader(
             federation=self._federation,
@@ -190,7 +190,7 @@ class SafetyRules:
         """Sign the NEW_VIEW that starts `view`, as its leader."""
         if view in self._new_views:
             return _without_record(self._new_views[view])
-        assert view == self.view, "a leader begins the view that it changed to"
+        assert view == self.view, "a leader can only start its current view"
         header = NewViewHeader(self._federation, self.epoch, view, hash_of_changes(changes))
         sealed = cose.seal(ContentType.NEW_VIEW, cbor.encode_struct(header), self._key, self._federation)
         body = cbor.encode_struct(NewView(sealed, changes, certificate, block))
@@ -229,7 +229,7 @@ class SafetyRules:
             case MessageType.PREPARE | MessageType.COMMIT:
                 self._restore_record(record, Signed(MessageType(record.message), record.body, None), raw, height)
             case _:
-                raise DecodeError("a record of the vote journal holds no vote")
+                raise DecodeError("vote journal record has an unknown message type")
 
     def _restore_record(self, record: Record, signed: Signed, raw: bytes, height: int) -> None:
         phase = Phase.PREPARE if signed.message is MessageType.PREPARE else Phase.COMMIT
@@ -237,7 +237,7 @@ class SafetyRules:
         if not self._restore_vote(phase, core, signed, raw, height) or phase is Phase.PREPARE:
             return
         if record.certificate is None or record.block is None:
-            raise DecodeError("a COMMIT in the vote journal without its lock")
+            raise DecodeError("COMMIT record in the vote journal is missing its certificate or block")
         self._lock_on(core, record.certificate, record.block)
 
     def _restore_vote(self, phase: Phase, core: Core, signed: Signed, raw: bytes, height: int) -> bool:
@@ -276,7 +276,7 @@ class SafetyRules:
         known = self._votes.get(slot)
         if known is not None and known[0] == core.block_hash:
             return _without_record(known[1])
-        assert self.allows(phase, core), f"{phase.name} would contradict what was signed before"
+        assert self.allows(phase, core), f"{phase.name} would conflict with a previously signed message"
         signed = self._keep(slot, _MESSAGES[phase], body, block, certificate)
         self._votes[slot] = (Digest(core.block_hash), signed)
         self.view = max(self.view, core.view)

@@ -94,7 +94,7 @@ class ViewChangeRules:
         if header.prepared_view == NOTHING:
             return
         if change.certificate is None or change.block is None:
-            raise ProtocolViolation("a VIEW_CHANGE without proof of its lock")
+            raise ProtocolViolation("VIEW_CHANGE is missing the certificate or block for its lock")
         self._check_prepared(header, change.certificate, change.block)
 
     def plan(self, changes: Iterable[Change]) -> Plan:
@@ -116,24 +116,24 @@ class ViewChangeRules:
             RemoteError: it is forged, lacks a quorum of view changes for its view, is not signed by the view's
                 leader, or lacks the forced block.
         """
-        if len(message.changes) > len(self._validators):  # each costs a signature to verify
-            raise ProtocolViolation("a new view with more changes than there are voters")
+        if len(message.changes) > len(self._validators):  # each one costs a signature verification
+            raise ProtocolViolation("NEW_VIEW contains more view changes than there are voters")
         header, key = open_new_view(message.header, self._federation, self._verify)
         if header.changes_hash != hash_of_changes(message.changes):
-            raise BadSignature("a new view with other changes than its leader signed")
+            raise BadSignature("NEW_VIEW contains view changes that do not match the hash signed by its leader")
         changes = [self._change_of(raw, header.epoch, header.view) for raw in message.changes]
         if len({change.swarm for change in changes}) != len(changes):
-            raise DecodeError("a new view that counts a validator twice")
+            raise DecodeError("NEW_VIEW contains two view changes from the same validator")
         if not self._validators.is_quorum(change.swarm for change in changes):
-            raise ProtocolViolation("a new view without a quorum of changes")
+            raise ProtocolViolation("NEW_VIEW does not contain a quorum of view changes")
         plan = self.plan(changes)
         leader = self._validators.leader(header.view, plan.base + 1)
         if leader.key != key:
-            raise ProtocolViolation("a new view that its leader did not sign")
+            raise ProtocolViolation("NEW_VIEW is not signed by the view's leader")
         if plan.forced is None:
             return ValidNewView(view=header.view, base=plan.base, leader=leader.swarm, forced=None, block=None)
         if message.certificate is None or message.block is None:
-            raise ProtocolViolation("a new view that does not show the block it is bound to")
+            raise ProtocolViolation("NEW_VIEW is missing the prepared block that must be proposed again")
         self._check_prepared(plan.forced.header, message.certificate, message.block)
         forced = Digest(plan.forced.header.prepared_hash)
         return ValidNewView(view=header.view, base=plan.base, leader=leader.swarm, forced=forced, block=message.block)
@@ -141,7 +141,7 @@ class ViewChangeRules:
     def _change_of(self, raw: bytes, epoch: int, view: int) -> Change:
         header, key = open_view_change(raw, self._federation, self._verify)
         if (header.epoch, header.new_view) != (epoch, view):
-            raise ProtocolViolation("a new view that rests on a change to another view")
+            raise ProtocolViolation("NEW_VIEW contains a view change for a different view")
         return Change(swarm=self._voter(key).swarm, raw=raw, header=header)
 
     def _check_prepared(self, header: ViewChangeHeader, certificate: bytes, block: bytes) -> None:
@@ -149,14 +149,14 @@ class ViewChangeRules:
         core = self._validators.open(certificate, ContentType.PREPARE, self._federation, self._verify)
         claimed = (header.prepared_view, header.committed_height + 1, header.prepared_hash)
         if (core.view, core.height, core.block_hash) != claimed or core.view >= header.new_view:
-            raise ProtocolViolation("a VIEW_CHANGE whose certificate is for another block or view")
+            raise ProtocolViolation("VIEW_CHANGE certificate is for a different block or view")
         if block_hash(block) != header.prepared_hash:
-            raise DecodeError("a VIEW_CHANGE whose block is not its locked block")
+            raise DecodeError("VIEW_CHANGE block does not match its lock")
 
     def _voter(self, key: PublicKey) -> Validator:
         voter = self._validators.by_key(key)
         if voter is None:
-            raise BadSignature("a VIEW_CHANGE from a non-validator")
+            raise BadSignature("VIEW_CHANGE is not from a validator")
         return voter
 
 

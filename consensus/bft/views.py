@@ -116,7 +116,7 @@ class Views:
         elif header.committed_height > state.chain.height:
             state.fetch(sender)
         elif header.committed_hash != state.chain.head_hash:
-            raise ProtocolViolation("a VIEW_CHANGE for another chain", Offence.CHAIN)
+            raise ProtocolViolation("VIEW_CHANGE refers to a different chain", Offence.CHAIN)
 
     # starting a view
 

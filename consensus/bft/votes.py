@@ -92,5 +92,5 @@ class VoteBook:
     def _envelope(self, phase: Phase, voter: SwarmId, core: Core, signature: bytes) -> bytes:
         """Rebuild a vote as an envelope that anyone can verify."""
         validator = self.validators.validator(voter)
-        assert validator is not None, "only validators' votes are booked"
+        assert validator is not None, "only votes from validators can be recorded"
         return cose.reassemble(CONTENT[phase], cbor.encode_struct(core), validator.key, signature).raw

@@ -44,7 +44,7 @@ from wire import cbor, keys
 from wire.errors import DecodeError, ProtocolViolation, UsageError
 from wire.ids import SwarmId
 
-MAX_POSITIONS = 200  # because the details of a proposal hold at most 1024 CBOR items
+MAX_POSITIONS = 200  # because proposal details are limited to 1024 CBOR items
 _DAY_MS = 24 * 3600 * 1000
 # fields, and the rules versions that add them
 _LATER = {"with_invited": BOUND_INVITATIONS, "positions": WRITE_POLICY, "no_vote": NON_VOTERS}
@@ -67,7 +67,7 @@ class Priority(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AllocateAgents:
-    """Let `lender` lend `count` agents of a type to `borrower` for a while."""
+    """Allocate `count` agents of one type from `lender` to `borrower` for `duration_ms`."""
 
     lender: SwarmHex
     borrower: SwarmHex
@@ -79,7 +79,7 @@ class AllocateAgents:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PreemptLease:
-    """End a lease before its time."""
+    """End a lease before it expires."""
 
     lease: Hex
     reason: Reason = ""
@@ -114,7 +114,7 @@ class Expel:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reinstate:
-    """Let a member that was suspended, quarantined or expelled back in, as a learner."""
+    """Readmit a suspended, quarantined or expelled member as a learner."""
 
     swarm: SwarmHex
     reason: Reason
@@ -122,7 +122,7 @@ class Reinstate:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SetWeight:
-    """Set a member's weight, before the cap on weights applies. With 0 it stays, without a vote."""
+    """Set a member's voting weight, before the cap applies. With 0 it remains a member but cannot vote."""
 
     swarm: SwarmHex
     weight: Annotated[int, Meta(ge=0, le=1_000_000)]
@@ -130,7 +130,7 @@ class SetWeight:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SetParameter:
-    """Change a parameter of the genesis."""
+    """Change a federation parameter."""
 
     name: Type
     value: int | str
@@ -138,7 +138,7 @@ class SetParameter:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SetPolicy:
-    """Limit what a swarm may ask of the others. Without `swarm`, set the default for all. None lifts a limit."""
+    """Limit what a swarm may request from others. Without `swarm`, set the default policy. None means no limit."""
 
     swarm: SwarmHex | None = None
     max_agents: Annotated[int, Meta(ge=0, le=100_000)] | None = None
@@ -286,8 +286,8 @@ def _version(context: ActionContext, details: SetProtocolVersion) -> Changed:
     return context.membership, context.standing.upgraded(details.version)
 
 
-# A custom action may have any other name, and chains hold such proposals. So a further action needs a name that
-# `is_name` refuses, such as `zenmesh:rotate`. Else their blocks would become invalid.
+# Custom actions may use any other name, and existing chains contain such proposals. A new built-in action therefore
+# needs a name that `is_name` rejects, such as `zenmesh:rotate`, or those blocks would become invalid.
 ACTIONS: Mapping[str, Action] = {
     "allocate_agents": Action(Subject.RESOURCE_ALLOCATION, AllocateAgents, _directive),
     "preempt_lease": Action(Subject.RESOURCE_ALLOCATION, PreemptLease, _directive),
@@ -315,21 +315,24 @@ def full_name(body: ProposalBody) -> str:
 
 
 def from_full_name(name: str) -> tuple[Subject, str]:
-    """Return the subject and the action that `full_name` gives this name. Raises UsageError."""
+    """Parse a name returned by `full_name` into its subject and action. Raises UsageError."""
     if name.startswith(custom.PREFIX):
         _check_custom_name(action := name.removeprefix(custom.PREFIX))
         return Subject.CUSTOM, action
     if name not in ACTIONS:
-        raise UsageError(f"no action is called {name!r}: there are {', '.join(ACTIONS)}, and {custom.PREFIX}NAME")
+        raise UsageError(f"unknown action {name!r}: expected one of {', '.join(ACTIONS)}, or {custom.PREFIX}NAME")
     return ACTIONS[name].subject, name
 
 
 def _check_custom_name(action: str) -> None:
-    """Refuse a built-in name too, so that nobody takes a custom action for the one that zenmesh carries out."""
+    """Validate a custom action name. Built-in names are rejected, so that the two cannot be confused."""
     if action in ACTIONS:
-        raise UsageError(f"{action} is decided as {ACTIONS[action].subject.value}: give your own action another name")
+        raise UsageError(
+            f"{action} is a built-in {ACTIONS[action].subject.value} action: choose another name for your custom"
+            " action"
+        )
     if not is_name(action):
-        raise UsageError(f"{action!r} is not the name of an action: it has {NAME_RULE}")
+        raise UsageError(f"invalid action name {action!r}: it must consist of {NAME_RULE}")
 
 
 def check_details(subject: Subject, action: str, details: Mapping[str, object]) -> Details:
@@ -340,19 +343,22 @@ def check_details(subject: Subject, action: str, details: Mapping[str, object]) 
     row = ACTIONS.get(action)
     if row is None:
         known = ", ".join(ACTIONS)
-        raise UsageError(f"no action is called {action!r}: there are {known}. Your own take the subject CUSTOM")
+        raise UsageError(
+            f"unknown action {action!r}: expected one of {known}. For a custom action, use the subject CUSTOM"
+        )
     if row.subject is not subject:
-        raise UsageError(f"{action} is decided as {row.subject.value}, not as {subject.value}")
+        raise UsageError(f"{action} requires the subject {row.subject.value}, not {subject.value}")
     unknown = sorted(set(details) - {field.name for field in fields(row.layout)})
     if unknown:
         raise UsageError(
-            f"the details of {action} have no field {unknown[0]!r}: they are {_describe_fields(row.layout)}"
+            f"unknown field {unknown[0]!r} in the details of {action}: valid fields are"
+            f" {_describe_fields(row.layout)}"
         )
     try:
         typed: Details = msgspec.convert(dict(details), row.layout)
     except msgspec.ValidationError as error:
         raise UsageError(
-            f"the details of {action} do not fit: {error}; they are {_describe_fields(row.layout)}"
+            f"invalid details for {action}: {error}; valid fields are {_describe_fields(row.layout)}"
         ) from error
     if isinstance(typed, SetParameter):
         parameter_changed(Params(), typed)
@@ -375,9 +381,9 @@ def _allowed_values(hint: Any) -> str:
 
 
 def read_details(subject: Subject, action: str, raw: bytes) -> Details:
-    """Decode the details of a received proposal. Raises DecodeError if they do not fit the action."""
+    """Decode the details of a received proposal. Raises DecodeError if they are invalid for the action."""
     try:
-        if subject is Subject.CUSTOM:  # its text is never encoded again: that could change its size
+        if subject is Subject.CUSTOM:  # never re-encode the JSON text, because that could change its size
             _check_custom_name(action)
             custom.parse(raw)
             return Custom(raw)
@@ -387,10 +393,10 @@ def read_details(subject: Subject, action: str, raw: bytes) -> Details:
 
 
 def plain_details(subject: Subject, raw: bytes) -> dict[str, object]:
-    """Return a proposal's details as JSON values. Raises DecodeError or UsageError, but not for those on a chain."""
+    """Return a proposal's details as JSON values. Raises DecodeError or UsageError, but never once on the chain."""
     details = custom.parse(raw) if subject is Subject.CUSTOM else cbor.decode(raw, MAX_DETAILS)
     if not isinstance(details, dict):
-        raise DecodeError("the details of a proposal are a map")
+        raise DecodeError("proposal details must be a map")
     return details
 
 
@@ -408,12 +414,12 @@ def left_out(body: ProposalBody) -> SwarmId | None:
     if body.action != "expel":
         return None
     details = read_details(body.subject, body.action, body.details)
-    assert isinstance(details, Expel), "the details of an expulsion were judged when it was proposed"
+    assert isinstance(details, Expel), "expulsion details should have been validated when proposed"
     return SwarmId(bytes.fromhex(details.swarm))
 
 
 def encode_details(details: Details) -> bytes:
-    """Encode details for a proposal. A field that older rules do not know is included only if it is set."""
+    """Encode details for a proposal. Fields added in later rules versions are included only if they are set."""
     if isinstance(details, Custom):
         return details.text
     built: dict[str, object] = msgspec.to_builtins(details)
@@ -421,7 +427,7 @@ def encode_details(details: Details) -> bytes:
 
 
 def check_rules(body: ProposalBody, version: int) -> None:
-    """Raises ProtocolViolation for a field that the federation's rules of `version` do not know."""
+    """Raise ProtocolViolation if the proposal uses a feature that rules version `version` does not support."""
     if body.subject is Subject.CUSTOM:
         check_version("a custom action", CUSTOM_ACTIONS, version)
         return
@@ -438,14 +444,14 @@ def parameter_changed(params: Params, change: SetParameter) -> Params:
     names = [name for name in Params.__struct_fields__ if name != "profile"]
     if change.name not in names:
         raise UsageError(
-            f"no parameter is called {change.name!r} that could be decided: there are {', '.join(names)}"
+            f"parameter {change.name!r} is unknown or cannot be changed: expected one of {', '.join(names)}"
         )
     values = {name: getattr(params, name) for name in Params.__struct_fields__} | {change.name: change.value}
     try:
         return msgspec.convert(list(values.values()), Params)
     except msgspec.ValidationError as error:
         what, rule = str(error).partition(" - at ")[0], _allowed_values(get_type_hints(Params)[change.name])
-        raise UsageError(f"{change.name} = {change.value!r} does not fit: {what}{rule}") from error
+        raise UsageError(f"invalid value {change.value!r} for {change.name}: {what}{rule}") from error
 
 
 def _member(context: ActionContext, swarm: str) -> Member:

@@ -33,16 +33,16 @@ ProposalId = bytes  # 16 random bytes, chosen by the proposer
 
 
 class Subject(StrEnum):
-    """The category of a proposal. It sets how much weight must approve."""
+    """The category of a proposal, which determines how much voting weight is required to approve it."""
 
     RESOURCE_ALLOCATION = "RESOURCE_ALLOCATION"
     PRIORITY_CHANGE = "PRIORITY_CHANGE"
     FEDERATION_POLICY = "FEDERATION_POLICY"
-    CUSTOM = "CUSTOM"  # the user's own action: its decision changes nothing else in the federation
+    CUSTOM = "CUSTOM"  # a user-defined action: the decision has no other effect on the federation
 
 
 class Choice(IntEnum):
-    """A queen's answer."""
+    """A queen's vote on a proposal."""
 
     APPROVE = 1
     REJECT = 2
@@ -54,7 +54,7 @@ def choice_named(text: str) -> Choice:
     try:
         return Choice[text.upper()]
     except KeyError:
-        raise UsageError(f"{text!r} is not a choice: use approve, reject or abstain") from None
+        raise UsageError(f"invalid choice {text!r}: expected approve, reject or abstain") from None
 
 
 class ProposalBody(Statement, frozen=True):
@@ -113,12 +113,12 @@ def open_proposal(raw: bytes, federation: bytes, verify: keys.Verify) -> tuple[P
 
 
 def peek_proposal(raw: bytes) -> ProposalBody:
-    """Decode a proposal unverified. Raises DecodeError."""
+    """Decode a proposal without verifying it. Raises DecodeError."""
     return cbor.decode_as(cose.parse(raw, MAX_PROPOSAL).payload, ProposalBody)
 
 
 def peek_ballot(raw: bytes) -> BallotBody:
-    """Decode a ballot unverified. Raises DecodeError."""
+    """Decode a ballot without verifying it. Raises DecodeError."""
     return cbor.decode_as(cose.parse(raw, MAX_BALLOT).payload, BallotBody)
 
 

@@ -29,8 +29,8 @@ RESTORED_ALONE = 4  # the rules version after the only voter's root key restored
 WRITE_POLICY = 5  # from this rules version on, `write: false` in a policy takes effect
 NON_VOTERS = 6  # from this rules version on, a ticket can be without a vote, and a member can lose its vote
 CUSTOM_ACTIONS = 7  # from this rules version on, a proposal can have the subject CUSTOM
-RULES = CUSTOM_ACTIONS  # the newest version of the federation's rules that this code knows
-# the first release that knows each version
+RULES = CUSTOM_ACTIONS  # the newest federation rules version that this code supports
+# the first release that supports each version
 RULES_SINCE = {1: "0.1", 2: "0.2", 3: "0.2", 4: "0.2", 5: "0.3", 6: "0.6", 7: "0.7"}
 _VOID = "void"
 MAX_OPEN = 1024
@@ -67,7 +67,7 @@ class Outcome:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Policy:
-    """The limits on what a swarm may ask of the others."""
+    """Limits on what a swarm may request from other members."""
 
     max_agents: int | None = None
     max_duration_ms: int | None = None
@@ -100,7 +100,7 @@ def priority_table(entries: Iterable[tuple[tuple[str, str], str]] = ()) -> Table
 
 
 def directive_table(entries: Iterable[tuple[ProposalId, Directive]] = ()) -> Table[ProposalId, Directive]:
-    """Return a table of directives, keyed by proposal id, oldest first."""
+    """Return a table of directives, keyed by proposal ID, oldest first."""
     by_time = sorted(entries, key=lambda entry: entry[1].time_ms)
     return Table(_directive_row, by_time)
 
@@ -149,7 +149,7 @@ class GovernanceState:
         return sum(1 for entry in self.open.values() if entry.proposal.proposer == proposer)
 
     def in_order(self) -> list[OpenProposal]:
-        """Return the open proposals in tally order: by height, then by id. The order depends only on hashed data."""
+        """Return the open proposals in tally order: by height, then by ID. The order depends only on hashed data."""
         return sorted(self.open.values(), key=lambda entry: (entry.height, entry.proposal.id))
 
     def policy_of(self, swarm: SwarmId) -> Policy:
@@ -236,17 +236,17 @@ def unknown_rules(decided: int, known: int) -> str:
     """Return a message for the operator if the rules version `decided` is above `known`, else an empty string."""
     if decided <= known:
         return ""
-    what = f"the federation's rules are of version {decided}, and this zenmesh knows versions up to {known}"
-    needed = f"zenmesh {RULES_SINCE[decided]} or newer" if decided in RULES_SINCE else "a newer zenmesh"
-    return f"{what}: install {needed} and start it again; nothing is lost"
+    what = f"the federation uses rules version {decided}, but this zenmesh only supports up to version {known}"
+    needed = f"zenmesh {RULES_SINCE[decided]} or newer" if decided in RULES_SINCE else "a newer version of zenmesh"
+    return f"{what}: install {needed} and restart the node; no data has been lost"
 
 
 def check_version(what: str, since: int, version: int) -> None:
-    """Raise ProtocolViolation unless the rules of `version` know `what`, which came with the version `since`."""
+    """Raise ProtocolViolation if the feature `what`, added in rules version `since`, is missing from `version`."""
     if version < since:
         raise ProtocolViolation(
-            f"{what} takes rules of version {since}, and the federation has version {version}: have"
-            " `set_protocol_version` decided first, with `zenmesh federation upgrade`"
+            f"{what} requires rules version {since}, but the federation uses version {version}: run `zenmesh"
+            " federation upgrade` to propose `set_protocol_version` first"
         )
 
 
